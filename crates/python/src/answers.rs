@@ -6,10 +6,11 @@ use tokio::sync::watch;
 
 use crate::lock;
 
-/// The answers of one mesh that are on their way.
+/// The in-flight answers of one mesh.
 #[derive(Default)]
 pub(crate) struct Answers {
-    // Each closes when its task ends. The library limits both the open requests and the time to send.
+    // Each receiver closes when its task ends. The library limits both the open requests and the time to
+    // send.
     sending: Mutex<Vec<watch::Receiver<()>>>,
 }
 

@@ -5,17 +5,19 @@
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes of the largest block. An idle channel keeps one.
+/// Maximum block size, in bytes. An idle channel retains one block.
 const BLOCK_MAX: usize = 8 * 1024;
 
-/// Larger payloads get their own allocation, so that at most an eighth of a block is wasted.
+/// Largest payload copied into a block. Larger ones get their own allocation, so that at most an eighth of a
+/// block is wasted.
 const PAYLOAD_MAX: usize = BLOCK_MAX / 8;
 
 /// The block being filled. It serves one channel, whose payloads are released in order.
 #[derive(Default)]
 pub(crate) struct Arena {
     block: BytesMut,
-    /// Blocks double in size, because `mesh.channel(name).publish(..)` makes an arena for one payload.
+    /// Size of the last block. It starts small and doubles, because `mesh.channel(name).publish(..)` creates
+    /// an arena for a single payload.
     block_size: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Python arguments as the library's types.
+//! Converts Python arguments to the library's types.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) enum Buffer<'py> {
 }
 
 impl Buffer<'_> {
-    /// Fails for a `str` with a lone surrogate.
+    /// Returns the bytes. Fails for a `str` with a lone surrogate.
     pub(crate) fn as_bytes(&self) -> PyResult<&[u8]> {
         match self {
             Self::Bytes(bytes) => Ok(bytes.as_bytes()),
@@ -58,10 +58,11 @@ impl FromPyObject<'_, '_> for Payload {
 pub(crate) struct Seconds(pub(crate) Duration);
 
 impl Seconds {
-    /// Stands for anything longer, `math.inf` included, so that adding it to the time cannot overflow.
+    /// Upper bound to which longer durations, including `math.inf`, are clamped, so that computing a deadline
+    /// cannot overflow.
     const MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
-    /// The duration of a timeout, where `None` means no limit.
+    /// Converts a timeout to a duration, where `None` means no limit.
     pub(crate) fn or_max(timeout: Option<Self>) -> Duration {
         timeout.map_or(Self::MAX, |timeout| timeout.0)
     }
@@ -85,7 +86,8 @@ impl FromPyObject<'_, '_> for Seconds {
     }
 }
 
-/// An integer that is not negative. PyO3's own conversion raises `OverflowError`.
+/// A non-negative integer. Out-of-range values raise `ValueError`, whereas PyO3's own conversion raises
+/// `OverflowError`.
 #[derive(Clone, Copy)]
 pub(crate) struct Count<T>(pub(crate) T);
 
@@ -122,11 +124,11 @@ impl FromPyObject<'_, '_> for Recipient {
     }
 }
 
-/// Keyword arguments that the Python layer passes on as a dictionary.
+/// Keyword arguments that the Python layer forwards as a dictionary.
 pub(crate) struct Options<'py>(pub(crate) Bound<'py, PyDict>);
 
 impl<'py> Options<'py> {
-    /// `None` if the option is missing or `None`.
+    /// Extracts an option. Returns `None` if it is missing or `None`.
     pub(crate) fn get<T: FromPyObjectOwned<'py>>(&self, name: &str) -> PyResult<Option<T>> {
         self.0.get_item(name)?.map_or(Ok(None), |value| named(name, &value))
     }
@@ -139,7 +141,7 @@ impl<'py> Options<'py> {
         Ok(self.get(name)?.unwrap_or(false))
     }
 
-    /// An option that takes one value or a sequence of them.
+    /// Extracts an option that takes one value or a sequence of values.
     pub(crate) fn list<T: FromPyObjectOwned<'py>>(&self, name: &str) -> PyResult<Vec<T>> {
         match self.get::<Bound<'py, PyAny>>(name)? {
             Some(many) if many.cast::<PySequence>().is_ok() && !many.is_instance_of::<PyString>() => {
@@ -150,7 +152,7 @@ impl<'py> Options<'py> {
         }
     }
 
-    /// The fields of an option that is a dataclass.
+    /// Returns the fields of an option that is a dataclass.
     pub(crate) fn fields(&self, name: &str, class: &str) -> PyResult<Option<Self>> {
         let value = self.get::<Bound<'py, PyAny>>(name)?;
         value.map(|value| Self::of_dataclass(name, &value, class)).transpose()

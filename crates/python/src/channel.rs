@@ -19,7 +19,8 @@ use crate::request;
 use crate::runtime::{Local, Runtime};
 use crate::turns::Turn;
 
-/// How long `publish` waits for a first neighbor when it can hold no more: the default time to connect.
+/// How long `publish` waits for a first neighbor once the offline buffer is full. Equals the default connect
+/// timeout.
 const NEIGHBOR_WAIT: Duration = Duration::from_secs(10);
 
 /// A channel of a mesh.
@@ -40,7 +41,8 @@ impl Shared {
         Published::new(runtime, published)
     }
 
-    /// A script fills the buffer for the first neighbor sooner than a link comes up, so that is waited for.
+    /// Publishes in call order. Waits for a first neighbor if the offline buffer is full, since a script can
+    /// fill it before a link comes up.
     async fn publish(&self, key: Bytes, payload: Bytes) -> Result<peerchannel::Published, PublishError> {
         // Counted from the call, so that the waits of queued publishers do not add up.
         let called = Instant::now();
@@ -50,7 +52,7 @@ impl Shared {
             Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => {}
             result => return result,
         }
-        // The second attempt reports why there is still no room.
+        // If this times out, the second attempt reports that the buffer is still full.
         let _ = timeout_at(called + NEIGHBOR_WAIT, self.joined.mesh.wait_online()).await;
         attempt().await
     }
@@ -82,7 +84,8 @@ impl Channel {
         let (shared, runtime) = (self.0.get()?, self.0.runtime());
         let (key, payload) = (key.unwrap_or_default().0, payload.as_bytes()?);
         let payload = if let Some(mut arena) = shared.turn.try_take().filter(|_| key.is_empty()) {
-            // The common case, which needs neither a future nor the runtime. A value may have to wait for its stamp.
+            // Fast path, which needs neither a future nor the runtime. Keyed values skip it, since they may
+            // have to wait for their timestamp.
             let payload = arena.copy(payload);
             let accepted = shared.channel.publish_now(&key, &payload);
             drop(arena);
@@ -98,7 +101,7 @@ impl Channel {
         let mut publishing = Box::pin(async move {
             Ok::<_, Failure>(shared.receipt(runtime, shared.publish(key, payload).await?))
         });
-        // This poll takes the call's place in the channel's queue.
+        // Poll once now, so that this call joins the channel's queue in call order.
         let first = {
             let _context = runtime.enter();
             publishing.as_mut().poll(&mut Context::from_waker(Waker::noop()))

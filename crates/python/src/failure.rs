@@ -1,4 +1,4 @@
-//! Errors on their way from any thread to the exception classes of `peerchannel._errors`.
+//! Carries errors from any thread to the exception classes of `peerchannel._errors`.
 
 use std::fmt::Display;
 use std::sync::OnceLock;
@@ -11,10 +11,10 @@ use peerchannel::{
 use pyo3::exceptions::{PySystemExit, PyValueError};
 use pyo3::prelude::*;
 
-/// The thread that runs the interpreter's exit handlers, once it does.
+/// The thread that runs the interpreter's exit handlers; unset until exit begins.
 static EXITING: OnceLock<ThreadId> = OnceLock::new();
 
-/// An exception that can be made without the GIL.
+/// A Python exception in a form that can be constructed without the GIL.
 #[derive(Debug)]
 pub(crate) enum Failure {
     /// A class of `peerchannel._errors` that takes only a message.
@@ -55,19 +55,19 @@ impl Failure {
     }
 }
 
-/// Announces that the exit handler leaves all meshes. Daemon threads that still use one then end by
+/// Signals that the exit handler is leaving all meshes. Daemon threads that still use one then end with
 /// `SystemExit`, which prints no traceback.
 #[pyfunction]
 pub(crate) fn begin_exit() {
     EXITING.get_or_init(|| thread::current().id());
 }
 
-/// Whether another thread is shutting the interpreter down.
+/// Returns whether another thread is shutting the interpreter down.
 pub(crate) fn is_outlived() -> bool {
     EXITING.get().is_some_and(|exiting| *exiting != thread::current().id())
 }
 
-/// Only Python threads convert, and they hold the GIL already.
+/// Only Python threads run this conversion, and they already hold the GIL.
 impl From<Failure> for PyErr {
     fn from(failure: Failure) -> Self {
         Python::attach(|py| failure.exception(py).unwrap_or_else(|error| error))
@@ -88,7 +88,7 @@ impl From<tokio::task::JoinError> for Failure {
 
 impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
-        // The library's texts for these name Rust methods, or no argument.
+        // Replace the library's messages that name Rust methods or do not name the Python argument.
         let message = match error {
             JoinError::NoCredential { mesh } => format!(
                 "joining {mesh:?} needs a credential: password=, password_file=, certificate=, a ticket \

@@ -47,7 +47,7 @@ pub(crate) fn join(py: Python<'_>, options: Bound<'_, PyDict>) -> PyResult<Pendi
     }))
 }
 
-/// Calls of [`Join`]'s methods, for when the mesh's name is known.
+/// Deferred calls of [`Join`]'s builder methods, applied once the mesh's name is known.
 #[derive(Default)]
 struct Steps(Vec<Box<dyn FnOnce(Join) -> Join + Send>>);
 
@@ -94,7 +94,8 @@ fn configuration(options: &Options<'_>) -> PyResult<Steps> {
     Ok(steps)
 }
 
-/// The keys are those of `Config` in `_options.py`, and the names of the library's fields.
+/// Builds the configuration from a dictionary. Its keys are those of `Config` in `_options.py`, which match
+/// the library's field names.
 fn config(settings: &Bound<'_, PyDict>) -> PyResult<Config> {
     let mut config = Config::default();
     for (key, value) in settings {

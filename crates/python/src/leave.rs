@@ -1,7 +1,7 @@
 //! Leaving a mesh without silently losing what this node published.
 //!
-//! [`Mesh::leave_within`] also waits for somebody to take over the messages of others, so the last member
-//! would always wait for the whole timeout. This waits only for the node's own messages.
+//! [`Mesh::leave_within`] also waits for another member to take custody of other publishers' messages, so the
+//! last member would always wait for the whole timeout. This module waits only for the node's own messages.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::lock;
 
-/// What must be safe before the node leaves.
+/// Tracks this node's messages that must be committed before it leaves.
 pub(crate) struct Ledger {
     /// The newest message of each channel, which is committed last. The core limits the channels.
     newest: Mutex<BTreeMap<ChannelName, Arc<Published>>>,
@@ -21,7 +21,7 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// Takes the mesh's events if it has a store. Call it on the runtime.
+    /// Creates a ledger. Pass the mesh's events if it has a store. Must be called within the runtime.
     pub(crate) fn new(outbox_events: Option<Events>) -> Self {
         Self { newest: Mutex::new(BTreeMap::new()), outbox: outbox_events.map(OutboxWatch::new) }
     }
@@ -37,20 +37,21 @@ impl Ledger {
         }
     }
 
-    /// Waits until other members have all messages, or the mesh is left. Cancel safe.
+    /// Waits until other members have all messages, or the node has left the mesh. Cancel safe.
     pub(crate) async fn flush(&self, mesh: &Mesh) {
         let newest: Vec<_> = lock(&self.newest).values().cloned().collect();
-        // These fail only if the mesh was left, and `leave` counts what that lost.
+        // These fail only if the node has left, and `leave` then counts the lost messages.
         let _ = mesh.flush_outbox().await;
         for message in newest {
             let _ = message.committed().await;
         }
     }
 
-    /// Leaves within 2 s. Returns how many own messages neither another member nor the outbox has.
+    /// Leaves within 2 s. Returns the number of this node's messages that neither another member nor the
+    /// outbox has.
     pub(crate) async fn leave(&self, mesh: &Mesh) -> u64 {
         mesh.leave().await;
-        // On a mesh that is already left this only reports the outcome.
+        // After leaving, this call only reports the outcome.
         let uncommitted =
             mesh.leave_within(Duration::ZERO).await.map_or_else(|left| left.uncommitted, |()| 0);
         match &self.outbox {
@@ -60,7 +61,7 @@ impl Ledger {
     }
 }
 
-/// Tells whether the outbox holds every uncommitted message. It reads the mesh's events as they arrive, so
+/// Tracks whether the outbox holds every uncommitted message. It reads the mesh's events as they arrive, so
 /// that their queue does not overflow.
 struct OutboxWatch {
     /// Set when the events end without a failure, and closed at the first failure.
@@ -75,7 +76,7 @@ impl OutboxWatch {
         let mut task = JoinSet::new();
         task.spawn(async move {
             while let Some(event) = events.next().await {
-                // The events that a `Lagged` stands for may include a failure.
+                // The events dropped before a `Lagged` may include a failure.
                 if matches!(
                     event,
                     MeshEvent::StoreFailed { .. } | MeshEvent::Overloaded("outbox") | MeshEvent::Lagged(_)
@@ -88,7 +89,7 @@ impl OutboxWatch {
         Self { complete, _task: task }
     }
 
-    /// Call it once the mesh is left.
+    /// Returns whether the outbox recorded every message. Call this after leaving the mesh.
     async fn is_complete(&self) -> bool {
         self.complete.clone().wait_for(|complete| *complete).await.is_ok()
     }

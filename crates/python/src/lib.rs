@@ -56,7 +56,8 @@ mod _native {
     const VERSION: &str = env!("CARGO_PKG_VERSION");
 }
 
-/// Ignores poisoning: a panic has already surfaced as an exception, and no update here has two steps.
+/// Locks a mutex, ignoring poisoning: the panic has already surfaced as an exception, and every update in
+/// this crate is a single step.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,7 +12,7 @@ use tracing::{Event, Level, Metadata, span};
 
 use crate::lock;
 
-/// Records that may wait for the Python thread (a guess). Further ones are only counted.
+/// Maximum number of records queued for the Python thread (a guess). Further ones are dropped and counted.
 const RECORDS_MAX: usize = 4096;
 
 /// The target under which every mesh event is logged at the debug level.
@@ -21,7 +21,7 @@ const EVENTS: &str = "peerchannel::log";
 /// Mesh events that explain why a script finds no mesh. They become warnings.
 const SERIOUS_EVENTS: [&str; 2] = ["refused", "resolver_failed"];
 
-// The levels of `logging`.
+// The numeric levels of Python's `logging`.
 const DEBUG: u8 = 10;
 const INFO: u8 = 20;
 const WARNING: u8 = 30;
@@ -29,8 +29,8 @@ const ERROR: u8 = 40;
 
 static THRESHOLD: AtomicU8 = AtomicU8::new(WARNING);
 
-/// The head of a list whose last queue is in use. A forked child appends its own, because the lock of the
-/// inherited one may be held.
+/// The head of a linked list of queues, of which the last is in use. A forked child appends its own, because
+/// the inherited one may be locked.
 static QUEUES: OnceLock<&'static Queue> = OnceLock::new();
 
 /// The log records of this process.
@@ -52,17 +52,17 @@ struct Waiting {
 
 #[pymethods]
 impl Log {
-    /// Call once per process.
+    /// Creates the log queue and installs the subscriber. Call once per process.
     #[new]
     fn new() -> Self {
         let queue = &*Box::leak(Box::default());
         current_queue().map_or(&QUEUES, |last| &last.next).get_or_init(|| queue);
-        // It fails in a forked child, which keeps its parent's.
+        // This fails in a forked child, which inherits its parent's subscriber.
         let _ = tracing::subscriber::set_global_default(Subscriber);
         Self(queue)
     }
 
-    /// Sets the least `logging` level that is queued.
+    /// Sets the minimum `logging` level that is queued.
     fn set_level(&self, level: i64) {
         THRESHOLD.store(u8::try_from(level.max(0)).unwrap_or(u8::MAX), Ordering::Relaxed);
     }

@@ -22,7 +22,7 @@ use crate::runtime::{Local, Runtime};
 use crate::turns::Turns;
 use crate::values::ToPython;
 
-/// How long leaving waits for answers on their way, even without a `leave_timeout`: a few round trips.
+/// How long leaving waits for in-flight answers, even without a `leave_timeout`: a few round trips.
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
 
 /// A joined mesh.
@@ -40,7 +40,7 @@ pub(crate) struct Mesh {
     local_address: String,
 }
 
-/// What a mesh shares with its channels and operations.
+/// The state that a mesh shares with its channels and operations.
 pub(crate) struct Joined {
     pub(crate) mesh: peerchannel::Mesh,
     pub(crate) ledger: Ledger,
@@ -58,7 +58,7 @@ impl Joined {
         self.members_known.get_or_try_init(async || self.mesh.wait_members().await.map(drop)).await.copied()
     }
 
-    /// For the calls to which the library responds with an empty stream after leaving.
+    /// Fails if the node has left. Needed for calls to which the library would respond with an empty stream.
     pub(crate) fn check_not_left(&self) -> Result<(), Failure> {
         if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
     }
@@ -186,7 +186,7 @@ impl Mesh {
 
     fn store_usage(&self) -> PyResult<Pending> {
         self.spawn(async |joined| {
-            // The store's own error for a mesh that was left would not be `Closed`.
+            // Raises `Closed` after leaving, instead of the store's own error.
             joined.mesh.size().await?;
             Ok(joined.mesh.store_usage().await?)
         })
@@ -206,7 +206,7 @@ impl Mesh {
         })
     }
 
-    /// Waits up to `timeout` for other members to take this node's messages and answers.
+    /// Waits up to `timeout` for other members to acknowledge this node's messages and answers.
     fn flush(&self, timeout: Option<Seconds>) -> PyResult<Pending> {
         let limit = timeout.map_or(Duration::MAX, |limit| limit.0);
         self.spawn(async move |joined| {

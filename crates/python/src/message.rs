@@ -10,14 +10,14 @@ use pyo3::types::{PyBytes, PyType};
 use crate::arguments::Payload;
 use crate::failure::Failure;
 
-/// The last second that a `datetime` can hold. The publisher chooses the timestamp.
+/// The largest timestamp that a `datetime` can hold, in seconds. A publisher can send any value.
 const TIMESTAMP_MAX: f64 = 253_402_300_799.0;
 
-/// Bytes of the payload that `repr` shows.
+/// Maximum number of payload bytes that `repr` shows.
 const REPR_BYTES_MAX: usize = 60;
 
 /// One message of a channel. `str()` gives `name: text`, with control characters escaped.
-// It does not wrap the library's type, which `pickle` could not construct.
+// This copies the library's type instead of wrapping it, since `pickle` could not construct that type.
 #[pyclass(frozen, eq, hash, module = "peerchannel")]
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct Message {
@@ -70,25 +70,25 @@ impl Message {
 
 #[pymethods]
 impl Message {
-    /// The body.
+    /// The payload as bytes.
     #[getter]
     fn payload(&self) -> &[u8] {
         &self.payload
     }
 
-    /// The body as text. Invalid UTF-8 becomes U+FFFD.
+    /// The payload as text. Invalid UTF-8 becomes U+FFFD.
     #[getter]
     fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.payload)
     }
 
-    /// The key it was published with; empty if none.
+    /// The message's key; empty if it has none.
     #[getter]
     fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// The channel it was published in.
+    /// The channel in which the message was published.
     #[getter]
     fn channel(&self) -> &str {
         self.channel.as_str()
@@ -112,31 +112,32 @@ impl Message {
         self.epoch
     }
 
-    /// Its number within sender, epoch, channel and lane, from 1.
+    /// The sequence number within sender, epoch, channel and lane, from 1.
     #[getter]
     const fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// Only the reliable lane guarantees order and reports loss.
+    /// The kind of message: reliable, local or volatile. Only the reliable lane guarantees order and reports
+    /// loss.
     #[getter]
     fn lane(&self) -> String {
         self.lane.to_string()
     }
 
-    /// When it was published by the publisher's clock, like `time.time()`.
+    /// The publish time on the publisher's clock, like `time.time()`.
     #[getter]
     fn timestamp(&self) -> f64 {
         self.since_1970().as_secs_f64().min(TIMESTAMP_MAX)
     }
 
-    /// Whether this node published it.
+    /// Whether this node published the message.
     #[getter]
     const fn own(&self) -> bool {
         self.own
     }
 
-    /// Whether it was published before the subscription began.
+    /// Whether the message was published before the subscription began.
     #[getter]
     const fn history(&self) -> bool {
         self.history

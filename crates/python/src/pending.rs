@@ -16,10 +16,11 @@ use crate::runtime::{Local, Runtime};
 use crate::values::ToPython;
 use crate::wakeups::Wakeups;
 
-/// How often a blocked thread runs Python's signal handlers: Ctrl-C feels immediate.
+/// Interval at which a blocked thread runs Python's signal handlers: short enough for Ctrl-C to feel
+/// immediate.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Converts a result once no lock is held.
+/// A deferred conversion of a result to a Python object, run once no lock is held.
 type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Bound<'_, PyAny>>>;
 
 type Operation = Pin<Box<dyn Future<Output = Outcome> + Send>>;
@@ -27,12 +28,12 @@ type Operation = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 /// An operation in progress. Dropping it cancels the operation.
 #[pyclass(frozen, generic, module = "peerchannel._native")]
 pub(crate) struct Pending {
-    // `None` once it has ended.
+    // `None` once the operation has ended.
     operation: Local<Mutex<Option<Operation>>>,
 }
 
 impl Pending {
-    /// An operation that runs on the runtime's threads, whether or not it is polled.
+    /// Creates an operation that runs on the runtime's threads, whether or not it is polled.
     pub(crate) fn spawn<T: ToPython + Send + 'static>(
         runtime: &'static Runtime,
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,
@@ -40,7 +41,7 @@ impl Pending {
         Self::inline(runtime, runtime.spawn(future))
     }
 
-    /// An operation that advances only while it is polled.
+    /// Creates an operation that advances only while it is polled.
     pub(crate) fn inline<T: ToPython + 'static>(
         runtime: &'static Runtime,
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,
@@ -67,7 +68,8 @@ impl Pending {
 
 #[pymethods]
 impl Pending {
-    /// Returns the result, or else this object, whose `id()` then appears in `wakeups` when it can advance.
+    /// Returns the result if it is ready. Otherwise returns this object, whose `id()` appears in `wakeups`
+    /// when it can advance.
     fn poll<'py>(slf: Bound<'py, Self>, wakeups: &Wakeups) -> PyResult<Bound<'py, PyAny>> {
         match slf.get().advance(&wakeups.waker(slf.as_ptr().addr()))? {
             Poll::Ready(outcome) => outcome(slf.py()),
@@ -87,7 +89,7 @@ impl Pending {
         }
     }
 
-    /// Cancels the operation now. A traceback may keep the object alive for long.
+    /// Cancels the operation immediately, since a traceback may keep this object alive for a long time.
     fn cancel(&self) {
         if let Ok(operation) = self.operation.get() {
             let _context = self.operation.runtime().enter();

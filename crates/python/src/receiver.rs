@@ -83,7 +83,7 @@ impl Receiver {
 
 #[pymethods]
 impl Receiver {
-    /// Returns an item, `None` at the end, or a `Pending` for one of these.
+    /// Returns the next item, `None` at the end of the stream, or a `Pending` for either.
     fn next<'py>(&self, py: Python<'py>, timeout: Option<Seconds>) -> PyResult<Bound<'py, PyAny>> {
         let shared = self.0.get()?;
         if let Poll::Ready(item) = shared.poll() {
@@ -98,7 +98,7 @@ impl Receiver {
     }
 
     fn close(&self) {
-        // What a forked child inherited is not its to close.
+        // A forked child must not close an inherited receiver.
         let Ok(shared) = self.0.get() else { return };
         let _context = shared.runtime.enter();
         let mut source = lock(&shared.source);
@@ -134,7 +134,8 @@ impl Shared {
     }
 }
 
-/// The library's `next` futures keep no state: the waker stays registered when they are dropped.
+/// Polls a temporary `next` future once. The library's `next` futures are stateless: the waker stays
+/// registered when they are dropped.
 fn poll_item<T>(
     next: impl Future<Output = Option<T>>,
     context: &mut Context<'_>,
@@ -166,7 +167,8 @@ impl ToPython for Item {
     }
 }
 
-/// A cursor overrides the other options, which then describe a program's first run.
+/// Returns the history that the options request. A cursor overrides the other options, which then apply only
+/// to a program's first run.
 fn history(options: &Options<'_>) -> PyResult<Option<History>> {
     let first_run = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
         (None, None, false) => None,

@@ -1,4 +1,4 @@
-//! Requests: the one that this node answers, and the outcomes of its own.
+//! Incoming requests, and the results of outgoing ones.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -16,10 +16,10 @@ use crate::lock;
 use crate::mesh::Joined;
 use crate::runtime::{Local, Runtime};
 
-/// A request of another member.
+/// A request from another member.
 #[pyclass(frozen, module = "peerchannel._native")]
 pub(crate) struct Request {
-    // `None` once it is answered.
+    // `None` once the request is answered.
     unanswered: Local<Mutex<Option<IncomingRequest>>>,
     answers: Arc<Answers>,
     body: Bytes,
@@ -62,7 +62,8 @@ impl Request {
     }
 
     fn reply(&self, payload: Payload) -> PyResult<bool> {
-        // The library would use the request up, and the caller may still want to fail it.
+        // Check the size here: the library would consume the request, and the caller may still want to call
+        // `fail`.
         let size = payload.0.len();
         if size > REQUEST_MAX {
             return Err(
@@ -96,7 +97,7 @@ pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Dur
     Ok(limit.saturating_sub(began.elapsed()))
 }
 
-/// Makes a timeout name the caller's limit, not what [`find_members`] left of it.
+/// Makes a timeout error report the caller's whole limit, not the remainder after [`find_members`].
 pub(crate) fn of_whole_timeout(error: RequestError, limit: Duration) -> RequestError {
     if matches!(error, RequestError::TimedOut(_)) { RequestError::TimedOut(limit) } else { error }
 }

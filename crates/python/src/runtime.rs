@@ -15,10 +15,11 @@ use tokio::task::JoinHandle;
 use crate::failure::Failure;
 use crate::lock;
 
-/// One interpreter cannot keep more busy, and a host may run a process per core (a guess).
+/// Maximum number of worker threads. One interpreter cannot keep more busy, and a host may run a process per
+/// core (a guess).
 const WORKERS_MAX: usize = 4;
 
-/// Locked only with the GIL, so never during a fork.
+/// This process's runtime. Locked only while the GIL is held, so never during a fork.
 static CURRENT: Mutex<Option<&'static Runtime>> = Mutex::new(None);
 
 /// A runtime that lives until the process ends.
@@ -28,7 +29,7 @@ pub(crate) struct Runtime {
 }
 
 impl Runtime {
-    /// Starts the runtime on first use.
+    /// Returns this process's runtime, starting it on first use.
     pub(crate) fn current(_: Python<'_>) -> Result<&'static Self, Failure> {
         let mut current = lock(&CURRENT);
         if let Some(runtime) = *current {
@@ -64,7 +65,7 @@ impl Runtime {
     }
 }
 
-/// Disowns the parent's runtime. Called in the child.
+/// Marks the parent's runtime as inherited. Called in the child after a fork.
 #[pyfunction]
 pub(crate) fn after_fork() {
     if let Some(runtime) = lock(&CURRENT).take() {
@@ -74,7 +75,7 @@ pub(crate) fn after_fork() {
 
 /// A value that only the process which made it may use or drop.
 pub(crate) struct Local<T> {
-    // An `Option`, so that `drop` can forget it.
+    // An `Option`, so that `drop` can leak the value in a forked child.
     value: Option<T>,
     runtime: &'static Runtime,
 }

@@ -7,10 +7,10 @@ use peerchannel::{Text, TextEncoding, Ticket, exposed_mode};
 
 use crate::failure::Failure;
 
-/// Far more than a password or a ticket needs.
+/// Maximum file size, in bytes: far more than a password or a ticket needs.
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
-/// The only line of a file, without its line end. Blocks.
+/// Reads a password file, which must have one line, and strips the line ending. Blocks.
 pub(crate) fn password(path: &Path) -> Result<String, Failure> {
     let fault = |why: &str| Failure::new("JoinError", format!("password file {}: {why}", path.display()));
     let (text, file) = read(path).map_err(|why| fault(&why))?;
@@ -29,7 +29,7 @@ pub(crate) fn password(path: &Path) -> Result<String, Failure> {
     Ok([mark, line].concat())
 }
 
-/// The ticket in a file. Blocks.
+/// Reads a ticket file. Blocks.
 pub(crate) fn ticket(path: &Path) -> Result<String, Failure> {
     let fault = |why: String| Failure::new("JoinError", format!("ticket file {}: {why}", path.display()));
     let (text, file) = read(path).map_err(fault)?;

@@ -12,10 +12,10 @@ use crate::arguments::Seconds;
 use crate::failure::Failure;
 use crate::values::ToPython;
 
-/// An export takes the GIL once per chunk, because that can take 5 ms beside a busy thread.
+/// Number of messages exported per GIL acquisition, which can take 5 ms when another thread is busy.
 const CHUNK_MESSAGES: usize = 1024;
 
-/// The payload bytes that end a chunk early, which bounds its memory.
+/// Total payload size at which a chunk is delivered early, which bounds its memory.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The folder of a store.

@@ -11,11 +11,11 @@ use peerchannel::ChannelName;
 use crate::arena::Arena;
 use crate::lock;
 
-/// The turn of each channel that has a handle.
+/// The publish lock of each channel that has a handle.
 #[derive(Default)]
 pub(crate) struct Turns(Mutex<BTreeMap<ChannelName, Weak<Turn>>>);
 
-/// The right to publish in one channel and to use its arena, shared by all its handles.
+/// A channel's fair publish lock, which also guards its arena. Shared by all handles of the channel.
 pub(crate) struct Turn {
     queue: tokio::sync::Mutex<Arena>,
     channel: ChannelName,
@@ -35,12 +35,12 @@ impl Turns {
 }
 
 impl Turn {
-    /// Callers are served in the order of their first polls. Dropping the future gives up its place.
+    /// Acquires the lock, in the order of the callers' first polls. Dropping the future leaves the queue.
     pub(crate) async fn take(&self) -> tokio::sync::MutexGuard<'_, Arena> {
         self.queue.lock().await
     }
 
-    /// `None` if a publisher has the turn or waits for it.
+    /// Acquires the lock without waiting. Returns `None` if a publisher holds it or is queued.
     pub(crate) fn try_take(&self) -> Option<tokio::sync::MutexGuard<'_, Arena>> {
         self.queue.try_lock().ok()
     }

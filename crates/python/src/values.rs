@@ -148,7 +148,7 @@ impl ToPython for MeshEvent {
     }
 }
 
-/// What a program may act on. The rest is in the event's description.
+/// Returns the event's machine-readable fields. Other details are only in its description.
 fn event_fields<'py>(py: Python<'py>, event: &MeshEvent) -> PyResult<Bound<'py, PyDict>> {
     use MeshEvent as E;
     Ok(match event {

@@ -18,7 +18,7 @@ use crate::lock;
 pub(crate) struct Wakeups(Arc<Queue>);
 
 struct Queue {
-    // A waker is used up by waking, so this grows only with the loop's own polls.
+    // A waker is consumed by waking, so this is bounded by the loop's own polls.
     tokens: Mutex<Vec<usize>>,
     filled: Condvar,
     /// The first socket is readable while there are tokens.
@@ -27,7 +27,7 @@ struct Queue {
 }
 
 impl Wakeups {
-    /// A waker that adds `token`.
+    /// Returns a waker that queues `token`.
     pub(crate) fn waker(&self, token: usize) -> Waker {
         Arc::new(Token { queue: self.0.clone(), token }).into()
     }
@@ -50,7 +50,7 @@ impl Wakeups {
         })))
     }
 
-    /// The descriptor for `loop.add_reader`.
+    /// Returns the file descriptor for `loop.add_reader`.
     #[cfg(unix)]
     fn fileno(&self) -> i32 {
         self.0.sockets.0.as_raw_fd()
@@ -85,7 +85,7 @@ impl Wake for Token {
         if tokens.len() == 1 {
             drop(tokens);
             self.queue.filled.notify_one();
-            // It fails only if the socket is full, and so readable.
+            // The write fails only if the socket is full, in which case it is already readable.
             #[cfg(unix)]
             let _ = (&self.queue.sockets.1).write(&[0]);
         }
