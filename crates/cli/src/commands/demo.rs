@@ -83,7 +83,7 @@ pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> 
     tokio::select! {
         result = timeout_at(limit, demo(args)) => match result {
             Ok(result) => result,
-            Err(_) => Err(Failure::runtime(format!("the demo did not end within {} s", time.as_secs()))),
+            Err(_) => Err(Failure::runtime(format!("the demo did not finish within {} s", time.as_secs()))),
         },
         () = stop.requested() => Err(Failure::runtime("stopped before everything was checked")),
     }
@@ -93,18 +93,18 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     let nodes = usize::from(args.nodes);
     say(&format!(
         "A mesh of {nodes} nodes, each with its own key and UDP port on 127.0.0.1, no server.\n\
-         They share the mesh's name {MESH:?} and a password, and know one address to begin with.\n"
+         They share the mesh name {MESH:?} and a password, and bootstrap from one seed address.\n"
     ))?;
     let started = Instant::now();
     let members = join(nodes).await?;
     say(&format!(
-        "  started    {nodes} nodes, each with the password stretched, so that guessing it is slow\n\
-         \x20            and costly (Argon2id, 64 MiB a guess)"
+        "  started    {nodes} nodes, each deriving a key from the password, which makes guessing slow\n\
+         \x20            and costly (Argon2id, 64 MiB per guess)"
     ))?;
     let formed = form(&members, started).await?;
     say(&format!(
-        "  formed     {} over QUIC; both ends of each proved the password\n\
-         \x20            without showing it (CPace); ready after {}",
+        "  formed     {} over QUIC; both ends of each link proved the password\n\
+         \x20            without revealing it (CPace); ready after {}",
         shape(&members).await?,
         millis(formed)
     ))?;
@@ -120,13 +120,13 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     }
     let calm = publish(&members, Phase::Calm, CALM_MESSAGES, CALM_BYTES, clock, &progress, want).await?;
     say(&format!(
-        "  calm part  every member said {CALM_MESSAGES} lines of {CALM_BYTES} bytes, one each {} ms, in {}",
+        "  phase 1    every member published {CALM_MESSAGES} messages of {CALM_BYTES} bytes, {} ms apart, in {}",
         CALM_PAUSE.as_millis(),
         millis(calm)
     ))?;
     let busy = publish(&members, Phase::Busy, busy_messages, BUSY_BYTES, clock, &progress, want).await?;
     say(&format!(
-        "  busy part  every member published {} messages of {BUSY_BYTES} bytes at once, in {}\n",
+        "  phase 2    every member published {} messages of {BUSY_BYTES} bytes at full speed, in {}\n",
         grouped(busy_messages.into()),
         millis(busy)
     ))?;
@@ -220,11 +220,7 @@ async fn shape(members: &[Mesh]) -> Result<String, Failure> {
     for mesh in members {
         ends += mesh.stats().await?.mesh.neighbors;
     }
-    let kind = if members.len() <= FULL_MESH_MAX {
-        "everyone linked to everyone"
-    } else {
-        "everyone linked to a few"
-    };
+    let kind = if members.len() <= FULL_MESH_MAX { "fully connected" } else { "partially connected" };
     Ok(format!("{kind}, {}", links_text(ends / 2)))
 }
 
@@ -267,7 +263,7 @@ async fn publish(
                         with_causes(&error)
                     )));
                 }
-                Err(error) => return Err(Failure::runtime(format!("a publisher ended: {error}"))),
+                Err(error) => return Err(Failure::runtime(format!("a publisher task failed: {error}"))),
             }
         }
         let received = progress.received(phase);
@@ -288,9 +284,9 @@ fn report(want: &Want, verdicts: &[Verdict], stats: &[MeshStats], busy: Duration
     say(&figures.to_string())?;
     let faults: Vec<String> = verdicts.iter().flat_map(|verdict| verdict.faults.iter().cloned()).collect();
     if faults.is_empty() && verdicts.len() == want.members {
-        return say("\nEvery member got every message of all others, exactly once and in order.");
+        return say("\nEvery member received every message from all the others, exactly once and in order.");
     }
-    Err(Failure::runtime(format!("not every promise was kept:\n  {}", faults.join("\n  "))))
+    Err(Failure::runtime(format!("delivery guarantees were violated:\n  {}", faults.join("\n  "))))
 }
 
 /// Draws the progress line if stdout is a terminal.

@@ -147,7 +147,7 @@ impl Receiver {
 
     fn check(&mut self, message: &Message) {
         let Some(stamp) = payload::decode(&message.payload) else {
-            return self.fault(&format!("a message of {} was changed", message.from.short()));
+            return self.fault(&format!("a message from {} was corrupted", message.from.short()));
         };
         let expected_number = |sequence: u64| match stamp.phase {
             Phase::Calm => sequence - 1,
@@ -158,9 +158,12 @@ impl Receiver {
         let sequence = message.sequence.get();
         *last = sequence;
         if sequence != before + 1 {
-            self.fault(&format!("message {sequence} of {} came after {before}", message.from.short()));
+            self.fault(&format!("message {sequence} from {} arrived after {before}", message.from.short()));
         } else if !same_author || expected_number(sequence) != u64::from(stamp.number) {
-            self.fault(&format!("message {sequence} of {} is not what was published", message.from.short()));
+            self.fault(&format!(
+                "message {sequence} from {} is not what was published",
+                message.from.short()
+            ));
         }
         if stamp.phase == Phase::Calm {
             self.verdict.latencies.push(self.clock.since(stamp.nanos));
@@ -178,14 +181,14 @@ impl Receiver {
     fn conclude(mut self) -> Verdict {
         let others = self.want.members - 1;
         if self.authors.len() != others {
-            self.fault(&format!("heard {} of {others} others", self.authors.len()));
+            self.fault(&format!("received messages from {} of {others} other members", self.authors.len()));
         }
         let of_each = self.want.of_each();
         let short: Vec<String> = self
             .authors
             .iter()
             .filter(|(_, (last, _))| *last != of_each)
-            .map(|(node, (last, _))| format!("has {last} of {of_each} messages of {}", node.short()))
+            .map(|(node, (last, _))| format!("received {last} of {of_each} messages from {}", node.short()))
             .collect();
         for what in short {
             self.fault(&what);

@@ -70,18 +70,18 @@ impl fmt::Display for Figures {
         )?;
         writeln!(
             f,
-            "  delivered  {}, each checked for its author, its place in the order and every byte",
+            "  delivered  {}, each checked for publisher, order and content",
             grouped(self.delivered)
         )?;
         writeln!(
             f,
-            "  latency    half of the calm lines were delivered within {}, 99 of 100 within {}",
+            "  latency    median {}, 99th percentile {}, from publish to delivery in phase 1",
             millis(self.median),
             millis(self.p99)
         )?;
         writeln!(
             f,
-            "  speed      {} deliveries a second in the busy part ({:.0} MB/s), signed and encrypted,\n\
+            "  throughput {} deliveries per second in phase 2 ({:.0} MB/s), signed and encrypted,\n\
              \x20            all {} nodes sharing this machine",
             grouped(rounded(self.busy_per_second)),
             self.busy_megabytes_per_second,
@@ -89,8 +89,8 @@ impl fmt::Display for Figures {
         )?;
         writeln!(
             f,
-            "  overhead   {:.0} % of the messages on the wire were copies of ones already there, most of them\n\
-             \x20            while the nodes got to know each other; the application saw none",
+            "  overhead   {:.0} % of the messages on the wire were duplicates, most of them\n\
+             \x20            while the mesh was still converging; the application saw none",
             self.duplicate_share
         )?;
         write!(
@@ -99,7 +99,7 @@ impl fmt::Display for Figures {
             self.gaps,
             self.bad_signatures,
             grouped(self.repairs),
-            if self.repairs == 1 { "message came" } else { "messages came" }
+            if self.repairs == 1 { "message recovered" } else { "messages recovered" }
         )
     }
 }
