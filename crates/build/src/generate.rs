@@ -60,7 +60,7 @@ fn full_name(service: &Service) -> String {
 }
 
 /// Returns whether a method is one-way: it has no reply and is broadcast to every member.
-fn tells(method: &Method) -> bool {
+fn is_one_way(method: &Method) -> bool {
     method.output_proto_type == ".google.protobuf.Empty"
 }
 
@@ -86,7 +86,7 @@ fn faults(service: &Service) -> Vec<String> {
                  each message, or use `Channel::open_stream`"
             ));
         }
-        let endings: &[&str] = if tells(method) { &[""] } else { &["", "_any", "_all"] };
+        let endings: &[&str] = if is_one_way(method) { &[""] } else { &["", "_any", "_all"] };
         for function in endings.iter().map(|ending| format!("{}{ending}", method.name)) {
             if !taken.insert(function.clone()) {
                 faults.push(format!("{full}: a function `{function}` already exists: rename the method"));
@@ -154,7 +154,7 @@ impl {name}Proxy {{
 fn proxy_method(method: &Method) -> String {
     let Method { name, proto_name, output_type, comments, .. } = method;
     let (parameter, message) = parameter(method);
-    if tells(method) {
+    if is_one_way(method) {
         let docs = docs(
             comments,
             "Reaches every member; see `peerchannel::Channel::publish`.\n\n# Errors\n\
@@ -227,7 +227,7 @@ pub trait {name}Handler: ::core::marker::Sized + ::core::marker::Send + ::core::
 fn handler_method(method: &Method) -> String {
     let Method { name, input_type, output_type, comments, .. } = method;
     let parameter = if input_type == "()" { String::new() } else { format!(", message: {input_type}") };
-    let (ours, output) = if tells(method) {
+    let (ours, output) = if is_one_way(method) {
         ("Handles a call to all members. The next call waits until this one is handled.", "()".to_owned())
     } else {
         let failure = "::peerchannel::service::Failure";
@@ -253,7 +253,7 @@ fn calls(service: &Service) -> String {
         let (pattern, arguments) =
             if input_type == "()" { ("(from, ())", "from") } else { ("(from, message)", "from, message") };
         let call = format!("self.0.{name}({arguments}).await");
-        let result = if tells(method) {
+        let result = if is_one_way(method) {
             format!("{call};\nOk(())")
         } else {
             format!("Ok(::peerchannel::service::reply(&{call}?))")
@@ -261,7 +261,8 @@ fn calls(service: &Service) -> String {
         format!("\"{proto_name}\" => {{\nlet {pattern} = call.read()?;\n{result}\n}}\n")
     };
     let function = |signature: &str, tell: bool, unknown: &str| {
-        let arms: String = service.methods.iter().filter(|method| tells(method) == tell).map(arm).collect();
+        let arms: String =
+            service.methods.iter().filter(|method| is_one_way(method) == tell).map(arm).collect();
         if arms.is_empty() {
             return arms;
         }

@@ -20,7 +20,7 @@ fn generate(name: &str, proto: &str) -> Result<String, peerchannel_build::Error>
 /// Fails when the generator's output changes. If the change is intended, copy the new output over the golden
 /// file.
 #[test]
-fn the_text_of_a_service_is_the_golden_one() {
+fn generated_service_matches_golden_file() {
     let generated = generate("chat", include_str!("generated/chat.proto")).unwrap();
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/generated/chat.rs");
     if generated != fs::read_to_string(&golden).unwrap_or_default().replace("\r\n", "\n") {
@@ -31,7 +31,7 @@ fn the_text_of_a_service_is_the_golden_one() {
 }
 
 #[test]
-fn a_service_that_cannot_be_says_why() {
+fn unsupported_service_is_rejected_with_reason() {
     let check = |service: &str, expected: &[&str]| {
         let proto = format!(
             "syntax = \"proto3\"; package p; import \"google/protobuf/empty.proto\"; message M {{}}\n{service}"
