@@ -27,7 +27,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use cert::{CaArgs, CertCommand, IssueArgs, RevokeArgs};
 pub(crate) use dashboard::{DashboardArgs, TopologyArgs};
 pub(crate) use directory::{ResolverCommand, ServeArgs, Shape};
-pub(crate) use duration::{duration_text, duration_value, parse_duration, parse_size, parse_truth};
+pub(crate) use duration::{duration_text, duration_value, parse_bool, parse_duration, parse_size};
 pub(crate) use files::{ReceiveFilesArgs, SendFileArgs};
 pub(crate) use general::{General, Global};
 pub(crate) use layers::{Layer, Settings, is_switch, load, unknown_key};
@@ -365,12 +365,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn two_credentials_in_one_place_are_a_usage_fault() {
+    fn two_credentials_are_a_usage_error() {
         let parsed = Cli::try_parse_from(["peerchannel", "members", "m", "--open", "--password-file", "f"]);
         assert!(parsed.unwrap_err().to_string().contains("--password-file"));
     }

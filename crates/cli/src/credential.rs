@@ -248,13 +248,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_taken_for_a_variable_is_not_repeated() {
+    fn password_given_as_variable_name_is_not_echoed() {
         assert_eq!(variable_text("OPS_PASSWORD_2"), "the variable OPS_PASSWORD_2");
         assert_eq!(variable_text("hunter2"), "that variable");
     }
 
     #[test]
-    fn a_password_file_holds_one_line() {
+    fn password_file_must_have_exactly_one_line() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("p");
         let with = |content: &[u8]| {

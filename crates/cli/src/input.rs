@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_split_and_bounded_in_every_saved_form() {
+    fn lines_are_split_and_bounded_in_every_encoding() {
         let expected = [line("\u{1d11e}1".as_bytes()), line(b""), InputLine::TooLong, line(b"last")];
         for end in ["\n", "\r\n", "\r"] {
             let marked = ["\u{feff}\u{1d11e}1", "", "sixsix", "last"].join(end);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_pass_unchanged_and_damaged_utf16_is_an_error() {
+    fn raw_bytes_pass_through_and_invalid_utf16_fails() {
         assert_eq!(read(b"\xef\xbba\rb\n\xff\n", 64).unwrap(), [line(b"\xef\xbba\rb"), line(b"\xff")]);
         assert_eq!(read(b"a\rb\nc\rd\n", 2).unwrap(), [line(b"a\rb"), line(b"c\rd")]);
         assert_eq!(read(b"\xff", 64).unwrap(), [line(b"\xff")]);

@@ -61,7 +61,7 @@ pub(crate) fn explained(event: &MeshEvent) -> String {
 
 /// Tracks why this node has not been admitted.
 #[derive(Debug, Default)]
-pub(crate) struct KeptOut {
+pub(crate) struct RefusalTracker {
     /// Whether any peer has admitted this node. Later refusals then come from nodes outside the mesh.
     admitted: bool,
     // The time at which a permanent refusal becomes final, and its explanation.
@@ -70,7 +70,7 @@ pub(crate) struct KeptOut {
     hint: Option<String>,
 }
 
-impl KeptOut {
+impl RefusalTracker {
     /// Records an event. Returns whether it is a permanent refusal, which the caller should not report yet.
     pub(crate) fn note(&mut self, event: &MeshEvent) -> bool {
         match event {
@@ -95,7 +95,7 @@ impl KeptOut {
     }
 
     /// Waits until a permanent refusal is final, and returns its explanation.
-    pub(crate) async fn certain(&self) -> String {
+    pub(crate) async fn final_refusal(&self) -> String {
         match &self.verdict {
             Some((due, why)) => {
                 sleep_until(*due).await;
@@ -121,8 +121,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_certain_sooner_is_told_and_who_was_let_in_is_not_kept_out() {
-        let mut kept_out = KeptOut::default();
+    fn earliest_final_refusal_wins_until_admitted() {
+        let mut kept_out = RefusalTracker::default();
         assert!(!kept_out.note(&refused(Refusal::UnknownMesh)));
         assert!(kept_out.why().is_some_and(|why| why.contains("certificates, both")), "{kept_out:?}");
         assert!(kept_out.note(&refused(Refusal::Ticket(TicketRefusal::Elsewhere))));

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 /// Timeout for receiving a looped-back packet.
-pub(crate) const ECHO_TIME: Duration = Duration::from_millis(500);
+pub(crate) const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Tests UDP over 127.0.0.1.
 pub(crate) fn echo_v4() -> io::Result<()> {
@@ -30,7 +30,7 @@ pub(crate) fn advice() -> &'static str {
 /// Sends a packet from a socket to itself and waits for it.
 fn echo(address: SocketAddr) -> io::Result<()> {
     let socket = UdpSocket::bind(address)?;
-    socket.set_read_timeout(Some(ECHO_TIME))?;
+    socket.set_read_timeout(Some(ECHO_TIMEOUT))?;
     socket.send_to(b"peerchannel", socket.local_addr()?)?;
     let mut buffer = [0; 32];
     let (length, _) = socket.recv_from(&mut buffer)?;

@@ -8,10 +8,10 @@ use crate::failure::Failure;
 use crate::output::tell;
 
 /// Minimum interval between warnings. Stdout has every loss report, and the final error has their total.
-const WARNING_PAUSE: Duration = Duration::from_secs(1);
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long received messages may wait for the reader after a signal.
-pub(crate) const LAST_LINES: Duration = Duration::from_millis(200);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(crate) struct Losses {
@@ -19,14 +19,14 @@ pub(crate) struct Losses {
     incomplete: Option<IncompleteReason>,
     unprinted: bool,
     warned: Option<Instant>,
-    tells_all: bool,
+    is_unthrottled: bool,
 }
 
 impl Losses {
     /// Creates a tracker that warns of every loss without rate limiting, for output formats that omit loss
     /// reports.
-    pub(crate) fn telling_all() -> Self {
-        Self { tells_all: true, ..Self::default() }
+    pub(crate) fn unthrottled() -> Self {
+        Self { is_unthrottled: true, ..Self::default() }
     }
 
     pub(crate) fn note(&mut self, incoming: &Incoming) {
@@ -36,7 +36,7 @@ impl Losses {
             Incoming::Incomplete(report) => self.incomplete = Some(report.reason),
             _ => return,
         }
-        if self.tells_all || self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
+        if self.is_unthrottled || self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned = Some(Instant::now());
             tell(&format!("warning: {incoming}"));
         }

@@ -26,7 +26,7 @@ const HEAD_MAX: usize = 8 * 1024;
 
 /// Timeout for a request and its response. A scraper gives up after 10 s, and must not be starved by idle
 /// connections.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of concurrent requests. Further connections wait in the listen backlog.
 const REQUESTS_MAX: usize = 64;
@@ -57,19 +57,19 @@ async fn serve(address: SocketAddr) -> Result<(), Failure> {
     if address.port() == 0 {
         tell(&format!("metrics at http://{}/metrics", listener.local_addr().map_err(fault)?));
     }
-    let numbers = Numbers::default();
-    metrics::set_global_recorder(numbers.clone())
+    let registry = Registry::default();
+    metrics::set_global_recorder(registry.clone())
         .map_err(|error| Failure::runtime(format!("--metrics: {error}")))?;
     tokio::spawn(async move {
-        let room = Arc::new(Semaphore::new(REQUESTS_MAX));
-        while let Ok(place) = room.clone().acquire_owned().await {
+        let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
+        while let Ok(permit) = permits.clone().acquire_owned().await {
             match listener.accept().await {
                 Ok((stream, _)) => {
-                    let numbers = numbers.clone();
+                    let registry = registry.clone();
                     tokio::spawn(async move {
                         // Ignore errors: the client has gone or timed out.
-                        let _ = timeout(PATIENCE, answer(stream, &numbers)).await;
-                        drop(place);
+                        let _ = timeout(REQUEST_TIMEOUT, answer(stream, &registry)).await;
+                        drop(permit);
                     });
                 }
                 // Probably out of file descriptors, so back off.
@@ -83,7 +83,7 @@ async fn serve(address: SocketAddr) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn answer(mut stream: TcpStream, numbers: &Numbers) -> std::io::Result<()> {
+async fn answer(mut stream: TcpStream, registry: &Registry) -> std::io::Result<()> {
     let mut head = Vec::new();
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
         if head.len() > HEAD_MAX || stream.read_buf(&mut head).await? == 0 {
@@ -92,7 +92,7 @@ async fn answer(mut stream: TcpStream, numbers: &Numbers) -> std::io::Result<()>
     }
     // Prometheus appends the `params` of a scrape job as a query.
     let (status, body) = if matches!(head.strip_prefix(b"GET /metrics"), Some([b' ' | b'?', ..])) {
-        ("200 OK", numbers.text())
+        ("200 OK", registry.text())
     } else {
         ("404 Not Found", "GET /metrics\n".to_owned())
     };
@@ -107,7 +107,7 @@ async fn answer(mut stream: TcpStream, numbers: &Numbers) -> std::io::Result<()>
 
 /// The metrics recorder, which stores values by name and labels.
 #[derive(Debug, Clone, Default)]
-struct Numbers(Arc<Mutex<BTreeMap<String, Family>>>);
+struct Registry(Arc<Mutex<BTreeMap<String, Family>>>);
 
 /// All time series of one metric name.
 #[derive(Debug, Default)]
@@ -126,7 +126,7 @@ enum Kind {
     Gauge,
 }
 
-impl Numbers {
+impl Registry {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Family>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -164,7 +164,7 @@ impl Numbers {
     }
 }
 
-impl Recorder for Numbers {
+impl Recorder for Registry {
     fn describe_counter(&self, name: KeyName, _: Option<Unit>, about: SharedString) {
         self.describe(&name, &about);
     }
@@ -194,15 +194,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_prometheus_reads_them() {
-        let numbers = Numbers::default();
-        metrics::with_local_recorder(&numbers, || {
+    fn metrics_render_in_prometheus_text_format() {
+        let registry = Registry::default();
+        metrics::with_local_recorder(&registry, || {
             metrics::describe_counter!("c_total", "What is counted");
             metrics::counter!("c_total", "mesh" => "a \"b\"").absolute(7);
             metrics::gauge!("g").set(2.5);
         });
         let expected = "# HELP c_total What is counted\n# TYPE c_total counter\nc_total{mesh=\"a \\\"b\\\"\"} 7\n\
                         # HELP g \n# TYPE g gauge\ng 2.5\n";
-        assert_eq!(numbers.text(), expected);
+        assert_eq!(registry.text(), expected);
     }
 }

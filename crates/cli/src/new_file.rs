@@ -12,7 +12,7 @@ pub(crate) enum Readers {
     /// Readable by the owner only.
     Owner,
     /// Readable by all users with access to the folder.
-    Anybody,
+    All,
 }
 
 /// Writes a new file. Fails if it exists, unless `force` is set.

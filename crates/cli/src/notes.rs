@@ -12,7 +12,7 @@ use crate::output;
 use crate::printable::printable;
 
 /// Number of distinct notes remembered for deduplication. Older ones may be repeated.
-const TOLD_MAX: usize = 64;
+const REPORTED_MAX: usize = 64;
 
 /// Maximum number of members and of former neighbors tracked. Beyond it, a note may be missed or spurious.
 const NODES_MAX: usize = 1024;
@@ -20,21 +20,21 @@ const NODES_MAX: usize = 1024;
 /// Selects the events worth reporting, and suppresses repeats while the node retries.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    told: VecDeque<String>,
+    reported: VecDeque<String>,
     // Addresses of nodes with a different credential that were already reported. Not cleared on going online.
-    strangers: VecDeque<IpAddr>,
+    foreign_addresses: VecDeque<IpAddr>,
     online: bool,
     // Whether a peer has accepted this node's credential, so that any later mismatch is the peer's.
     admitted: bool,
     // Whether going offline has been reported.
-    missed: bool,
+    reported_offline: bool,
     // `Some` if the last neighbor to disconnect left the mesh gracefully, holding whether it had a name.
-    farewell: Option<bool>,
+    last_leaver_is_named: Option<bool>,
     // Whether it has been reported that all neighbors left. That is routine with short-lived commands, so it
     // is reported once.
-    told_left: bool,
+    reported_all_left: bool,
     // Whether a named member has been present since this node was last offline.
-    had_company: bool,
+    had_named_member: bool,
     // The current members and their names.
     present: BTreeMap<NodeId, MemberName>,
     // Addresses of neighbors, present and past.
@@ -46,10 +46,10 @@ impl Notes {
     pub(crate) fn of(&mut self, event: &MeshEvent) -> Option<String> {
         let text = match event {
             MeshEvent::Online => {
-                let again = std::mem::take(&mut self.missed);
+                let again = std::mem::take(&mut self.reported_offline);
                 (self.online, self.admitted) = (true, true);
                 // Report earlier problems again if they recur.
-                self.told.clear();
+                self.reported.clear();
                 return again.then(|| "online again".to_owned());
             }
             MeshEvent::NeighborUp { node, address } => {
@@ -59,7 +59,7 @@ impl Notes {
                 return None;
             }
             MeshEvent::MemberUp { node, name, .. } => {
-                self.had_company |= !name.as_str().is_empty();
+                self.had_named_member |= !name.as_str().is_empty();
                 if self.present.len() < NODES_MAX {
                     self.present.insert(*node, name.clone());
                 }
@@ -75,7 +75,7 @@ impl Notes {
             // Report a ban, expulsion or password change here: no other event explains why the links closed.
             MeshEvent::NeighborDown { node, reason: NeighborLoss::Disconnected(reason) } => {
                 let is_named = self.present.get(node).is_some_and(|name| !name.as_str().is_empty());
-                self.farewell = (*reason == DisconnectReason::LeavingMesh).then_some(is_named);
+                self.last_leaver_is_named = (*reason == DisconnectReason::LeavingMesh).then_some(is_named);
                 let name = self.present.get(node).filter(|name| !name.as_str().is_empty());
                 let who = name.map_or_else(|| node.short(), |name| printable(name.as_str()));
                 match reason {
@@ -91,7 +91,9 @@ impl Notes {
                     _ => return None,
                 }
             }
-            MeshEvent::TurnedAway { address, reason, .. } => return self.stranger(address.ip(), reason),
+            MeshEvent::TurnedAway { address, reason, .. } => {
+                return self.foreign_node_note(address.ip(), reason);
+            }
             // These refusals are routine. `WrongNode` is what a restarted node causes.
             MeshEvent::Refused {
                 reason:
@@ -100,24 +102,29 @@ impl Notes {
             } => return None,
             // Nothing is lost: messages that overflowed the hold-back buffer are fetched again.
             MeshEvent::Overloaded("hold-back") => return None,
-            MeshEvent::Unreachable { node, address, .. } if !self.is_missed(*node, *address) => return None,
+            MeshEvent::Unreachable { node, address, .. }
+                if !self.should_report_unreachable(*node, *address) =>
+            {
+                return None;
+            }
             MeshEvent::Refused { reason, address, .. } if self.admitted && foreign(reason).is_some() => {
-                return address.and_then(|address| self.stranger(address.ip(), reason));
+                return address.and_then(|address| self.foreign_node_note(address.ip(), reason));
             }
             MeshEvent::Refused { .. } => explained(event),
             MeshEvent::NeighborDown { .. } => {
-                self.farewell = None;
+                self.last_leaver_is_named = None;
                 return None;
             }
             MeshEvent::Offline => {
                 self.online = false;
-                let had_company = std::mem::take(&mut self.had_company) || !self.is_among_passers_by();
-                match self.farewell {
-                    Some(false) if !had_company => return None, // it was alone before, too
-                    Some(_) if std::mem::replace(&mut self.told_left, true) => return None,
+                let had_named_member =
+                    std::mem::take(&mut self.had_named_member) || !self.has_only_unnamed_members();
+                match self.last_leaver_is_named {
+                    Some(false) if !had_named_member => return None, // Only unnamed members were present.
+                    Some(_) if std::mem::replace(&mut self.reported_all_left, true) => return None,
                     _ => {}
                 }
-                self.missed = true;
+                self.reported_offline = true;
                 event.to_string()
             }
             MeshEvent::Expelled { reason: CertificateRefusal::UnknownIssuer, .. } => {
@@ -143,13 +150,13 @@ impl Notes {
         };
         // Every password change is reported, even if the text repeats.
         let is_change = matches!(event, MeshEvent::PasswordChanged { .. });
-        if self.told.contains(&text) && !is_change {
+        if self.reported.contains(&text) && !is_change {
             return None;
         }
-        if self.told.len() == TOLD_MAX {
-            self.told.pop_front();
+        if self.reported.len() == REPORTED_MAX {
+            self.reported.pop_front();
         }
-        self.told.push_back(text.clone());
+        self.reported.push_back(text.clone());
         Some(text)
     }
 
@@ -159,8 +166,8 @@ impl Notes {
         let news = self.of(event);
         match event {
             // Only short-lived commands were present, so the user was already alone.
-            MeshEvent::Offline if self.is_among_passers_by() => {
-                self.missed = false;
+            MeshEvent::Offline if self.has_only_unnamed_members() => {
+                self.reported_offline = false;
                 None
             }
             MeshEvent::MemberUp { name, .. }
@@ -182,13 +189,13 @@ impl Notes {
     }
 
     /// Returns whether all current members are unnamed.
-    fn is_among_passers_by(&self) -> bool {
+    fn has_only_unnamed_members(&self) -> bool {
         self.present.values().all(|name| name.as_str().is_empty())
     }
 
     /// Returns a note about a node with a foreign credential, once per IP address, since a node can use a new
     /// key for each attempt.
-    fn stranger(&mut self, address: IpAddr, reason: &Refusal) -> Option<String> {
+    fn foreign_node_note(&mut self, address: IpAddr, reason: &Refusal) -> Option<String> {
         let text = match (foreign(reason), reason) {
             (Some(what), _) => format!("a node at {address} has {what}"),
             (None, Refusal::Certificate { own: false, .. }) => {
@@ -196,19 +203,19 @@ impl Notes {
             }
             _ => return None,
         };
-        if self.strangers.contains(&address) {
+        if self.foreign_addresses.contains(&address) {
             return None;
         }
-        if self.strangers.len() == TOLD_MAX {
-            self.strangers.pop_front();
+        if self.foreign_addresses.len() == REPORTED_MAX {
+            self.foreign_addresses.pop_front();
         }
-        self.strangers.push_back(address);
+        self.foreign_addresses.push_back(address);
         Some(text)
     }
 
     /// Returns whether a failed dial is worth reporting. While this node is offline, every configured address
     /// is; afterwards, only named members and configured addresses that never answered are.
-    fn is_missed(&self, node: Option<NodeId>, address: Option<SocketAddr>) -> bool {
+    fn should_report_unreachable(&self, node: Option<NodeId>, address: Option<SocketAddr>) -> bool {
         match node.or_else(|| self.addresses.get(&address?).copied()) {
             Some(node) => self
                 .present
@@ -264,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_thing_is_told_once_until_online() {
+    fn repeated_note_is_suppressed_until_online() {
         let mut notes = Notes::default();
         let event = MeshEvent::ResolverFailed { resolver: "r".into(), error: "e".into() };
         assert!(notes.of(&event).is_some());
@@ -274,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_with_a_name_come_and_go_in_a_chat() {
+    fn chat_announces_only_named_members() {
         let mut notes = Notes::default();
         assert!(notes.in_chat(&up(1, "")).is_none());
         assert!(notes.in_chat(&MeshEvent::Offline).is_none());
@@ -287,39 +294,39 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_looked_in_is_not_missed() {
+    fn unnamed_member_leaving_causes_no_offline_note() {
         let gone = |reason| MeshEvent::NeighborDown { node: node(1), reason };
         let left = NeighborLoss::Disconnected(DisconnectReason::LeavingMesh);
         let lost = NeighborLoss::Lost(peerchannel::LinkLoss::TimedOut);
-        for (name, loss, is_told) in
+        for (name, loss, is_reported) in
             [("", left.clone(), false), ("", lost.clone(), true), ("ann", left, true), ("ann", lost, true)]
         {
             let mut notes = Notes::default();
             notes.of(&MeshEvent::Online);
             notes.of(&up(1, name));
             notes.of(&gone(loss.clone()));
-            assert_eq!(notes.of(&MeshEvent::Offline).is_some(), is_told, "{name:?}: {loss:?}");
-            assert_eq!(notes.of(&MeshEvent::Online).is_some(), is_told, "{name:?}: {loss:?}");
+            assert_eq!(notes.of(&MeshEvent::Offline).is_some(), is_reported, "{name:?}: {loss:?}");
+            assert_eq!(notes.of(&MeshEvent::Online).is_some(), is_reported, "{name:?}: {loss:?}");
         }
     }
 
     #[test]
-    fn that_all_have_left_is_told_once() {
+    fn all_members_leaving_is_reported_once() {
         let mut notes = Notes::default();
-        let told = (0..3).map(|_| {
+        let reported = (0..3).map(|_| {
             notes.of(&MeshEvent::Online);
             notes.of(&up(1, "ann"));
             let reason = NeighborLoss::Disconnected(DisconnectReason::LeavingMesh);
             notes.of(&MeshEvent::NeighborDown { node: node(1), reason });
-            let told = notes.of(&MeshEvent::Offline).is_some();
+            let reported = notes.of(&MeshEvent::Offline).is_some();
             notes.of(&down(1, "ann", MemberLoss::Left));
-            told
+            reported
         });
-        assert_eq!(told.collect::<Vec<_>>(), [true, false, false]);
+        assert_eq!(reported.collect::<Vec<_>>(), [true, false, false]);
     }
 
     #[test]
-    fn who_loses_members_with_a_name_is_told_whoever_left_last() {
+    fn offline_is_reported_if_a_named_member_was_present() {
         let left = |byte| MeshEvent::NeighborDown {
             node: node(byte),
             reason: NeighborLoss::Disconnected(DisconnectReason::LeavingMesh),
@@ -340,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_banned_is_told_by_whom() {
+    fn ban_and_expulsion_notes_name_the_peer() {
         let mut notes = Notes::default();
         notes.of(&up(2, "bob"));
         let reason = NeighborLoss::Disconnected(DisconnectReason::Banned);
@@ -352,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_left_and_no_passer_by_is_missed() {
+    fn unreachable_note_skips_departed_and_unnamed() {
         let mut notes = Notes::default();
         assert!(notes.of(&unreachable(Some(9), 9)).is_some(), "alone, everything matters");
         notes.of(&MeshEvent::Online);
@@ -372,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_are_told_of_once_for_each_address() {
+    fn foreign_credential_is_reported_once_per_address() {
         let mut notes = Notes::default();
         let event =
             |port, reason| MeshEvent::TurnedAway { node: node(4), address: address(port), reason, others: 0 };

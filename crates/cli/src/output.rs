@@ -31,7 +31,7 @@ pub(crate) struct Closed;
 #[derive(Debug, Clone)]
 pub(crate) struct Lines {
     queue: mpsc::Sender<(Vec<u8>, OwnedSemaphorePermit)>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     // Detects a hang-up without writing. Only the real stdout is polled.
     hung_up: fn() -> bool,
 }
@@ -46,13 +46,13 @@ impl Lines {
         Self::to(io::stdout(), stdout_hung_up)
     }
 
-    fn to(mut place: impl io::Write + Send + 'static, hung_up: fn() -> bool) -> (Self, Written) {
+    fn to(mut sink: impl io::Write + Send + 'static, hung_up: fn() -> bool) -> (Self, Written) {
         let (queue, mut lines) = mpsc::channel::<(Vec<u8>, OwnedSemaphorePermit)>(LINES_MAX);
         let (done, written) = oneshot::channel();
         std::thread::spawn(move || {
             let mut result = Ok(());
             while let Some((line, _room)) = lines.blocking_recv() {
-                result = place.write_all(&line).and_then(|()| place.flush());
+                result = sink.write_all(&line).and_then(|()| sink.flush());
                 if result.is_err() {
                     break;
                 }
@@ -60,7 +60,7 @@ impl Lines {
             // The receiver is gone if the command exited without waiting.
             let _ = done.send(result);
         });
-        (Self { queue, room: Arc::new(Semaphore::new(BYTES_MAX as usize)), hung_up }, Written(written))
+        (Self { queue, capacity: Arc::new(Semaphore::new(BYTES_MAX as usize)), hung_up }, Written(written))
     }
 
     /// Queues a line, waiting while the queue is full. If the future is dropped while waiting, the line is
@@ -73,14 +73,14 @@ impl Lines {
     /// Like [`line`](Self::line), with exactly these bytes.
     pub(crate) async fn bytes(&self, bytes: Vec<u8>) -> Result<(), Closed> {
         let size = u32::try_from(bytes.len()).unwrap_or(BYTES_MAX).min(BYTES_MAX);
-        let room = self.room.clone().acquire_many_owned(size).await.map_err(|_| Closed)?;
-        self.queue.send((bytes, room)).await.map_err(|_| Closed)
+        let capacity = self.capacity.clone().acquire_many_owned(size).await.map_err(|_| Closed)?;
+        self.queue.send((bytes, capacity)).await.map_err(|_| Closed)
     }
 
     /// Waits until everything that was queued before is written.
     pub(crate) async fn flushed(&self) -> Result<(), Closed> {
         // A line releases its permits when it is written, or dropped with the queue.
-        let _all = self.room.acquire_many(BYTES_MAX).await.map_err(|_| Closed)?;
+        let _all = self.capacity.acquire_many(BYTES_MAX).await.map_err(|_| Closed)?;
         if self.queue.is_closed() { Err(Closed) } else { Ok(()) }
     }
 
@@ -156,9 +156,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Place(Arc<Mutex<Vec<u8>>>);
+    struct Sink(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Place {
+    impl io::Write for Sink {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().map_err(|_| io::Error::other("poisoned"))?.extend_from_slice(bytes);
             Ok(bytes.len())
@@ -182,22 +182,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_are_written_in_order_before_the_end() {
-        let place = Place::default();
-        let (lines, written) = Lines::to(place.clone(), || false);
+    async fn lines_are_written_in_order_before_exit() {
+        let sink = Sink::default();
+        let (lines, written) = Lines::to(sink.clone(), || false);
         for number in 0..5000 {
             lines.line(number.to_string()).await.unwrap();
         }
         lines.flushed().await.unwrap();
-        assert!(place.0.lock().unwrap().ends_with(b"4999\n"));
+        assert!(sink.0.lock().unwrap().ends_with(b"4999\n"));
         drop(lines);
         written.wait().await.unwrap();
-        let text = String::from_utf8(place.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(sink.0.lock().unwrap().clone()).unwrap();
         assert!(text.lines().map(|line| line.parse::<u32>().unwrap()).eq(0..5000));
     }
 
     #[tokio::test]
-    async fn a_reader_that_is_gone_is_noticed() {
+    async fn broken_pipe_is_detected_on_write() {
         let (lines, _written) = Lines::to(Broken, || false);
         let _ = lines.line("x".into()).await;
         lines.closed().await;
@@ -206,8 +206,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_is_gone_is_noticed_without_writing() {
-        let (lines, _written) = Lines::to(Place::default(), || true);
+    async fn hang_up_is_detected_without_writing() {
+        let (lines, _written) = Lines::to(Sink::default(), || true);
         lines.closed().await;
     }
 }

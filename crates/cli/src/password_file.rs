@@ -13,14 +13,14 @@ use crate::credential;
 use crate::failure::with_causes;
 
 /// Interval between checks of the file, the same as for certificate files.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Default time for which the previous password is still accepted: long enough to distribute the new file to
 /// all machines.
 pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
 /// Number of consecutive checks that must find the file missing before a warning.
-const MISSING_TOLD: u32 = 3;
+const MISSING_CHECKS_MAX: u32 = 3;
 
 /// Period in which rewriting the same password counts as part of one change, since tools may write a file
 /// twice.
@@ -65,15 +65,15 @@ impl PasswordFile {
 
     /// Polls the file and applies password changes until the node leaves the mesh.
     pub(crate) async fn follow(mut self, mesh: Mesh) {
-        // `may_pass` marks a transient read or allocation failure, which is retried even if the file is
+        // `is_transient` marks a transient read or allocation failure, which is retried even if the file is
         // unchanged.
-        let (mut may_pass, mut missing) = (false, 0_u32);
+        let (mut is_transient, mut missing) = (false, 0_u32);
         loop {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             // The file may be missing briefly while it is being replaced.
             let Ok(facts) = std::fs::metadata(&self.path) else {
                 missing += 1;
-                if missing == MISSING_TOLD {
+                if missing == MISSING_CHECKS_MAX {
                     let path = self.path.display();
                     tracing::warn!("password file {path} is missing; the previous password stays in effect");
                 }
@@ -81,25 +81,25 @@ impl PasswordFile {
             };
             missing = 0;
             let seen = std::mem::replace(&mut self.stamp, stamp(&facts));
-            if seen == self.stamp && !(may_pass && std::fs::File::open(&self.path).is_ok()) {
+            if seen == self.stamp && !(is_transient && std::fs::File::open(&self.path).is_ok()) {
                 continue;
             }
-            let told = std::mem::take(&mut may_pass);
+            let reported = std::mem::take(&mut is_transient);
             let error = match credential::read("--password-file", &self.path) {
                 Err(failure) => {
-                    may_pass = std::fs::File::open(&self.path).is_err();
+                    is_transient = std::fs::File::open(&self.path).is_err();
                     failure.to_string()
                 }
                 Ok(password) => match self.change(&mesh, password, is_written(&seen, &self.stamp)).await {
                     Ok(()) => continue,
                     Err(ChangePasswordError::Left(_)) => return,
                     Err(error) => {
-                        may_pass = matches!(error, ChangePasswordError::Stretch(_));
+                        is_transient = matches!(error, ChangePasswordError::Stretch(_));
                         format!("password file {}: {}", self.path.display(), with_causes(&error))
                     }
                 },
             };
-            if !(told && may_pass) {
+            if !(reported && is_transient) {
                 tracing::warn!("{error}; the previous password stays in effect");
             }
         }

@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_cannot_paint_or_forge() {
+    fn control_characters_are_escaped() {
         assert_eq!(printable("grüß 日本"), "grüß 日本");
         assert_eq!(printable("a\tb"), "a\\tb", "columns stay");
         assert_eq!(printable("\u{1b}[2J\nbob: x\u{202e}"), "\\u{1b}[2J\\nbob: x\\u{202e}");

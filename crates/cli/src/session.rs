@@ -21,7 +21,7 @@ use crate::tuning;
 
 /// How long a join may take before a progress note is printed. Password key derivation is the usual cause:
 /// half a second, and many times that in a debug build.
-const SILENT_TIME: Duration = Duration::from_millis(1500);
+const SLOW_JOIN_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Validates `--channel`. Call this before joining, so that a typo does not make a member join and leave.
 pub(crate) fn channel_name(text: &str) -> Result<ChannelName, Failure> {
@@ -107,7 +107,7 @@ async fn join_with(
     };
     let join = prepare(mesh, options, stop).await?.role(role);
     let slow = async {
-        sleep(SILENT_TIME).await;
+        sleep(SLOW_JOIN_NOTICE_DELAY).await;
         tell(slow_step);
         std::future::pending::<()>().await;
     };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use peerchannel::Config;
 
-use crate::args::{duration_value, parse_duration, parse_size, parse_truth, unknown_key};
+use crate::args::{duration_value, parse_bool, parse_duration, parse_size, unknown_key};
 
 /// A tunable parameter of the library's configuration.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl Key {
                     .map_err(|_| format!("{size} is too large for this platform"))
             }),
             Switch(_) => {
-                parse_truth(text).map(Value::Switch).ok_or_else(|| "expected true or false".to_owned())
+                parse_bool(text).map(Value::Switch).ok_or_else(|| "expected true or false".to_owned())
             }
             Time(_) => parse_duration(text).map(Value::Time),
         }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_set_makes_room_for_what_was() {
+    fn defaults_adjust_to_explicit_values() {
         assert!(applied("").mesh.trees && !applied("trees=false").mesh.trees);
         for text in [
             "max_message=20000000",
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_is_never_changed() {
+    fn explicit_values_are_never_adjusted() {
         let check = |text: &str, part: &str| {
             let error = applied(text).validate().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_item_says_what_was_expected() {
+    fn invalid_tuning_error_shows_expected_syntax() {
         let check = |text: &str, part: &str| {
             let error = text.parse::<Tuned>().unwrap_err();
             assert!(error.contains(part), "{text}: {error}");
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_of_a_key_is_what_sets_it() {
+    fn default_values_round_trip() {
         for key in KEYS {
             let text = key.value(&Config::default()).to_string();
             let tuned = format!("{}={}", key.name, text.trim_matches('"'));
@@ -268,7 +268,7 @@ mod tests {
 
     /// Every field of the library's `Config` is either a tuning key or an option.
     #[test]
-    fn every_setting_of_the_library_can_be_set() {
+    fn every_config_field_is_settable() {
         let options = [
             "mesh",
             "neighbors_low",

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_became_of_the_receiver_explains_why_it_was_not_reached() {
+    fn recipient_status_explains_unreachable_error() {
         let unreachable = DirectError::Failed(DirectFailure::Unreachable);
         let word = |status, suspended| explain(&unreachable, Some((status, suspended))).0;
         assert_eq!(word(MemberStatus::Alive, true), "suspended");

@@ -7,20 +7,20 @@ use tokio::time::timeout;
 
 use crate::args::duration_text;
 use crate::failure::Failure;
-use crate::kept_out::KeptOut;
+use crate::kept_out::RefusalTracker;
 use crate::notes::Notes;
 use crate::session::hint;
 
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
 /// is found within `alone_timeout`; `None` waits indefinitely.
-pub(crate) async fn watch(mesh: &Mesh, mut events: Events, patience: Option<Duration>) -> Failure {
-    let (mut notes, mut kept_out) = (Notes::default(), KeptOut::default());
+pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option<Duration>) -> Failure {
+    let (mut notes, mut kept_out) = (Notes::default(), RefusalTracker::default());
     let alone = async {
-        let Some(patience) = patience else { return std::future::pending().await };
-        if timeout(patience, mesh.wait_online()).await.is_ok() {
+        let Some(alone_timeout) = alone_timeout else { return std::future::pending().await };
+        if timeout(alone_timeout, mesh.wait_online()).await.is_ok() {
             std::future::pending::<()>().await;
         }
-        patience
+        alone_timeout
     };
     tokio::pin!(alone);
     loop {
@@ -34,8 +34,8 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, patience: Option<Dura
                     }
                 }
             },
-            why = kept_out.certain(), if !mesh.is_online() => return Failure::runtime(why),
-            waited = &mut alone => return nobody(mesh, waited, kept_out.why()).await,
+            why = kept_out.final_refusal(), if !mesh.is_online() => return Failure::runtime(why),
+            waited = &mut alone => return no_member_failure(mesh, waited, kept_out.why()).await,
         }
     }
 }
@@ -52,7 +52,7 @@ pub(crate) async fn still_alone(mesh: &Mesh) {
 }
 
 /// Builds the failure for a command that found no member, including any known cause.
-pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> Failure {
+pub(crate) async fn no_member_failure(mesh: &Mesh, waited: Duration, why: Option<&str>) -> Failure {
     let doctor = hint::command("doctor", mesh.mesh_name());
     let why = why.map_or_else(
         || {
@@ -63,14 +63,14 @@ pub(crate) async fn nobody(mesh: &Mesh, waited: Duration, why: Option<&str>) -> 
         },
         |why| format!("{why}."),
     );
-    Failure::runtime(format!("{}. {why} Run `{doctor}` to diagnose", nobody_text(mesh, waited).await))
+    Failure::runtime(format!("{}. {why} Run `{doctor}` to diagnose", no_member_text(mesh, waited).await))
 }
 
 /// Returns a message saying that no member was found, with the resolvers that were asked.
-pub(crate) async fn nobody_text(mesh: &Mesh, waited: Duration) -> String {
+pub(crate) async fn no_member_text(mesh: &Mesh, waited: Duration) -> String {
     let resolvers = mesh.status().await.map(|status| status.resolvers).unwrap_or_default();
     let (name, waited) = (mesh.mesh_name().as_str(), duration_text(waited));
-    if resolvers.iter().all(looks_for_nobody) {
+    if resolvers.iter().all(is_discovery_disabled) {
         return format!(
             "no member of the mesh {name:?} connected within {waited}; --resolver none disables discovery"
         );
@@ -87,6 +87,6 @@ pub(crate) async fn nobody_text(mesh: &Mesh, waited: Duration) -> String {
 }
 
 /// Returns whether a resolver is `none`, which disables discovery.
-pub(crate) fn looks_for_nobody(resolver: &ResolverInfo) -> bool {
+pub(crate) fn is_discovery_disabled(resolver: &ResolverInfo) -> bool {
     resolver.resolver == "none"
 }

@@ -74,7 +74,7 @@ pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a boolean from an environment variable or a configuration file.
-pub(crate) fn parse_truth(text: &str) -> Option<bool> {
+pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "1" | "true" | "yes" | "on" => Some(true),
         "0" | "false" | "no" | "off" => Some(false),
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registration_lives_a_second_to_a_day() {
+    fn lease_must_be_one_second_to_one_day() {
         for good in ["1s", "10m", "24h"] {
             assert!(parse_lease(good).is_ok(), "{good}");
         }
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_written_as_people_say_them() {
+    fn duration_text_is_human_readable() {
         let check = |ms, text: &str| assert_eq!(duration_text(Duration::from_millis(ms)), text);
         check(0, "0s");
         check(250, "250ms");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_people_write_them() {
+    fn durations_parse_with_optional_unit() {
         let check = |text: &str, ms: u64| assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)));
         check("30", 30_000);
         check("30s", 30_000);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn released_spellings_keep_their_meaning() {
+    fn released_duration_syntax_still_parses() {
         let check =
             |text: &str, ms| assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         check(".5s", 500);

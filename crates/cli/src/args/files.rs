@@ -107,7 +107,7 @@ mod tests {
     use crate::args::{Cli, Command};
 
     #[test]
-    fn send_file_takes_options_before_between_and_after_its_operands() {
+    fn send_file_accepts_options_in_any_position() {
         let parse = |line: &str| {
             let cli = Cli::try_parse_from(format!("peerchannel send-file {line}").split(' '))?;
             let Command::SendFile(args) = cli.command else { panic!("another command") };

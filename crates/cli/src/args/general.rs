@@ -29,12 +29,12 @@ pub(crate) struct General {
     #[arg(long, value_name = "FILTER", global = true, help_heading = GENERAL)]
     pub(crate) log: Option<String>,
     /// Serve Prometheus metrics at http://ADDR:PORT/metrics; ADDR defaults to 127.0.0.1
-    #[arg(long, value_name = "[ADDR:]PORT", global = true, help_heading = GENERAL, value_parser = parse_place)]
+    #[arg(long, value_name = "[ADDR:]PORT", global = true, help_heading = GENERAL, value_parser = parse_metrics_address)]
     pub(crate) metrics: Option<SocketAddr>,
 }
 
 /// Parses `ADDRESS:PORT`, or a bare port on the loopback address.
-fn parse_place(text: &str) -> Result<SocketAddr, String> {
+fn parse_metrics_address(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim().parse().map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     port.or_else(|_| parse_address(text))
         .map_err(|_| "expected PORT or ADDRESS:PORT, such as 9464".to_owned())

@@ -13,8 +13,8 @@ use peerchannel::Text;
 use serde::Serialize;
 use toml::{Table, Value};
 
-use super::paths::{expand_home, look_beside};
-use super::{General, Global, MeshOptions, parse_truth};
+use super::paths::{expand_home, resolve_beside_config};
+use super::{General, Global, MeshOptions, parse_bool};
 use crate::failure::Failure;
 use crate::tuning::{KEYS, Tuned};
 
@@ -54,7 +54,7 @@ impl Settings {
     }
 
     /// Returns the name and options of each source, highest precedence first.
-    pub(crate) fn places(&self, options: MeshOptions) -> [(&'static str, Layer); 3] {
+    pub(crate) fn sources(&self, options: MeshOptions) -> [(&'static str, Layer); 3] {
         [
             ("command line", Layer { general: self.flags.clone(), mesh: options }),
             ("variable", self.variables.clone()),
@@ -99,7 +99,7 @@ fn from_variables(variable: impl Fn(&str) -> Option<OsString>) -> Result<Layer, 
             _ if is_switch(argument) => flag(
                 argument,
                 option,
-                value.to_str().and_then(parse_truth).ok_or_else(|| {
+                value.to_str().and_then(parse_bool).ok_or_else(|| {
                     Failure::usage(format!("{name}={}: use 1 or 0, true or false", value.display()))
                 })?,
             ),
@@ -121,7 +121,7 @@ fn from_file(path: &Path) -> Result<Layer, Failure> {
     let text = std::fs::File::open(path).and_then(|file| Text::read(file, FILE_BYTES_MAX));
     let text = text.map_err(|error| fault(format!("cannot read it: {error}")))?;
     let mut layer = parse_file(text.as_str()).map_err(fault)?;
-    layer.mesh.paths_mut().for_each(|named| look_beside(path, named));
+    layer.mesh.paths_mut().for_each(|named| resolve_beside_config(path, named));
     Ok(layer)
 }
 
@@ -226,13 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn the_database_of_a_directory_is_not_taken_for_a_message_store() {
+    fn store_variable_does_not_set_message_store() {
         let store = |name| variables(&[(name, "postgres://db/directory")]).unwrap().mesh.store;
         assert!(store("PEERCHANNEL_STORE").is_none() && store("PEERCHANNEL_MESSAGE_STORE").is_some());
     }
 
     #[test]
-    fn variables_mean_what_the_options_mean() {
+    fn variables_parse_like_options() {
         let layer = variables(&[
             ("PEERCHANNEL_NAME", "ann"),
             ("PEERCHANNEL_OPEN", "1"),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_variable_is_named_with_its_value() {
+    fn invalid_variable_error_shows_name_and_value() {
         let text = variables(&[("PEERCHANNEL_LISTEN", "port 7")]).unwrap_err().to_string();
         assert!(text.contains("PEERCHANNEL_LISTEN") && text.contains("port 7"), "{text}");
         let text = variables(&[("PEERCHANNEL_ECHO", "maybe")]).unwrap_err().to_string();
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_sets_options_and_tuning() {
+    fn config_file_sets_options_and_tuning() {
         let text = "name = \"ann\"\nresolver = [\"lan\"]\nmin_neighbors = 2\necho = true\n\
                     [tuning]\nmax_message = 1000\n";
         let layer = parse_file(text).unwrap();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_says_which_key_and_which_was_meant() {
+    fn config_file_errors_name_key_and_suggest_fix() {
         for (text, part) in [
             ("nmae = \"x\"", "unknown key \"nmae\": did you mean name?"),
             ("passwordfile = \"x\"", "did you mean password-file?"),

@@ -13,7 +13,7 @@ use serde::{Serialize, Serializer};
 
 use super::paths::path;
 use super::store::{ArchiveId, Keep};
-use super::{duration_value, parse_truth};
+use super::{duration_value, parse_bool};
 use crate::tuning::Tuned;
 
 const MESH: &str = "Mesh options";
@@ -142,7 +142,7 @@ pub(crate) struct MeshOptions {
     /// Set an advanced parameter (repeatable), such as max_message=65536; `peerchannel config default` lists
     /// them
     #[arg(long, value_name = "KEY=VALUE", help_heading = MESH)]
-    #[serde(skip)] // A table of its own.
+    #[serde(skip)] // Printed separately as `[tuning]`.
     pub(crate) tuning: Vec<Tuned>,
 }
 
@@ -177,7 +177,7 @@ impl From<Congestion> for CongestionControl {
 
 /// Parses the value of a switch, which lets a higher-precedence source turn it off again.
 fn parse_switch(text: &str) -> Result<bool, String> {
-    parse_truth(text).ok_or_else(|| "expected true or false".to_owned())
+    parse_bool(text).ok_or_else(|| "expected true or false".to_owned())
 }
 
 fn parse_preset(text: &str) -> Result<Preset, String> {
@@ -369,7 +369,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_replaces_any_other_of_less_weight() {
+    fn credential_overrides_lower_layer_credential() {
         let upper = MeshOptions { open: true, ..MeshOptions::default() };
         let lower =
             MeshOptions { password_env: Some("V".into()), echo: Some(true), ..MeshOptions::default() };
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_a_certificate_may_be_named_in_different_places() {
+    fn certificate_files_merge_across_layers() {
         let upper = MeshOptions { cert: Some("ann.pem".into()), ..MeshOptions::default() };
         let lower = MeshOptions {
             ca: Some("ca.pem".into()),
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_and_a_certificate_of_one_layer_both_apply() {
+    fn password_and_certificate_in_one_layer_both_apply() {
         let file = MeshOptions {
             ca: Some("ca.pem".into()),
             password_env: Some("V".into()),
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn features_are_named_and_an_unknown_one_is_an_error() {
+    fn features_parse_by_name_and_reject_unknown() {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_replaces_the_whole_list() {
+    fn list_option_replaces_lower_layer_list() {
         let one = |uri: &str| MeshOptions { resolver: vec![uri.into()], ..MeshOptions::default() };
         assert_eq!(one("lan").over(one("static:h:1")).resolver, ["lan"]);
         assert_eq!(MeshOptions::default().over(one("lan")).resolver, ["lan"]);

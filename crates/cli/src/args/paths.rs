@@ -18,7 +18,7 @@ pub(super) fn expand_home(path: PathBuf) -> PathBuf {
 }
 
 /// Resolves a relative path against the configuration file's folder if it exists only there.
-pub(super) fn look_beside(config: &Path, path: &mut PathBuf) {
+pub(super) fn resolve_beside_config(config: &Path, path: &mut PathBuf) {
     let beside = config.with_file_name(&path);
     if !path.exists() && beside.exists() {
         *path = beside;

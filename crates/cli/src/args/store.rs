@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_is_a_pattern_and_its_limits() {
+    fn keep_rule_parses_pattern_and_limits() {
         let check = |text: &str, pattern: &str, limits| {
             let keep: Keep = text.parse().unwrap();
             assert_eq!((keep.pattern.as_str(), keep.limits), (pattern, limits));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_rule_says_what_is_expected() {
+    fn invalid_keep_rule_error_shows_expected_syntax() {
         for (text, advice) in [
             ("a,size=1GB", "use bytes=SIZE or age=TIME"),
             ("a,age=soon", "expected an age"),

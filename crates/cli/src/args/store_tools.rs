@@ -27,7 +27,7 @@ pub(crate) enum StoreCommand {
     Verify {
         #[command(flatten)]
         store: StoreTarget,
-        /// Accept the loss of records that cannot be identified, so that readers are no longer told of it
+        /// Accept the loss of records that cannot be identified, so that it is no longer reported to readers
         #[arg(long)]
         acknowledge: bool,
     },

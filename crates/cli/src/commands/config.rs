@@ -50,7 +50,7 @@ fn default_text() -> Result<String, Failure> {
         for argument in arguments().filter(|argument| argument.get_help_heading() == Some(heading)) {
             let key = argument.get_long().unwrap_or_default();
             if key == "tuning" {
-                continue; // The table at the end.
+                continue; // Printed as a table at the end.
             }
             let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
             let value = defaults.get(key).cloned().unwrap_or_else(|| sample(argument));
@@ -90,35 +90,35 @@ fn comment(text: &str) -> String {
 
 /// Returns the effective configuration, with the source of each value.
 fn shown(options: MeshOptions, settings: &Settings) -> Result<String, Failure> {
-    let places = settings.places(options.clone());
-    let mut said = Vec::new();
-    for (place, layer) in &places {
-        said.push((*place, table(layer)?));
+    let sources = settings.sources(options.clone());
+    let mut tables = Vec::new();
+    for (source, layer) in &sources {
+        tables.push((*source, table(layer)?));
     }
     let complete = settings.complete(options);
     let config = session::checked_config(&complete)?;
     let counts = Layer { general: settings.general.clone(), mesh: complete };
     let mut text = String::new();
     for (key, value) in table(&with_defaults(counts, &config))? {
-        let place = said.iter().find(|(_, table)| table.get(&key) == Some(&value));
-        text += &line(&key, &value.to_string(), place.map_or("default", |(place, _)| *place));
+        let source = tables.iter().find(|(_, table)| table.get(&key) == Some(&value));
+        text += &line(&key, &value.to_string(), source.map_or("default", |(source, _)| *source));
     }
     text += "\n[tuning]\n";
     for key in KEYS {
         let value = key.value(&config);
         let sets = |layer: &Layer| layer.mesh.tuning.iter().any(|tuned| tuned.name == key.name);
-        let place = match places.iter().find(|(_, layer)| sets(layer)) {
-            Some((place, _)) => *place,
+        let source = match sources.iter().find(|(_, layer)| sets(layer)) {
+            Some((source, _)) => *source,
             None if value == key.value(&Config::default()) => "default",
             None => "derived from other values",
         };
-        text += &line(key.name, &value.to_string(), place);
+        text += &line(key.name, &value.to_string(), source);
     }
     Ok(text)
 }
 
-fn line(key: &str, value: &str, place: &str) -> String {
-    format!("{:<40} # {place}\n", format!("{key} = {value}"))
+fn line(key: &str, value: &str, source: &str) -> String {
+    format!("{:<40} # {source}\n", format!("{key} = {value}"))
 }
 
 fn with_defaults(layer: Layer, config: &Config) -> Layer {
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_documented_file_is_the_printed_one() {
+    fn documented_template_matches_config_default() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
         let documented = std::fs::read_to_string(path).unwrap();
         let block = format!("```toml\n{}\n```\n", default_text().unwrap().trim_end());

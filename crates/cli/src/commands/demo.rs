@@ -17,7 +17,7 @@ use peerchannel::{Mesh, MeshStats, Node};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
 
-use self::checks::{Progress, Receiver, Verdict, Want};
+use self::checks::{Progress, Receiver, Verdict, Workload};
 use self::figures::{Figures, grouped, millis};
 use self::payload::{Clock, Phase};
 use crate::args::{DEMO_NODES_MAX, DemoArgs};
@@ -35,10 +35,10 @@ const TIME_PER_NODE: Duration = Duration::from_secs(1);
 
 /// Total message copies on all links in the load phase, unless `--messages` is given: what two cores flood in
 /// about a second.
-const BUSY_COPIES: usize = 112_000;
+const LOAD_COPIES: usize = 112_000;
 
 /// Upper bound on the default number of messages per member in the load phase.
-const BUSY_MESSAGES_MAX: usize = 250;
+const LOAD_MESSAGES_MAX: usize = 250;
 
 /// The mesh's name.
 const MESH: &str = "demo";
@@ -47,19 +47,19 @@ const MESH: &str = "demo";
 const CHANNEL: &str = "demo";
 
 /// Messages that each member publishes in the latency phase.
-const CALM_MESSAGES: u32 = 20;
+const LATENCY_MESSAGES: u32 = 20;
 
 /// Interval between a member's messages in the latency phase.
-const CALM_PAUSE: Duration = Duration::from_millis(25);
+const LATENCY_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Message size in the latency phase, in bytes: a chat line.
-const CALM_BYTES: usize = 64;
+const LATENCY_BYTES: usize = 64;
 
 /// Message size in the load phase, in bytes.
-const BUSY_BYTES: usize = 1024;
+const LOAD_BYTES: usize = 1024;
 
 /// Interval between redraws of the progress line.
-const LIVE_PAUSE: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Names of the first members. Further members are numbered.
 const NAMES: [&str; 12] =
@@ -110,25 +110,28 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     ))?;
 
     let clock = Clock::start();
-    let busy_messages = args.messages.unwrap_or_else(|| busy_messages(nodes));
-    let want = Want { members: nodes, calm: CALM_MESSAGES, busy: busy_messages };
+    let load_messages = args.messages.unwrap_or_else(|| load_messages(nodes));
+    let workload = Workload { members: nodes, latency: LATENCY_MESSAGES, load: load_messages };
     let progress = Progress::default();
     let mut receivers = JoinSet::new();
     for (index, mesh) in members.iter().enumerate() {
-        let receiver = Receiver::new(index, mesh.channel(CHANNEL).subscribe(), want, clock, progress.clone());
+        let receiver =
+            Receiver::new(index, mesh.channel(CHANNEL).subscribe(), workload, clock, progress.clone());
         receivers.spawn(receiver.run());
     }
-    let calm = publish(&members, Phase::Calm, CALM_MESSAGES, CALM_BYTES, clock, &progress, want).await?;
+    let latency =
+        publish(&members, Phase::Latency, LATENCY_MESSAGES, LATENCY_BYTES, clock, &progress, workload)
+            .await?;
     say(&format!(
-        "  phase 1    every member published {CALM_MESSAGES} messages of {CALM_BYTES} bytes, {} ms apart, in {}",
-        CALM_PAUSE.as_millis(),
-        millis(calm)
+        "  phase 1    every member published {LATENCY_MESSAGES} messages of {LATENCY_BYTES} bytes, {} ms apart, in {}",
+        LATENCY_INTERVAL.as_millis(),
+        millis(latency)
     ))?;
-    let busy = publish(&members, Phase::Busy, busy_messages, BUSY_BYTES, clock, &progress, want).await?;
+    let load = publish(&members, Phase::Load, load_messages, LOAD_BYTES, clock, &progress, workload).await?;
     say(&format!(
-        "  phase 2    every member published {} messages of {BUSY_BYTES} bytes at full speed, in {}\n",
-        grouped(busy_messages.into()),
-        millis(busy)
+        "  phase 2    every member published {} messages of {LOAD_BYTES} bytes at full speed, in {}\n",
+        grouped(load_messages.into()),
+        millis(load)
     ))?;
 
     // Wait briefly, so that a duplicate still in flight is caught by the check.
@@ -144,14 +147,14 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
         leaving.spawn(async move { mesh.leave().await });
     }
     leaving.join_all().await;
-    report(&want, &verdicts, &stats, busy)
+    report(&workload, &verdicts, &stats, load)
 }
 
 /// Returns the default number of messages per member in the load phase, given that a flooded message crosses
 /// every link about once.
-fn busy_messages(nodes: usize) -> u32 {
+fn load_messages(nodes: usize) -> u32 {
     let links = if nodes <= FULL_MESH_MAX { nodes * (nodes - 1) / 2 } else { nodes * 5 };
-    let messages = (BUSY_COPIES / (nodes * links * 2).max(1)).clamp(1, BUSY_MESSAGES_MAX);
+    let messages = (LOAD_COPIES / (nodes * links * 2).max(1)).clamp(1, LOAD_MESSAGES_MAX);
     u32::try_from(messages).unwrap_or(u32::MAX)
 }
 
@@ -236,7 +239,7 @@ async fn publish(
     bytes: usize,
     clock: Clock,
     progress: &Progress,
-    want: Want,
+    workload: Workload,
 ) -> Result<Duration, Failure> {
     let began = Instant::now();
     let mut publishers = JoinSet::new();
@@ -245,14 +248,14 @@ async fn publish(
         publishers.spawn(async move {
             for number in 0..messages {
                 channel.publish(payload::encode(phase, index, number, clock, bytes)).await?;
-                if phase == Phase::Calm {
-                    sleep(CALM_PAUSE).await;
+                if phase == Phase::Latency {
+                    sleep(LATENCY_INTERVAL).await;
                 }
             }
             Ok::<(), peerchannel::PublishError>(())
         });
     }
-    let expected = want.deliveries(phase);
+    let expected = workload.deliveries(phase);
     loop {
         while let Some(published) = publishers.try_join_next() {
             match published {
@@ -274,16 +277,21 @@ async fn publish(
         live(&format!("{} of {} deliveries checked", grouped(received), grouped(expected)));
         tokio::select! {
             () = progress.reached(phase, expected) => {}
-            () = sleep(LIVE_PAUSE) => {}
+            () = sleep(PROGRESS_INTERVAL) => {}
         }
     }
 }
 
-fn report(want: &Want, verdicts: &[Verdict], stats: &[MeshStats], busy: Duration) -> Result<(), Failure> {
-    let figures = Figures::new(want, verdicts, stats, busy, BUSY_BYTES);
+fn report(
+    workload: &Workload,
+    verdicts: &[Verdict],
+    stats: &[MeshStats],
+    load: Duration,
+) -> Result<(), Failure> {
+    let figures = Figures::new(workload, verdicts, stats, load, LOAD_BYTES);
     say(&figures.to_string())?;
     let faults: Vec<String> = verdicts.iter().flat_map(|verdict| verdict.faults.iter().cloned()).collect();
-    if faults.is_empty() && verdicts.len() == want.members {
+    if faults.is_empty() && verdicts.len() == workload.members {
         return say("\nEvery member received every message from all the others, exactly once and in order.");
     }
     Err(Failure::runtime(format!("delivery guarantees were violated:\n  {}", faults.join("\n  "))))

@@ -17,10 +17,10 @@ use crate::session;
 use crate::signals::Stop;
 
 /// Default lifetime of an admitting ticket.
-const ADMITS_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How long to wait for the last newcomer to become a neighbor, which is how it learns of the other members.
-const ARRIVAL: Duration = Duration::from_secs(5);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Joins briefly, so that the ticket names live nodes, and then creates or revokes the ticket.
 pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -39,7 +39,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
         // holders would be left without peers.
         look::found(&mesh, args.timeout).await?;
         if let Some(uses) = args.uses {
-            return let_in(&mesh, events, lifetime.unwrap_or(ADMITS_FOR), uses, out).await;
+            return admit_newcomers(&mesh, events, lifetime.unwrap_or(ADMIT_LIFETIME), uses, out).await;
         }
         match revoked {
             Some(ticket) => {
@@ -47,10 +47,11 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
                 tell("the ticket is revoked: online members no longer accept it");
                 Ok(())
             }
-            None if args.admit => {
-                give(&mesh.admit_by_ticket(lifetime.unwrap_or(ADMITS_FOR), None).await.map_err(fault)?, out)
-            }
-            None => give(&mesh.invite(lifetime).await.map_err(fault)?, out),
+            None if args.admit => output_ticket(
+                &mesh.admit_by_ticket(lifetime.unwrap_or(ADMIT_LIFETIME), None).await.map_err(fault)?,
+                out,
+            ),
+            None => output_ticket(&mesh.invite(lifetime).await.map_err(fault)?, out),
         }
     };
     let result = tokio::select! {
@@ -62,7 +63,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
 }
 
 /// Issues a limited-use ticket that only this process accepts, and runs until it is used up.
-async fn let_in(
+async fn admit_newcomers(
     mesh: &Mesh,
     mut events: Events,
     lifetime: Duration,
@@ -77,7 +78,7 @@ async fn let_in(
              ticket: use --admit, a directory service, or a publicly reachable machine",
         );
     }
-    give(&mesh.admit_by_ticket(lifetime, Some(uses)).await.map_err(fault)?, out)?;
+    output_ticket(&mesh.admit_by_ticket(lifetime, Some(uses)).await.map_err(fault)?, out)?;
     tell(&format!(
         "note: waiting for {uses} to join; the ticket is valid only while this command runs (Ctrl-C ends it)"
     ));
@@ -87,7 +88,7 @@ async fn let_in(
         match event {
             MeshEvent::AdmittedByTicket { node, left: Some(0) } => {
                 last = Some(node);
-                until = until.min(Instant::now() + ARRIVAL);
+                until = until.min(Instant::now() + ARRIVAL_TIMEOUT);
             }
             MeshEvent::NeighborUp { node, .. } if last == Some(node) => return Ok(()),
             MeshEvent::TicketRevoked if last.is_none() => {
@@ -103,7 +104,7 @@ async fn let_in(
 }
 
 /// Prints a ticket, or writes it to a file.
-fn give(ticket: &str, out: Option<&Path>) -> Result<(), Failure> {
+fn output_ticket(ticket: &str, out: Option<&Path>) -> Result<(), Failure> {
     match out {
         // An admitting ticket is as sensitive as a password.
         Some(path) => new_file::replace(path, format!("{ticket}\n").as_bytes(), Readers::Owner),

@@ -23,7 +23,7 @@ const QUIET: Duration = Duration::from_millis(400);
 const QUIET_LIMIT: Duration = Duration::from_secs(3);
 
 /// Minimum interval of `--watch`. Faster output would be unreadable.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Moves the cursor home and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
@@ -40,7 +40,7 @@ pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: St
         return say(&Line::members(None, &members, size).text());
     }
     let left = members.iter().filter(|member| member.status == MemberStatus::Left).count();
-    let mut text = members_table(&members, if all { Listing::Everybody } else { Listing::WithoutLeft });
+    let mut text = members_table(&members, if all { Listing::All } else { Listing::WithoutLeft });
     if !all && left > 0 {
         text += &format!("\n({left} left: --all shows them)");
     }
@@ -56,7 +56,7 @@ pub(super) enum Listing {
     /// Live and failed members.
     WithoutLeft,
     /// All members, including those that left.
-    Everybody,
+    All,
 }
 
 /// Returns the sort rank of a status in the member list.
@@ -84,7 +84,7 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
             (Err(left), _) | (_, Err(left)) => Err(left.into()),
         };
         let Some(pause) = watch.filter(|_| printed.is_ok()) else { break printed };
-        if timeout(pause.max(PAUSE_MIN), stop.requested()).await.is_ok() {
+        if timeout(pause.max(WATCH_INTERVAL_MIN), stop.requested()).await.is_ok() {
             break Ok(());
         }
     };
@@ -116,14 +116,14 @@ pub(super) async fn look(
 }
 
 /// Waits for a first link and then for the member list to settle. The error explains why no link came up.
-pub(super) async fn found(mesh: &Mesh, patience: Duration) -> Result<(), Failure> {
+pub(super) async fn found(mesh: &Mesh, time_limit: Duration) -> Result<(), Failure> {
     // The first event subscription starts at the join, so it includes refusals that have already happened.
     let watched = mesh.events();
     let mut events = mesh.events();
     tokio::select! {
         biased;
         online = mesh.wait_online() => online?,
-        failure = watch(mesh, watched, Some(patience)) => return Err(failure),
+        failure = watch(mesh, watched, Some(time_limit)) => return Err(failure),
     }
     let limit = Instant::now() + QUIET_LIMIT;
     mesh.wait_members().await?;
@@ -136,7 +136,7 @@ pub(super) async fn found(mesh: &Mesh, patience: Duration) -> Result<(), Failure
 pub(super) fn members_table(members: &[MemberInfo], listing: Listing) -> String {
     let mut members: Vec<&MemberInfo> = members
         .iter()
-        .filter(|member| listing == Listing::Everybody || member.status != MemberStatus::Left)
+        .filter(|member| listing == Listing::All || member.status != MemberStatus::Left)
         .collect();
     members.sort_by_key(|member| rank(member.status));
     let name = |member: &MemberInfo| name_or_dash(member.name.as_str());

@@ -24,17 +24,17 @@ use tokio::time::timeout;
 use self::command::{Command, Malformed, Request};
 use self::filter::Rules;
 use self::inbox::Inbox;
-use self::publisher::PublishOrder;
+use self::publisher::PublishRequest;
 use crate::args::{NodeArgs, Settings};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
 use crate::json::{Line, direct_error_word};
-use crate::losses::{LAST_LINES, Losses};
+use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines};
 use crate::session;
 use crate::signals::Stop;
 use crate::unsent::unsent;
-use crate::watch::{ALONE_TIME, nobody_text, still_alone};
+use crate::watch::{ALONE_TIME, no_member_text, still_alone};
 
 /// Maximum length of a command line, in bytes: the largest message with every byte as a six-character escape,
 /// plus the other fields.
@@ -65,7 +65,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         pending: None,
         sending: JoinSet::new(),
         rules: Rules::default(),
-        farewell: None,
+        leave_ref: None,
         losses: Losses::default(),
         unwritten: None,
         lines: lines.clone(),
@@ -80,7 +80,7 @@ pub(super) async fn run(args: NodeArgs, settings: &Settings, mut stop: Stop) -> 
         () = stop.requested() => Ok(()),
         () = lines.closed() => Err(Closed),
     };
-    if ended.is_ok() && timeout(LAST_LINES, node.drain()).await.is_err() {
+    if ended.is_ok() && timeout(DRAIN_TIMEOUT, node.drain()).await.is_err() {
         node.losses.note_unprinted();
     }
     let complete = if args.lossless { node.losses.verdict() } else { Ok(()) };
@@ -97,13 +97,13 @@ struct Node {
     directs: Directs,
     input: mpsc::Receiver<InputLine>,
     input_ended: bool,
-    publish: mpsc::Sender<PublishOrder>,
+    publish: mpsc::Sender<PublishRequest>,
     // A publish waiting for queue capacity. No further command is read meanwhile.
-    pending: Option<PublishOrder>,
+    pending: Option<PublishRequest>,
     sending: JoinSet<()>,
     rules: Rules,
     // The `ref` of the `leave` command.
-    farewell: Option<Value>,
+    leave_ref: Option<Value>,
     losses: Losses,
     // A line taken from the inbox but not yet queued for stdout.
     unwritten: Option<String>,
@@ -123,7 +123,7 @@ impl Node {
         let publish = self.publish.clone();
         let mesh = self.mesh.clone();
         // The flag prevents polling `alone` again after it has completed.
-        let mut told_alone = false;
+        let mut reported_alone = false;
         let mut alone = pin!(still_alone(&mesh));
         loop {
             tokio::select! {
@@ -132,9 +132,9 @@ impl Node {
                         self.say(line).await?;
                     }
                 }
-                () = &mut alone, if !told_alone => {
-                    told_alone = true;
-                    self.tell_alone().await?;
+                () = &mut alone, if !reported_alone => {
+                    reported_alone = true;
+                    self.report_alone().await?;
                 }
                 Some(direct) = self.directs.next() => self.say(Line::from_direct(direct)).await?,
                 Some(_) = self.sending.join_next() => {}
@@ -145,7 +145,7 @@ impl Node {
                 }
                 line = self.input.recv(), if !self.input_ended && self.pending.is_none() => match line {
                     Some(line) => {
-                        if self.obey(line).await? {
+                        if self.execute(line).await? {
                             return Ok(());
                         }
                     }
@@ -179,9 +179,9 @@ impl Node {
     }
 
     /// Emits the `alone` event, which reports that no member was found.
-    async fn tell_alone(&self) -> Result<(), Closed> {
+    async fn report_alone(&self) -> Result<(), Closed> {
         let lasted_ms = u64::try_from(ALONE_TIME.as_millis()).unwrap_or(u64::MAX);
-        let detail = nobody_text(&self.mesh, ALONE_TIME).await;
+        let detail = no_member_text(&self.mesh, ALONE_TIME).await;
         self.say(Line::Alone { lasted_ms, detail }).await
     }
 
@@ -190,7 +190,7 @@ impl Node {
     }
 
     /// Executes one command line. Returns `true` for `leave`.
-    async fn obey(&mut self, line: InputLine) -> Result<bool, Closed> {
+    async fn execute(&mut self, line: InputLine) -> Result<bool, Closed> {
         let bytes = match line {
             InputLine::Bytes(bytes) if bytes.iter().all(u8::is_ascii_whitespace) => return Ok(false),
             InputLine::Bytes(bytes) => bytes,
@@ -209,7 +209,7 @@ impl Node {
             }
         };
         match command {
-            Command::Publish(message) => self.pending = Some(PublishOrder { message, reference }),
+            Command::Publish(message) => self.pending = Some(PublishRequest { message, reference }),
             Command::Subscribe(channel, history) => {
                 let subscribed = match history {
                     None => self.inbox.subscribe(&channel),
@@ -287,7 +287,7 @@ impl Node {
                 },
             },
             Command::Leave => {
-                self.farewell = reference;
+                self.leave_ref = reference;
                 return Ok(true);
             }
         }
@@ -337,7 +337,7 @@ impl Node {
 
     /// Leaves the mesh and writes the final events.
     async fn end(self, ended: Result<(), Closed>, publisher: JoinHandle<()>) -> Result<(), Failure> {
-        let Self { mesh, mut events, publish, pending, mut sending, farewell, lines, .. } = self;
+        let Self { mesh, mut events, publish, pending, mut sending, leave_ref, lines, .. } = self;
         // Finish the publishes requested before `leave`, within a timeout.
         let drain = async {
             if let Some(order) = pending {
@@ -357,7 +357,7 @@ impl Node {
                 lost = lost.saturating_add(last.get().saturating_sub(first.get()).saturating_add(1));
             }
             let line = match event {
-                MeshEvent::Left => Some(Line::Left { reference: farewell.clone() }),
+                MeshEvent::Left => Some(Line::Left { reference: leave_ref.clone() }),
                 event => Line::from_event(event, mesh.epoch()),
             };
             if writable

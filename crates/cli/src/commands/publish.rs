@@ -27,7 +27,8 @@ const OUTSTANDING_MAX: usize = 4096;
 const NAMED_MAX: usize = 20;
 
 /// The hint for a reliable message that is too large.
-const LARGER: &str = "the `send-file` command sends any size, `--tuning max_message=SIZE` allows more";
+const TOO_LARGE_HINT: &str =
+    "the `send-file` command sends any size, `--tuning max_message=SIZE` allows more";
 
 /// Runs the `publish` command.
 pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
@@ -42,7 +43,9 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
     let limit = session::config(&settings.complete(args.options.clone())).mesh.max_message;
     let (name, payload) = args.operands.resolve()?;
     let source = match payload {
-        Some(payload) => Source::Single(Some(payload::read(payload, limit, LARGER, &mut stop).await?)),
+        Some(payload) => {
+            Source::Single(Some(payload::read(payload, limit, TOO_LARGE_HINT, &mut stop).await?))
+        }
         None => Source::Lines(input::lines(limit), limit),
     };
     let Some(mesh) =
@@ -74,7 +77,7 @@ pub(super) async fn run(args: PublishArgs, settings: &Settings, mut stop: Stop) 
             failure = watch(&mesh, mesh.events(), Some(args.timeout)) => Some(failure.to_string()),
         }
     };
-    ledger.met |= mesh.is_online();
+    ledger.was_online |= mesh.is_online();
     // Collect the receipts before leaving, which ends them.
     ledger.settle();
     if has_store && why.is_none() {
@@ -133,7 +136,7 @@ async fn publish_all(
     channel: &Channel,
     mut source: Source,
     (lane, key): (Lane, &str),
-    patience: Duration,
+    time_limit: Duration,
     ledger: &mut Ledger,
 ) -> Option<String> {
     if lane != Lane::Reliable && mesh.wait_online().await.is_err() {
@@ -148,14 +151,14 @@ async fn publish_all(
             InputLine::Bytes(bytes) => bytes,
             InputLine::TooLong | InputLine::Failed(_) => {
                 let limit = source.limit();
-                ledger.refuse(format!("longer than {limit} bytes: {LARGER}"));
+                ledger.refuse(format!("longer than {limit} bytes: {TOO_LARGE_HINT}"));
                 continue;
             }
         };
         let published = tokio::select! {
             biased;
-            published = publish(mesh, channel, payload, (lane, key), patience) => published,
-            why = ledger.stalled(mesh, patience) => return Some(why),
+            published = publish(mesh, channel, payload, (lane, key), time_limit) => published,
+            why = ledger.stalled(mesh, time_limit) => return Some(why),
         };
         match published {
             Ok(None) => ledger.sent += 1,
@@ -168,7 +171,7 @@ async fn publish_all(
                     && let Some((_, oldest)) = ledger.outstanding.front()
                 {
                     let oldest = oldest.clone();
-                    if let Err(why) = ledger.await_ack(mesh, &oldest, patience).await {
+                    if let Err(why) = ledger.await_ack(mesh, &oldest, time_limit).await {
                         return Some(why);
                     }
                     ledger.settle();
@@ -177,7 +180,7 @@ async fn publish_all(
             Err(PublishError::Left(_)) => return Some("left the mesh".into()),
             Err(PublishError::Rejected(PublishRejection::TooLarge { size, limit })) => {
                 let advice = match lane {
-                    Lane::Reliable => LARGER,
+                    Lane::Reliable => TOO_LARGE_HINT,
                     Lane::Local(_) => "without --hops it may be larger",
                     Lane::Volatile => "without --volatile it may be larger",
                 };
@@ -193,7 +196,7 @@ async fn publish_all(
     let last = ledger.last.clone()?;
     // Await every message, because an archive may store the last one before an earlier one.
     while let Some((_, oldest)) = ledger.outstanding.front().cloned() {
-        if let Err(why) = ledger.await_ack(mesh, &oldest, patience).await {
+        if let Err(why) = ledger.await_ack(mesh, &oldest, time_limit).await {
             return Some(why);
         }
         ledger.outstanding.pop_front();
@@ -201,7 +204,7 @@ async fn publish_all(
     }
     if ledger.delivered {
         // Delivery is in order, so a member that has the last message has all of them.
-        match last.delivered_within(patience).await {
+        match last.delivered_within(time_limit).await {
             Ok(reached) => ledger.reached = Some(reached),
             Err(error) => return Some(error.to_string()),
         }
@@ -209,9 +212,9 @@ async fn publish_all(
     None
 }
 
-fn unacknowledged(patience: Duration) -> String {
+fn unacknowledged(time_limit: Duration) -> String {
     format!(
-        "no neighbor acknowledged them within {patience:?} (dashboards and other `publish` commands do not count)"
+        "no neighbor acknowledged them within {time_limit:?} (dashboards and other `publish` commands do not count)"
     )
 }
 
@@ -221,7 +224,7 @@ async fn publish(
     channel: &Channel,
     payload: Vec<u8>,
     (lane, key): (Lane, &str),
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<Option<Published>, PublishError> {
     let payload = peerchannel::Bytes::from(payload);
     let key = peerchannel::Bytes::copy_from_slice(key.as_bytes());
@@ -233,7 +236,7 @@ async fn publish(
                 Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => mesh.wait_online().await?,
                 // With a neighbor, the message is sent without the outbox.
                 Err(error @ PublishError::Store(_)) => {
-                    timeout(patience, mesh.wait_online()).await.map_err(|_| error)??;
+                    timeout(time_limit, mesh.wait_online()).await.map_err(|_| error)??;
                 }
                 published => return published.map(Some),
             }
@@ -249,7 +252,7 @@ struct Ledger {
     /// Whether the input has been read to its end.
     has_all: bool,
     /// Whether this node has had a neighbor.
-    met: bool,
+    was_online: bool,
     committed: u64,
     /// Number of best-effort messages sent. These are not acknowledged.
     sent: u64,
@@ -280,25 +283,25 @@ impl Ledger {
         &mut self,
         mesh: &Mesh,
         published: &Published,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(), String> {
-        if !self.met {
-            self.met = matches!(timeout(patience * 2, mesh.wait_online()).await, Ok(Ok(())));
+        if !self.was_online {
+            self.was_online = matches!(timeout(time_limit * 2, mesh.wait_online()).await, Ok(Ok(())));
         }
         match self.stored {
             Some(copies) => published
-                .stored_within(copies, patience)
+                .stored_within(copies, time_limit)
                 .await
                 .map_err(|error| format!("--stored {copies}: {error}")),
-            None if matches!(timeout(patience, published.committed()).await, Ok(Ok(()))) => Ok(()),
-            None => Err(unacknowledged(patience)),
+            None if matches!(timeout(time_limit, published.committed()).await, Ok(Ok(()))) => Ok(()),
+            None => Err(unacknowledged(time_limit)),
         }
     }
 
     /// Resolves when an outstanding message is not committed in time. Cancel safe.
-    async fn stalled(&mut self, mesh: &Mesh, patience: Duration) -> String {
+    async fn stalled(&mut self, mesh: &Mesh, time_limit: Duration) -> String {
         while let Some((_, oldest)) = self.outstanding.front().cloned() {
-            if let Err(why) = self.await_ack(mesh, &oldest, patience).await {
+            if let Err(why) = self.await_ack(mesh, &oldest, time_limit).await {
                 return why;
             }
             self.settle();
@@ -340,7 +343,7 @@ impl Ledger {
                 Lane::Local(_) | Lane::Volatile => format!("sent {}: best effort", count(self.sent)),
             });
         }
-        let (read, may) = (count(self.read), if self.met { ": they may have arrived" } else { "" });
+        let (read, may) = (count(self.read), if self.was_online { ": they may have arrived" } else { "" });
         let mut text = match (self.refused_count, open.saturating_sub(self.refused_count)) {
             (0, 0) if lane == Lane::Reliable => format!("{read} published and acknowledged"),
             (0, 0) => format!("{} sent", count(self.sent)),

@@ -20,14 +20,14 @@ use crate::watch::watch;
 
 /// How long shutdown waits for requesters to be notified. Including the leave, shutdown takes under two
 /// seconds.
-const FAREWELL_TIME: Duration = Duration::from_millis(300);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
 /// Answers requests until `--count` is reached or a signal arrives.
 pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
     let channel = session::channel_name(&args.channel)?;
     session::warn_of_pattern(&args.channel, "wildcards are for `subscribe --match`");
     // Collect from every layer: an overridden `--password-env` variable still holds a password.
-    let secrets = settings.places(args.options.clone()).map(|(_, layer)| layer.mesh.password_env);
+    let secrets = settings.sources(args.options.clone()).map(|(_, layer)| layer.mesh.password_env);
     let command = Arc::new(ShellCommand::new(args.command, args.timeout, secrets.into_iter().flatten()));
     let interrupted = |taken| match args.count {
         Some(count) => Err(Failure::runtime(format!("interrupted after {taken} of {count} requests"))),
@@ -60,7 +60,7 @@ pub(super) async fn run(args: ReplyArgs, settings: &Settings, mut stop: Stop) ->
         failure = watch(&mesh, mesh.events(), None) => Some(Err(failure)),
     };
     stopping.send_replace(true);
-    let _ = tokio::time::timeout(FAREWELL_TIME, running.join_all()).await;
+    let _ = tokio::time::timeout(SHUTDOWN_GRACE, running.join_all()).await;
     session::leave(&mesh).await;
     result.unwrap_or_else(|| interrupted(taken))
 }

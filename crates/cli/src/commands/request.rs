@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::output::Lines;
 use crate::printable::printable;
 use crate::signals::Stop;
-use crate::watch::{nobody, watch};
+use crate::watch::{no_member_failure, watch};
 use crate::{payload, session};
 
 /// How often the member list is read while waiting: it is local, so this is cheap.
@@ -97,7 +97,7 @@ impl Requester {
         let mut asking = JoinSet::new();
         tokio::select! {
             members = mesh.wait_members() => drop(members?),
-            () = &mut deadline => return Err(nobody(mesh, self.timeout, None).await),
+            () = &mut deadline => return Err(no_member_failure(mesh, self.timeout, None).await),
         }
         let timed_out = loop {
             self.members = mesh.members().await?;
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_can_neither_paint_a_terminal_nor_pass_for_another_members() {
+    fn reply_is_escaped_and_prefixed_on_every_line() {
         let reply = b"\x1b[2J\r\nbob: x\n";
         assert_eq!(Format::Raw.bytes("ann", reply), reply);
         assert_eq!(Format::Terminal.bytes("ann", reply), b"\\u{1b}[2J\nbob: x\n");

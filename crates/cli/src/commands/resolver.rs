@@ -31,7 +31,7 @@ use crate::signals::Stop;
 const MEMORY: &str = "memory";
 
 /// Maximum number of addresses in the printed URI, since clients try them sequentially.
-const PLACES_MAX: usize = 4;
+const ADDRESSES_MAX: usize = 4;
 
 /// Minimum interval between reports.
 const REPORT_MIN: Duration = Duration::from_millis(100);
@@ -75,13 +75,14 @@ pub(super) async fn serve(args: ServeArgs, settings: &Settings, mut stop: Stop) 
     let mut server = started.map_err(|error: ServeError| Failure::runtime(with_causes(&error)))?;
     websocket::listen(&mut server, &args).await?;
     let certificate = Certificate::named(&args);
-    let name = certificate.as_ref().map(|certificate| certificate.show(&server)).transpose()?;
+    let name = certificate.as_ref().map(|certificate| certificate.install(&server)).transpose()?;
     metrics::begin(settings).await?;
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let places = places(server.local_address(), interfaces.iter().map(if_addrs::Interface::ip));
-    let places = places.join(",");
-    let uri = format!("service:{}@{places}", server.node_id());
-    let named = name.map(|name| format!("service:{}@{places}", name.as_str()));
+    let dialable_addresses =
+        dialable_addresses(server.local_address(), interfaces.iter().map(if_addrs::Interface::ip));
+    let dialable_addresses = dialable_addresses.join(",");
+    let uri = format!("service:{}@{dialable_addresses}", server.node_id());
+    let named = name.map(|name| format!("service:{}@{dialable_addresses}", name.as_str()));
     // Omit the named URI if it does not round-trip, as when the name contains a comma.
     let named =
         named.filter(|named| parse_resolver_uri(named).is_ok_and(|uri| uri.to_string().contains(named)));
@@ -144,13 +145,13 @@ fn shaper(shape: Shape) -> Arc<dyn MeshShaper> {
 
 /// Returns the addresses at which clients can dial a directory bound to `listening`. A wildcard address
 /// expands to the machine's addresses, with loopback only as a last resort.
-fn places(listening: SocketAddr, of_machine: impl Iterator<Item = IpAddr>) -> Vec<String> {
-    let is_told = |ip: &IpAddr| match ip {
+fn dialable_addresses(listening: SocketAddr, of_machine: impl Iterator<Item = IpAddr>) -> Vec<String> {
+    let is_advertised = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_link_local(),
         // Link-local addresses need a scope id, which is meaningless on other machines.
         IpAddr::V6(ip) => listening.is_ipv6() && !ip.is_unicast_link_local(),
     };
-    let mut ips: Vec<IpAddr> = of_machine.filter(is_told).collect();
+    let mut ips: Vec<IpAddr> = of_machine.filter(is_advertised).collect();
     ips.sort_by_key(|ip| (ip.is_loopback(), ip.is_ipv6(), *ip));
     if ips.first().is_some_and(|first| !first.is_loopback()) {
         ips.retain(|ip| !ip.is_loopback());
@@ -159,7 +160,7 @@ fn places(listening: SocketAddr, of_machine: impl Iterator<Item = IpAddr>) -> Ve
         return vec![listening.to_string()];
     }
     let place = |ip| SocketAddr::new(ip, listening.port()).to_string();
-    ips.into_iter().take(PLACES_MAX).map(place).collect()
+    ips.into_iter().take(ADDRESSES_MAX).map(place).collect()
 }
 
 /// Loads or creates the directory's identity. Clients authenticate the directory by this key, so it is
@@ -189,10 +190,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_can_be_dialed() {
+    fn printed_addresses_are_dialable() {
         let check = |listening: &str, machine: &[&str], printed: &[&str]| {
             let machine = machine.iter().map(|ip| ip.parse().unwrap());
-            assert_eq!(places(listening.parse().unwrap(), machine), printed, "{listening}");
+            assert_eq!(dialable_addresses(listening.parse().unwrap(), machine), printed, "{listening}");
         };
         let machine = ["127.0.0.1", "::1", "fe80::1", "2001:db8::7", "192.0.2.7"];
         check("[::]:4400", &machine, &["192.0.2.7:4400", "[2001:db8::7]:4400"]);
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_lies_beside_the_store() {
+    fn default_key_file_is_beside_store() {
         assert_eq!(beside(Path::new("a/b.db")), Path::new("a/b.db.key"));
     }
 }

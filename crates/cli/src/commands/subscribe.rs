@@ -10,15 +10,15 @@ use std::time::Duration;
 use peerchannel::{History, Incoming, IncompleteReason, Mesh};
 
 use self::format::Format;
-use self::place::Place;
+use self::place::Checkpoint;
 use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;
-use crate::losses::{LAST_LINES, Losses};
+use crate::losses::{DRAIN_TIMEOUT, Losses};
 use crate::output::{Closed, Lines, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::{nobody_text, watch};
+use crate::watch::{no_member_text, watch};
 
 /// Subscription limits when reading history: four times the default retention. Half is for the history, in
 /// which a message of 256 bytes counts twice its size. The item limit is the number of such payloads that fit
@@ -35,14 +35,14 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     }
     let format = Format::new(&args, &selections);
     let read =
-        |file| Place::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &selections);
-    let mut place = args.cursor.map(read).transpose()?;
+        |file| Checkpoint::read(file, &session::mesh_name(args.mesh.as_deref(), &args.options)?, &selections);
+    let mut checkpoint = args.cursor.map(read).transpose()?;
     let history = args.history.map(History::Last).or(args.latest.then_some(History::Latest));
-    if let Some(place) = place.as_mut().filter(|_| history.is_none()) {
-        place.start_now(&selections).await?;
+    if let Some(checkpoint) = checkpoint.as_mut().filter(|_| history.is_none()) {
+        checkpoint.start_now(&selections).await?;
     }
     let mut options = args.options;
-    if history.is_some() || place.is_some() {
+    if history.is_some() || checkpoint.is_some() {
         options = settings.complete(options);
         // Insert at the front, so that the user's own tuning overrides these values.
         options.tuning.splice(0..0, WITH_HISTORY.into_iter().flat_map(str::parse));
@@ -50,17 +50,17 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     let Some(mesh) = session::join(args.mesh.as_deref(), options, settings, &mut stop).await? else {
         return args.count.map_or(Ok(()), |count| Err(interrupted(0, count)));
     };
-    let subscription = begin(&mesh, &selections, history, place.as_ref()).await?;
+    let subscription = begin(&mesh, &selections, history, checkpoint.as_ref()).await?;
     let (lines, written) = Lines::stdout();
     let mut printer = Printer {
         lines: lines.clone(),
         format,
         printed: 0,
         subscription,
-        place,
+        checkpoint,
         unwritten: None,
         count: args.count,
-        losses: if args.raw { Losses::telling_all() } else { Losses::default() },
+        losses: if args.raw { Losses::unthrottled() } else { Losses::default() },
     };
     let (mut timed_out, mut stopped, mut refused) = (false, false, None);
     let work = async {
@@ -77,10 +77,10 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
         () = lines.closed() => Err(Ended::Closed),
     };
     if stopped {
-        match tokio::time::timeout(LAST_LINES, printer.finish()).await {
+        match tokio::time::timeout(DRAIN_TIMEOUT, printer.finish()).await {
             Ok(finished) => read = finished,
             // With a cursor, the next run prints the rest.
-            Err(_) if printer.place.is_some() => {}
+            Err(_) if printer.checkpoint.is_some() => {}
             Err(_) => printer.losses.note_unprinted(),
         }
     }
@@ -98,7 +98,7 @@ pub(super) async fn run(args: SubscribeArgs, settings: &Settings, mut stop: Stop
     match (args.count, read) {
         // A closed stdout, as after `head`, is a normal end.
         (_, Err(Ended::Closed)) => complete,
-        (_, Err(Ended::Place(failure))) => Err(failure),
+        (_, Err(Ended::Checkpoint(failure))) => Err(failure),
         (Some(count), Ok(())) if timed_out && printed < count => Err(Failure::runtime(format!(
             "received {printed} of {count} messages within {:?}",
             args.timeout.unwrap_or_default()
@@ -117,13 +117,15 @@ async fn begin(
     mesh: &Mesh,
     selections: &[Selection],
     history: Option<History>,
-    place: Option<&Place>,
+    checkpoint: Option<&Checkpoint>,
 ) -> Result<Merged, Failure> {
     // Only a subscription that begins with history has a cursor.
-    let history = history.or(place.map(|_| History::Last(0)));
+    let history = history.or(checkpoint.map(|_| History::Last(0)));
     let mut merged = Merged::default();
     for (index, selection) in selections.iter().enumerate() {
-        merged.add(mesh, selection, history.clone(), place.and_then(|place| place.cursor(index))).await?;
+        merged
+            .add(mesh, selection, history.clone(), checkpoint.and_then(|checkpoint| checkpoint.cursor(index)))
+            .await?;
     }
     Ok(merged)
 }
@@ -134,7 +136,7 @@ async fn after(mesh: &Mesh, time: Option<Duration>) {
     let Some(time) = time else { return std::future::pending().await };
     let (found, ()) = tokio::join!(tokio::time::timeout(time, mesh.wait_online()), tokio::time::sleep(time));
     if found.is_err() {
-        tell(&format!("note: {}", nobody_text(mesh, time).await));
+        tell(&format!("note: {}", no_member_text(mesh, time).await));
     }
 }
 
@@ -143,7 +145,7 @@ enum Ended {
     /// Stdout was closed.
     Closed,
     /// The cursor file cannot be written.
-    Place(Failure),
+    Checkpoint(Failure),
 }
 
 impl From<Closed> for Ended {
@@ -157,7 +159,7 @@ struct Printer {
     format: Format,
     printed: u64,
     subscription: Merged,
-    place: Option<Place>,
+    checkpoint: Option<Checkpoint>,
     // Output taken from the subscription but not yet queued for stdout.
     unwritten: Option<Vec<u8>>,
     count: Option<u64>,
@@ -177,7 +179,7 @@ impl Printer {
             }
             let Some(incoming) = self.next().await? else { return Ok(()) };
             // The next run resumes the history from the cursor.
-            if self.place.is_some()
+            if self.checkpoint.is_some()
                 && matches!(&incoming, Incoming::Incomplete(report) if report.reason == IncompleteReason::HistoryInterrupted)
             {
                 continue;
@@ -190,24 +192,24 @@ impl Printer {
 
     /// Waits for the next item, saving the cursors whenever a save is due.
     async fn next(&mut self) -> Result<Option<Incoming>, Ended> {
-        if let Some(place) = &mut self.place {
-            let due = place.due();
+        if let Some(checkpoint) = &mut self.checkpoint {
+            let due = checkpoint.due();
             if due.elapsed().is_zero()
                 && let Ok(incoming) = tokio::time::timeout_at(due, self.subscription.next()).await
             {
                 return Ok(incoming);
             }
-            self.keep_place().await?;
+            self.save_checkpoint().await?;
         }
         Ok(self.subscription.next().await)
     }
 
     /// Flushes stdout and then saves the cursors, so that they cover only output that was written.
-    async fn keep_place(&mut self) -> Result<(), Ended> {
-        let Some(place) = &mut self.place else { return Ok(()) };
+    async fn save_checkpoint(&mut self) -> Result<(), Ended> {
+        let Some(checkpoint) = &mut self.checkpoint else { return Ok(()) };
         let cursors = self.subscription.cursors();
         self.lines.flushed().await?;
-        place.keep(cursors).await.map_err(Ended::Place)
+        checkpoint.save(cursors).await.map_err(Ended::Checkpoint)
     }
 
     /// Writes everything received so far, however long the reader takes, and saves the cursors.
@@ -215,6 +217,6 @@ impl Printer {
         self.subscription.close();
         self.print().await?;
         self.lines.flushed().await?;
-        self.keep_place().await
+        self.save_checkpoint().await
     }
 }

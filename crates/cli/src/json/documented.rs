@@ -279,7 +279,7 @@ fn every_command_is_documented_with_its_fields() {
 
 /// `node --help` shows commands and fields that exist, and every command.
 #[test]
-fn the_help_names_real_commands_and_fields() {
+fn node_help_matches_commands_and_fields() {
     use clap::CommandFactory as _;
     let help = crate::args::Cli::command();
     let help = help.find_subcommand("node").unwrap().get_after_help().unwrap().to_string();
@@ -298,7 +298,7 @@ fn the_help_names_real_commands_and_fields() {
 
 /// Every reason code that a script may see appears in backticks in the document.
 #[test]
-fn every_word_is_documented() {
+fn every_reason_code_is_documented() {
     let (text, mut count) = (document(), 0);
     for word in WORDS.split('"').skip(1).step_by(2) {
         assert!(text.contains(&format!("`{word}`")), "the word {word:?} is not in docs/json.md");

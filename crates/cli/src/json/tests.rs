@@ -5,7 +5,7 @@ use peerchannel::Refusal;
 use super::*;
 
 #[test]
-fn a_line_is_one_json_object_with_the_names_of_the_contract() {
+fn lines_serialize_with_documented_field_names() {
     let check = |line: Line, json: &str| assert_eq!(line.text(), json);
     check(Line::Online, r#"{"event":"online"}"#);
     check(
@@ -31,7 +31,7 @@ fn a_line_is_one_json_object_with_the_names_of_the_contract() {
 }
 
 #[test]
-fn a_refusal_has_a_word_for_scripts_and_a_sentence_for_people() {
+fn refusal_has_reason_code_and_detail() {
     let refused = MeshEvent::Refused { node: None, address: None, reason: Refusal::BadCredential };
     let text = Line::from_event(refused, Epoch::new(1).unwrap()).unwrap().text();
     assert!(text.contains(r#""reason":"bad_credential","detail":"bad credential"#), "{text}");

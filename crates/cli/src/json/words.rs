@@ -62,7 +62,7 @@ pub(super) fn neighbor_loss_word(loss: &NeighborLoss) -> &'static str {
         NeighborLoss::Lost(LinkLoss::Reset) => "reset",
         NeighborLoss::Lost(LinkLoss::BadFrame(_)) => "bad_frame",
         NeighborLoss::Lost(_) => "closed",
-        #[allow(unreachable_patterns)] // For the day the library adds one.
+        #[allow(unreachable_patterns)] // In case the library adds a variant.
         _ => "other",
     }
 }
@@ -81,7 +81,7 @@ pub(super) const fn neighbor_loss_cause(loss: &NeighborLoss) -> Option<&'static 
         DisconnectReason::Expelled => "expelled",
         DisconnectReason::Banned => "banned",
         DisconnectReason::OldPassword => "old_password",
-        #[allow(unreachable_patterns)] // For the day the library adds one.
+        #[allow(unreachable_patterns)] // In case the library adds a variant.
         _ => "other",
     })
 }

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_told_the_kind_of_credential_and_nothing_of_this_machine() {
+    fn hint_for_others_omits_local_details() {
         let options = MeshOptions {
             password_file: Some("secret".into()),
             resolver: vec!["none".into(), "dns:mesh.example".into()],
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_in_a_message_is_complete() {
+    fn every_suggested_command_parses() {
         assert!(check_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")) > 10);
     }
 }

@@ -80,8 +80,8 @@ impl Authority {
         let paths = Paths::of(dir);
         // Write the key first: if it already exists, no other file is touched.
         new_file::write(&paths.key, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner, force)?;
-        new_file::write(&paths.certificate, certificate.pem().as_bytes(), Readers::Anybody, force)?;
-        new_file::write(&paths.register, b"", Readers::Anybody, force)?;
+        new_file::write(&paths.certificate, certificate.pem().as_bytes(), Readers::All, force)?;
+        new_file::write(&paths.register, b"", Readers::All, force)?;
         let key_id = params.key_identifier_method.clone();
         let issuer = Issuer::new(params, key);
         let authority = Self { dir: dir.to_owned(), paths, issuer, key_id, _locked: None };
@@ -168,7 +168,7 @@ impl Authority {
         entries.push(Entry { serial, revoked: None, name: name.to_owned() });
         self.write_register(&entries)?;
         new_file::write(&issued.key, Zeroizing::new(key.serialize_pem()).as_bytes(), Readers::Owner, force)?;
-        new_file::write(&issued.certificate, certificate.pem().as_bytes(), Readers::Anybody, force)?;
+        new_file::write(&issued.certificate, certificate.pem().as_bytes(), Readers::All, force)?;
         Ok(issued)
     }
 
@@ -207,14 +207,14 @@ impl Authority {
     }
 
     fn write_register(&self, entries: &[Entry]) -> Result<(), Failure> {
-        new_file::replace(&self.paths.register, register::text(entries).as_bytes(), Readers::Anybody)
+        new_file::replace(&self.paths.register, register::text(entries).as_bytes(), Readers::All)
     }
 
     fn write_list(&self, previous: PreviousCrl, entries: &[Entry]) -> Result<(), Failure> {
         let list = previous.successor(entries, SystemTime::now(), self.key_id.clone());
         let list =
             list.signed_by(&self.issuer).and_then(|list| list.pem()).map_err(|error| unexpected(&error))?;
-        new_file::replace(&self.paths.revocations, list.as_bytes(), Readers::Anybody)
+        new_file::replace(&self.paths.revocations, list.as_bytes(), Readers::All)
     }
 }
 
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_name_makes_a_file_in_the_folder() {
+    fn member_names_map_to_safe_file_names() {
         for (name, file) in [
             ("ann", "ann"),
             ("Ann Müller", "Ann-Müller"),

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_register_is_read_as_it_was_written() {
+    fn register_round_trips() {
         let revoked = Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000));
         let entries = vec![
             Entry { serial: 7, revoked: None, name: "ann of the kitchen".into() },

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn long_messages_are_broken_at_spaces_and_long_words_anywhere() {
+    fn text_wraps_at_spaces_and_splits_long_words() {
         let check = |text: &str, width: usize, rows: &[&str]| {
             let lines = wrapped(&Entry::Note(text.into()), width);
             let lines: Vec<String> =
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_stays_where_it_is_and_what_comes_is_marked_as_new() {
+    fn scrolled_view_stays_put_and_marks_new_entries() {
         let mut conversation = of_ten_lines();
         screen(&mut conversation, 20, 5);
         conversation.scroll(3);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_one_line_however_often_it_changes() {
+    fn file_status_update_replaces_its_line() {
         let mut conversation = Conversation::default();
         for (number, text) in [(1, "reading"), (2, "other"), (1, "offered")] {
             conversation.add(Entry::File { number, text: text.into() });
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn no_size_is_too_small_and_no_history_too_long() {
+    fn scrollback_is_bounded_and_draws_at_any_size() {
         let mut conversation = Conversation::default();
         conversation.add(Entry::Rule("earlier"));
         for number in 0..LINES_MAX + 10 {

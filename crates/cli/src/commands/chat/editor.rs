@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_press_takes_away_what_is_seen_as_one() {
+    fn delete_removes_a_whole_grapheme() {
         let mut editor = Editor::default();
         for character in "ae\u{301}👩‍👩‍👧🇩🇪".chars() {
             editor.insert(character);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cursor_stays_between_characters() {
+    fn cursor_stays_on_character_boundaries() {
         let mut editor = Editor::default();
         for character in "aé€".chars() {
             editor.insert(character);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paste_is_text_unless_it_is_the_argument_of_a_typed_command() {
+    fn paste_is_text_except_as_command_argument() {
         let check = |typed: &str, pasted: &str, sent: &[&str], left: &str| {
             let mut editor = Editor::default();
             typed.chars().for_each(|character| editor.insert(character));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_is_limited_in_bytes() {
+    fn line_length_is_limited_in_bytes() {
         let mut editor = Editor::default();
         (0..BYTES_MAX).for_each(|_| editor.insert('€'));
         assert_eq!(editor.parts().1, BYTES_MAX - 1);

@@ -3,18 +3,18 @@
 use peerchannel::{Channel, Epoch, History, HistoryError, Incoming, Mesh, Subscription};
 
 /// Number of history messages that a chat starts with: about two screens.
-const EARLIER_MAX: u32 = 50;
+const HISTORY_MAX: u32 = 50;
 
 /// The separator between history and live messages.
-pub(super) const EARLIER_ENDED: &str = "earlier messages end here";
+pub(super) const HISTORY_ENDED: &str = "earlier messages end here";
 
 /// An item read from the inbox.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum InboxItem {
     /// A message or a loss report.
     Incoming(Incoming),
     /// The end of the history. Emitted only if there were history messages.
-    EarlierEnded,
+    HistoryEnded,
 }
 
 /// A chat subscription that marks the end of the history.
@@ -26,24 +26,24 @@ pub(super) struct Inbox {
     // Whether history messages are being read.
     earlier: bool,
     // The first live message, buffered while the end of the history is reported.
-    kept: Option<Incoming>,
+    buffered: Option<Incoming>,
 }
 
 impl Inbox {
     /// Subscribes to live messages only.
     pub(super) fn new(mesh: &Mesh, channel: &Channel) -> Self {
-        Self { subscription: channel.subscribe(), epoch: mesh.epoch(), earlier: false, kept: None }
+        Self { subscription: channel.subscribe(), epoch: mesh.epoch(), earlier: false, buffered: None }
     }
 
     /// Subscribes starting with the last messages that members still retain. Does not wait for them.
-    pub(super) async fn with_earlier(mesh: &Mesh, channel: &Channel) -> Result<Self, HistoryError> {
+    pub(super) async fn with_history(mesh: &Mesh, channel: &Channel) -> Result<Self, HistoryError> {
         let inbox = Self::new(mesh, channel);
-        let subscription = inbox.subscription.history(History::Last(EARLIER_MAX)).await?;
+        let subscription = inbox.subscription.history(History::Last(HISTORY_MAX)).await?;
         Ok(Self { subscription, ..inbox })
     }
 
     /// Waits for the next item. Returns `None` once the node has left the mesh. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Heard> {
+    pub(super) async fn next(&mut self) -> Option<InboxItem> {
         loop {
             if let Some(heard) = self.try_next() {
                 return Some(heard);
@@ -56,9 +56,9 @@ impl Inbox {
     }
 
     /// Returns the next item if one is ready.
-    pub(super) fn try_next(&mut self) -> Option<Heard> {
-        if let Some(incoming) = self.kept.take() {
-            return Some(Heard::Incoming(incoming));
+    pub(super) fn try_next(&mut self) -> Option<InboxItem> {
+        if let Some(incoming) = self.buffered.take() {
+            return Some(InboxItem::Incoming(incoming));
         }
         while let Some(incoming) = self.subscription.try_next() {
             if let Some(heard) = self.sort(incoming) {
@@ -66,10 +66,10 @@ impl Inbox {
             }
         }
         // History arrives all at once, so an empty queue means that it has ended.
-        std::mem::take(&mut self.earlier).then_some(Heard::EarlierEnded)
+        std::mem::take(&mut self.earlier).then_some(InboxItem::HistoryEnded)
     }
 
-    fn sort(&mut self, incoming: Incoming) -> Option<Heard> {
+    fn sort(&mut self, incoming: Incoming) -> Option<InboxItem> {
         match &incoming {
             Incoming::Message(message) if message.history => {
                 if message.own && message.epoch == self.epoch {
@@ -78,11 +78,11 @@ impl Inbox {
                 self.earlier = true;
             }
             Incoming::Message(_) if std::mem::take(&mut self.earlier) => {
-                self.kept = Some(incoming);
-                return Some(Heard::EarlierEnded);
+                self.buffered = Some(incoming);
+                return Some(InboxItem::HistoryEnded);
             }
             _ => {}
         }
-        Some(Heard::Incoming(incoming))
+        Some(InboxItem::Incoming(incoming))
     }
 }

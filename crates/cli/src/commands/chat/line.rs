@@ -7,19 +7,19 @@ use std::time::Duration;
 use peerchannel::{Channel, Mesh, MeshEvent, Published};
 use tokio::time::{Instant, timeout_at};
 
-use super::inbox::{EARLIER_ENDED, Heard, Inbox};
+use super::inbox::{HISTORY_ENDED, Inbox, InboxItem};
 use super::names::Names;
 use super::offers::Offers;
 use super::paste::{PasteMode, PastedLines};
 use super::talk::{self, Outcome};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
-use crate::kept_out::KeptOut;
+use crate::kept_out::RefusalTracker;
 use crate::notes::Notes;
 use crate::output::{Closed, Lines, tell};
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::{ALONE_TIME, nobody_text, still_alone};
+use crate::watch::{ALONE_TIME, no_member_text, still_alone};
 
 /// Maximum length of an input line, in bytes. The mesh enforces the exact message size limit.
 const LINE_BYTES_MAX: usize = 2 << 20;
@@ -76,7 +76,7 @@ async fn talk(
     let (mut directs, mut events) = (mesh.directs(), mesh.events());
     // Show history only on a terminal, so that a bot does not reply to old messages.
     let begun =
-        if std::io::stdout().is_terminal() { Inbox::with_earlier(mesh, channel).await.ok() } else { None };
+        if std::io::stdout().is_terminal() { Inbox::with_history(mesh, channel).await.ok() } else { None };
     let mut inbox = begun.unwrap_or_else(|| Inbox::new(mesh, channel));
     let (offers, mut files) = Offers::new(mesh.clone(), channel.clone());
     let (mut notes, mut names) = (Notes::default(), None);
@@ -90,9 +90,9 @@ async fn talk(
     ));
     // `ending` is when the input ended and the wait for the last commit began.
     let (mut ending, mut quit): (Option<Instant>, bool) = (None, false);
-    let (mut told_alone, mut told_out) = (false, false);
+    let (mut reported_alone, mut reported_refusal) = (false, false);
     let mut alone = pin!(still_alone(mesh));
-    let mut kept_out = KeptOut::default();
+    let mut kept_out = RefusalTracker::default();
     loop {
         let since = ending.unwrap_or_else(Instant::now);
         let committed = async {
@@ -120,29 +120,29 @@ async fn talk(
                     tell(&format!("note: {note}"));
                 }
             }
-            why = kept_out.certain(), if (ending.is_some() || !told_out) && !mesh.is_online() => {
+            why = kept_out.final_refusal(), if (ending.is_some() || !reported_refusal) && !mesh.is_online() => {
                 // The input has ended, so do not wait for other members.
                 if ending.is_some() {
                     return Ok(Some(Failure::runtime(why)));
                 }
-                (told_out, told_alone) = (true, true);
+                (reported_refusal, reported_alone) = (true, true);
                 tell(&format!("note: {why}; still looking for others"));
             }
-            () = &mut alone, if !told_alone => {
-                told_alone = true;
-                tell(&format!("note: {}; still looking", nobody_text(mesh, ALONE_TIME).await));
+            () = &mut alone, if !reported_alone => {
+                reported_alone = true;
+                tell(&format!("note: {}; still looking", no_member_text(mesh, ALONE_TIME).await));
             }
             Some(direct) = directs.next() => {
                 lines.line(current(&mut names, mesh).await.direct_line(&direct)).await?;
             }
             Some(file) = files.recv() => tell(&format!("note: {}", file.text)),
             Some(heard) = inbox.next() => match heard {
-                Heard::Incoming(incoming) => {
+                InboxItem::Incoming(incoming) => {
                     lines.line(current(&mut names, mesh).await.line(&incoming)).await?;
                 }
-                Heard::EarlierEnded => {
+                InboxItem::HistoryEnded => {
                     lines.flushed().await?;
-                    tell(&format!("note: {EARLIER_ENDED}"));
+                    tell(&format!("note: {HISTORY_ENDED}"));
                 }
             },
             done = committed, if ending.is_some() => {
@@ -174,7 +174,7 @@ async fn talk(
                     match talk::act(mesh, channel, &offers, &line).await {
                         Outcome::Nothing => {}
                         Outcome::Show(text) | Outcome::Invite(text) => lines.line(text).await?,
-                        Outcome::Said(published) => *last = Some(Last { published, committed: false }),
+                        Outcome::Accepted(published) => *last = Some(Last { published, committed: false }),
                         Outcome::Quit => (ending, quit) = (Some(Instant::now()), true),
                     }
                 }

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_gets_the_node_id_if_another_member_has_it_or_it_imitates_a_label() {
+    fn ambiguous_name_gets_node_id_suffix() {
         let [first, second] = [0x11, 0x22].map(|byte| NodeId::from_bytes([byte; 32]));
         let name = |text| MemberName::new(text).unwrap();
         let names = Names([(name("Zo\u{eb}"), vec![first])].into());

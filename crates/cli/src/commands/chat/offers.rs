@@ -19,7 +19,7 @@ const OFFERED_MAX: usize = 32;
 const WAITING_MAX: usize = 8;
 
 /// Maximum number of queued status updates. At the limit the task waits, but transfers continue.
-const NEWS_MAX: usize = 32;
+const UPDATES_MAX: usize = 32;
 
 /// Maximum number of members tracked per file, equal to a node's default member limit. Identities are free to
 /// create, so this bounds the memory that fake ones can consume.
@@ -30,7 +30,7 @@ const FILES: &str = "files";
 
 /// A file's status update. Replaces the earlier update with the same number.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct FileNews {
+pub(super) struct FileUpdate {
     pub(super) number: usize,
     pub(super) text: String,
 }
@@ -41,9 +41,9 @@ pub(super) struct Offers(mpsc::Sender<PathBuf>);
 
 impl Offers {
     /// Spawns the offer task, and returns its handle and the receiver of its status updates.
-    pub(super) fn new(mesh: Mesh, chat: Channel) -> (Self, mpsc::Receiver<FileNews>) {
+    pub(super) fn new(mesh: Mesh, chat: Channel) -> (Self, mpsc::Receiver<FileUpdate>) {
         let (files, waiting) = mpsc::channel(WAITING_MAX);
-        let (news, told) = mpsc::channel(NEWS_MAX);
+        let (news, told) = mpsc::channel(UPDATES_MAX);
         // The task ends when either the handle or the receiver is dropped.
         tokio::spawn(async move { drop(run(&mesh, &chat, waiting, &news).await) });
         (Self(files), told)
@@ -58,14 +58,14 @@ impl Offers {
 }
 
 /// The receiver of the status updates was dropped.
-type Unread = mpsc::error::SendError<FileNews>;
+type ReceiverDropped = mpsc::error::SendError<FileUpdate>;
 
 async fn run(
     mesh: &Mesh,
     chat: &Channel,
     mut waiting: mpsc::Receiver<PathBuf>,
-    news: &mpsc::Sender<FileNews>,
-) -> Result<(), Unread> {
+    news: &mpsc::Sender<FileUpdate>,
+) -> Result<(), ReceiverDropped> {
     let Some(first) = waiting.recv().await else { return Ok(()) };
     // Join the files channel only once there is something to offer.
     let mut contents = Contents::new(mesh.channel(FILES), ContentOptions::default());
@@ -76,7 +76,7 @@ async fn run(
         if let Some(path) = next.take() {
             number += 1;
             let text = format!("{}: reading it", printable(&path.to_string_lossy()));
-            news.send(FileNews { number, text }).await?;
+            news.send(FileUpdate { number, text }).await?;
             // Other transfers continue meanwhile, and their events are reported afterwards.
             let text = match offer(&contents, &path, &offered).await {
                 Ok((info, skipped)) => {
@@ -93,9 +93,9 @@ async fn run(
                 }
                 Err(why) => why,
             };
-            news.send(FileNews { number, text }).await?;
+            news.send(FileUpdate { number, text }).await?;
         }
-        let changed: Vec<FileNews> = tokio::select! {
+        let changed: Vec<FileUpdate> = tokio::select! {
             path = waiting.recv() => match path {
                 Some(path) => {
                     next = Some(path);
@@ -104,12 +104,12 @@ async fn run(
                 None => return Ok(()),
             },
             event = contents.next() => match event {
-                Some(event) => offered.iter_mut().filter_map(|file| file.heard(&event)).collect(),
+                Some(event) => offered.iter_mut().filter_map(|file| file.on_content_event(&event)).collect(),
                 None => return Ok(()),
             },
             Some(event) = events.next() => match event {
                 MeshEvent::MemberDown { node, .. } => {
-                    offered.iter_mut().filter_map(|file| file.lost(node)).collect()
+                    offered.iter_mut().filter_map(|file| file.on_member_down(node)).collect()
                 }
                 _ => continue,
             },
@@ -157,18 +157,18 @@ struct Offered {
 
 impl Offered {
     /// Applies a content event, and returns a status update if it affects this file.
-    fn heard(&mut self, event: &ContentEvent) -> Option<FileNews> {
+    fn on_content_event(&mut self, event: &ContentEvent) -> Option<FileUpdate> {
         let new = match event {
             ContentEvent::Fetches { id, member } if *id == self.info.id => count(&mut self.fetching, *member),
             ContentEvent::Delivered { info, member } if *info == self.info => count(&mut self.has, *member),
             ContentEvent::Stalled { info, why } if *info == self.info => {
-                return Some(FileNews {
+                return Some(FileUpdate {
                     number: self.number,
                     text: format!("{}; stalled: {why}", self.text()),
                 });
             }
             ContentEvent::Failed { info, why } if *info == self.info => {
-                return Some(FileNews {
+                return Some(FileUpdate {
                     number: self.number,
                     text: format!("{}: no longer offered: {why}", self.name()),
                 });
@@ -179,12 +179,12 @@ impl Offered {
     }
 
     /// Stops counting a departed member as a recipient, unless it had the complete file.
-    fn lost(&mut self, member: NodeId) -> Option<FileNews> {
+    fn on_member_down(&mut self, member: NodeId) -> Option<FileUpdate> {
         (self.fetching.remove(&member) && !self.has.contains(&member)).then(|| self.news())
     }
 
-    fn news(&self) -> FileNews {
-        FileNews { number: self.number, text: self.text() }
+    fn news(&self) -> FileUpdate {
+        FileUpdate { number: self.number, text: self.text() }
     }
 
     fn text(&self) -> String {
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_up_members_do_not_fill_the_memory() {
+    fn tracked_recipients_are_bounded() {
         let mut members = BTreeSet::new();
         let member = |number: usize| {
             let mut id = [0; 32];

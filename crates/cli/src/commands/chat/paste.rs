@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_paste_whose_end_mark_was_erased_ends_with_a_pause() {
+    async fn paste_without_end_marker_ends_after_pause() {
         let mut lines = PastedLines::default();
         lines.clean(&format!("{BEGIN}text"));
         lines.pause().await;
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_keys_with_a_line_end_is_a_paste() {
+    fn key_burst_with_newline_is_a_paste() {
         let keys = |text: &str| -> Vec<_> {
             text.chars()
                 .map(|c| Event::Key(if c == '\n' { KeyCode::Enter } else { KeyCode::Char(c) }.into()))

@@ -5,9 +5,9 @@ use ratatui::backend::TestBackend;
 use ratatui::buffer::Buffer;
 
 use super::conversation::Entry;
-use super::inbox::EARLIER_ENDED;
+use super::inbox::HISTORY_ENDED;
 use super::screen::HINT;
-use super::view::{Listed, Standing, View};
+use super::view::{MemberRow, StatusLine, View};
 
 const README: &str = include_str!("../../../README.md");
 
@@ -36,14 +36,20 @@ fn note(view: &mut View, text: &str) {
 
 /// Builds a sample chat in the mesh `kitchen`, as seen by the member ann.
 fn kitchen() -> View {
-    let member = |name: &str, presence: &str| Listed {
+    let member = |name: &str, presence: &str| MemberRow {
         name: name.into(),
         presence: presence.into(),
         own: name == "ann",
     };
     let mut view = View {
         title: " kitchen  #chat".into(),
-        standing: Standing { online: true, neighbors: 3, members: 4, last_minute: 2, ..Standing::default() },
+        status_line: StatusLine {
+            online: true,
+            neighbors: 3,
+            members: 4,
+            last_minute: 2,
+            ..StatusLine::default()
+        },
         members: vec![
             member("ann", ""),
             member("bob", ""),
@@ -61,7 +67,7 @@ fn kitchen() -> View {
     ] {
         say(&mut view, name, text);
     }
-    view.conversation.add(Entry::Rule(EARLIER_ENDED));
+    view.conversation.add(Entry::Rule(HISTORY_ENDED));
     note(&mut view, "dan is here");
     say(&mut view, "ann", "I still have it, just a moment");
     let text = "plan.pdf (1.28 MB): 1 of 2 recipients have it".into();
@@ -80,14 +86,14 @@ fn check_readme(picture: &str) {
 }
 
 #[test]
-fn the_readme_shows_the_chat_as_it_is_drawn() {
+fn readme_screenshot_matches_chat_screen() {
     let mut view = kitchen();
     "/msg dan the hall".chars().for_each(|character| view.editor.insert(character));
     check_readme(&picture(&mut view, 80, 24));
 }
 
 #[test]
-fn the_readme_shows_what_came_while_one_read_elsewhere() {
+fn readme_screenshot_matches_scrolled_screen() {
     let mut view = kitchen();
     picture(&mut view, 80, 14);
     view.conversation.scroll(2);
@@ -96,6 +102,6 @@ fn the_readme_shows_what_came_while_one_read_elsewhere() {
         say(&mut view, name, text);
     }
     view.conversation.scroll(-4);
-    view.standing.last_minute = 5;
+    view.status_line.last_minute = 5;
     check_readme(&picture(&mut view, 80, 14));
 }

@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Minimum interval between samples of the total, so at most 61 samples are retained.
-const NOTED_EVERY: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A sliding-window message counter.
 #[derive(Debug)]
 pub(super) struct Rate {
     total: u64,
     // Samples of the running total, oldest first. Invariant: never empty.
-    noted: VecDeque<(Instant, u64)>,
+    samples: VecDeque<(Instant, u64)>,
 }
 
 impl Rate {
     pub(super) fn new(now: Instant) -> Self {
-        Self { total: 0, noted: VecDeque::from([(now, 0)]) }
+        Self { total: 0, samples: VecDeque::from([(now, 0)]) }
     }
 
     /// Counts one message.
@@ -29,14 +29,14 @@ impl Rate {
 
     /// Returns the number of messages in the minute before `now`, or since creation if that is shorter.
     pub(super) fn last_minute(&mut self, now: Instant) -> u64 {
-        let age = |(noted, _): &(Instant, u64)| now.saturating_duration_since(*noted);
-        while self.noted.get(1).is_some_and(|second| age(second) >= MINUTE) {
-            self.noted.pop_front();
+        let age = |(sampled_at, _): &(Instant, u64)| now.saturating_duration_since(*sampled_at);
+        while self.samples.get(1).is_some_and(|second| age(second) >= MINUTE) {
+            self.samples.pop_front();
         }
-        if self.noted.back().is_none_or(|last| age(last) >= NOTED_EVERY) {
-            self.noted.push_back((now, self.total));
+        if self.samples.back().is_none_or(|last| age(last) >= SAMPLE_INTERVAL) {
+            self.samples.push_back((now, self.total));
         }
-        self.total - self.noted.front().map_or(0, |(_, before)| *before)
+        self.total - self.samples.front().map_or(0, |(_, before)| *before)
     }
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_older_than_a_minute_does_not_count() {
+    fn rate_excludes_messages_older_than_a_minute() {
         let start = Instant::now();
         let mut rate = Rate::new(start);
         let mut after = |seconds, said| {
@@ -61,6 +61,6 @@ mod tests {
             after(second, 1);
         }
         assert_eq!(after(1000, 0), 60);
-        assert!(rate.noted.len() <= 61);
+        assert!(rate.samples.len() <= 61);
     }
 }

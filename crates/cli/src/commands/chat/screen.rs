@@ -13,14 +13,14 @@ use tui_input::InputRequest;
 
 use super::conversation::Entry;
 use super::editor::Removed;
-use super::inbox::{EARLIER_ENDED, Heard, Inbox};
+use super::inbox::{HISTORY_ENDED, Inbox, InboxItem};
 use super::line::{COMMIT_TIME, LOST};
 use super::names::Names;
-use super::offers::{FileNews, Offers};
+use super::offers::{FileUpdate, Offers};
 use super::paste::{self, PasteMode};
 use super::rate::Rate;
 use super::talk::{self, Outcome};
-use super::view::{Listed, Standing, View};
+use super::view::{MemberRow, StatusLine, View};
 use crate::failure::Failure;
 use crate::notes::Notes;
 use crate::output::tell;
@@ -44,7 +44,7 @@ const REFRESH: Duration = Duration::from_millis(500);
 const BURST_MAX: usize = 256;
 
 /// How long to wait on exit for the last message to be committed before printing a notice.
-const PATIENCE: Duration = Duration::from_secs(1);
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The usage hint shown at startup. It fits in one row beside the member list.
 pub(super) const HINT: &str = "type a message; /help lists commands; PgUp, PgDn scroll";
@@ -55,15 +55,15 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
         .map_err(|error| Failure::runtime(format!("cannot use the terminal: {error} (try --plain)")))?;
     let paste_mode = PasteMode::enable();
     // The last published message that is not yet committed.
-    let mut unsafe_yet = None;
+    let mut uncommitted = None;
     let result = tokio::select! {
-        result = chat(mesh, channel, &mut terminal, &mut unsafe_yet) => result,
+        result = chat(mesh, channel, &mut terminal, &mut uncommitted) => result,
         () = stop.requested() => Ok(()),
     };
     drop(paste_mode);
     ratatui::restore();
-    let lost = match unsafe_yet {
-        Some(published) => !is_safe_soon(&published, &mut stop).await,
+    let lost = match uncommitted {
+        Some(published) => !wait_for_commit(&published, &mut stop).await,
         None => false,
     };
     session::leave_as_consumer(mesh, |_| true).await;
@@ -72,10 +72,10 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
 }
 
 /// Waits for the last message to be committed, with a notice if that is slow. Returns whether it was.
-async fn is_safe_soon(published: &Published, stop: &mut Stop) -> bool {
+async fn wait_for_commit(published: &Published, stop: &mut Stop) -> bool {
     let committed = async { published.committed().await.is_ok() };
     let told = async {
-        sleep(PATIENCE).await;
+        sleep(COMMIT_NOTICE_DELAY).await;
         tell("note: waiting for a member to acknowledge your last message (Ctrl-C leaves now)");
         sleep(COMMIT_TIME).await;
     };
@@ -90,11 +90,11 @@ async fn chat(
     mesh: &Mesh,
     channel: &Channel,
     terminal: &mut DefaultTerminal,
-    unsafe_yet: &mut Option<Published>,
+    uncommitted: &mut Option<Published>,
 ) -> io::Result<()> {
     let mut keys = keys();
     let (mut directs, mut events) = (mesh.directs(), mesh.events());
-    let mut inbox = match Inbox::with_earlier(mesh, channel).await {
+    let mut inbox = match Inbox::with_history(mesh, channel).await {
         Ok(inbox) => inbox,
         Err(error) => {
             tracing::debug!(%error, "no earlier messages");
@@ -103,7 +103,7 @@ async fn chat(
     };
     let (offers, mut files) = Offers::new(mesh.clone(), channel.clone());
     // Publishing may wait for busy neighbors; the screen must not.
-    let (typed, mut outcomes) = typist(mesh.clone(), channel.clone(), offers);
+    let (typed, mut outcomes) = spawn_executor(mesh.clone(), channel.clone(), offers);
     let mut ticks = interval(REFRESH);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut notes = Notes::default();
@@ -114,7 +114,7 @@ async fn chat(
     loop {
         terminal.draw(|frame| view.draw(frame))?;
         let committed = async {
-            match unsafe_yet.as_ref() {
+            match uncommitted.as_ref() {
                 Some(published) => published.committed().await.is_ok(),
                 None => std::future::pending().await,
             }
@@ -150,24 +150,24 @@ async fn chat(
                     )));
                     view.without_list = true;
                 }
-                Outcome::Said(published) => {
+                Outcome::Accepted(published) => {
                     let text = printable(line.strip_prefix('/').unwrap_or(&line).trim_end());
                     let name = view.names.label(mesh.name(), mesh.node_id());
                     view.conversation.add(Entry::Message { name, text, own: true });
                     rate.count();
-                    *unsafe_yet = Some(published);
+                    *uncommitted = Some(published);
                 }
             },
-            _ = committed => *unsafe_yet = None,
+            _ = committed => *uncommitted = None,
             Some(event) = events.next() => {
                 if let Some(note) = notes.in_chat(&event) {
                     view.conversation.add(Entry::Note(note));
                 }
-                refresh(mesh, &mut view, &mut rate, unsafe_yet.is_some()).await;
+                refresh(mesh, &mut view, &mut rate, uncommitted.is_some()).await;
             }
             // Polled before the messages, which could otherwise starve it.
-            _ = ticks.tick() => refresh(mesh, &mut view, &mut rate, unsafe_yet.is_some()).await,
-            Some(FileNews { number, text }) = files.recv() => {
+            _ = ticks.tick() => refresh(mesh, &mut view, &mut rate, uncommitted.is_some()).await,
+            Some(FileUpdate { number, text }) = files.recv() => {
                 view.conversation.add(Entry::File { number, text });
             }
             Some(direct) = directs.next() => view.conversation.add(Entry::Note(view.names.direct_line(&direct))),
@@ -217,7 +217,7 @@ fn read_events() -> io::Result<Vec<Event>> {
 }
 
 /// Spawns a task that executes input lines in order. The task ends when the sender is dropped.
-fn typist(
+fn spawn_executor(
     mesh: Mesh,
     channel: Channel,
     offers: Offers,
@@ -296,12 +296,12 @@ async fn refresh(mesh: &Mesh, view: &mut View, rate: &mut Rate, waiting: bool) {
         // This node first, then alphabetical order, so that names are easy to find.
         view.members.sort_by_cached_key(|member| (!member.own, member.name.to_lowercase()));
     }
-    let former = &view.standing;
+    let former = &view.status_line;
     let (members, estimated) = match mesh.size().await {
         Ok(size) => (size.members, !size.complete),
         Err(_) => (former.members, former.estimated),
     };
-    view.standing = Standing {
+    view.status_line = StatusLine {
         online: mesh.is_online(),
         neighbors: mesh.stats().await.map_or(former.neighbors, |stats| stats.mesh.neighbors),
         members,
@@ -311,7 +311,7 @@ async fn refresh(mesh: &Mesh, view: &mut View, rate: &mut Rate, waiting: bool) {
     };
 }
 
-fn listed(member: &MemberInfo, names: &Names) -> Listed {
+fn listed(member: &MemberInfo, names: &Names) -> MemberRow {
     let name = names.label(&member.name, member.node);
     let presence = match std::str::from_utf8(&member.metadata) {
         _ if member.suspended => "suspended".to_owned(),
@@ -319,15 +319,15 @@ fn listed(member: &MemberInfo, names: &Names) -> Listed {
         // Binary metadata is not meant for display.
         Err(_) => String::new(),
     };
-    Listed { name, presence, own: member.own }
+    MemberRow { name, presence, own: member.own }
 }
 
-fn show(view: &mut View, rate: &mut Rate, heard: Heard) {
+fn show(view: &mut View, rate: &mut Rate, heard: InboxItem) {
     view.conversation.add(match heard {
-        Heard::EarlierEnded => Entry::Rule(EARLIER_ENDED),
+        InboxItem::HistoryEnded => Entry::Rule(HISTORY_ENDED),
         // Own messages are displayed when sent, so skip their echo.
-        Heard::Incoming(Incoming::Message(message)) if message.own && !message.history => return,
-        Heard::Incoming(Incoming::Message(message)) => {
+        InboxItem::Incoming(Incoming::Message(message)) if message.own && !message.history => return,
+        InboxItem::Incoming(Incoming::Message(message)) => {
             if !message.history {
                 rate.count();
             }
@@ -337,6 +337,6 @@ fn show(view: &mut View, rate: &mut Rate, heard: Heard) {
                 own: message.own,
             }
         }
-        Heard::Incoming(news) => Entry::Note(news.to_string()),
+        InboxItem::Incoming(news) => Entry::Note(news.to_string()),
     });
 }

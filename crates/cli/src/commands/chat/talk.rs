@@ -34,7 +34,7 @@ const ADMIT_TIME: Duration = Duration::from_secs(60 * 60);
 
 /// A parsed input line.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Typed<'a> {
+pub(super) enum ChatInput<'a> {
     Nothing,
     Say(&'a str),
     Members,
@@ -45,7 +45,7 @@ pub(super) enum Typed<'a> {
     Send(&'a str),
     Away(&'a str),
     Back,
-    Ban { whom: &'a str, lasts: Duration },
+    Ban { target: &'a str, lasts: Duration },
     Unban(&'a str),
     Bans,
     Help,
@@ -62,84 +62,84 @@ pub(super) enum Outcome {
     /// A ticket for the user to copy.
     Invite(String),
     /// A message was accepted.
-    Said(Published),
+    Accepted(Published),
     Quit,
 }
 
 /// Parses an input line.
-pub(super) fn parse(line: &str) -> Typed<'_> {
+pub(super) fn parse(line: &str) -> ChatInput<'_> {
     let line = line.trim_end();
     if line.is_empty() {
-        return Typed::Nothing;
+        return ChatInput::Nothing;
     }
-    let Some(command) = line.strip_prefix('/') else { return Typed::Say(line) };
+    let Some(command) = line.strip_prefix('/') else { return ChatInput::Say(line) };
     if command.starts_with('/') {
-        return Typed::Say(command);
+        return ChatInput::Say(command);
     }
     let (word, rest) = command.split_once(char::is_whitespace).unwrap_or((command, ""));
     match word {
-        "members" | "who" => Typed::Members,
-        "status" => Typed::Status,
-        "invite" => Typed::Invite,
-        "admit" => Typed::Admit,
+        "members" | "who" => ChatInput::Members,
+        "status" => ChatInput::Status,
+        "invite" => ChatInput::Invite,
+        "admit" => ChatInput::Admit,
         "msg" => match rest.trim_start().split_once(char::is_whitespace) {
-            Some((to, text)) if !text.trim().is_empty() => Typed::Direct { to, text: text.trim() },
-            _ => Typed::Unknown("usage: /msg NAME TEXT"),
+            Some((to, text)) if !text.trim().is_empty() => ChatInput::Direct { to, text: text.trim() },
+            _ => ChatInput::Unknown("usage: /msg NAME TEXT"),
         },
-        "send" if !rest.trim().is_empty() => Typed::Send(rest.trim()),
-        "send" => Typed::Unknown("usage: /send FILE"),
-        "away" => Typed::Away(rest.trim()),
-        "back" => Typed::Back,
+        "send" if !rest.trim().is_empty() => ChatInput::Send(rest.trim()),
+        "send" => ChatInput::Unknown("usage: /send FILE"),
+        "away" => ChatInput::Away(rest.trim()),
+        "back" => ChatInput::Back,
         "ban" => ban(rest.trim()),
-        "unban" if !rest.trim().is_empty() => Typed::Unban(rest.trim()),
-        "unban" => Typed::Unknown("usage: /unban NAME"),
-        "help" | "?" => Typed::Help,
-        "quit" | "q" | "exit" => Typed::Quit,
-        _ => Typed::Unknown("unknown command: /help lists them"),
+        "unban" if !rest.trim().is_empty() => ChatInput::Unban(rest.trim()),
+        "unban" => ChatInput::Unknown("usage: /unban NAME"),
+        "help" | "?" => ChatInput::Help,
+        "quit" | "q" | "exit" => ChatInput::Quit,
+        _ => ChatInput::Unknown("unknown command: /help lists them"),
     }
 }
 
 /// Parses the arguments of `/ban`: a member, optionally followed by a duration.
-fn ban(rest: &str) -> Typed<'_> {
+fn ban(rest: &str) -> ChatInput<'_> {
     if rest.is_empty() {
-        return Typed::Bans;
+        return ChatInput::Bans;
     }
-    let timed = rest.rsplit_once(char::is_whitespace).and_then(|(whom, last)| {
+    let timed = rest.rsplit_once(char::is_whitespace).and_then(|(target, last)| {
         let lasts = parse_duration(last).ok()?;
-        Some(Typed::Ban { whom: whom.trim_end(), lasts })
+        Some(ChatInput::Ban { target: target.trim_end(), lasts })
     });
-    timed.unwrap_or(Typed::Ban { whom: rest, lasts: BAN_TIME })
+    timed.unwrap_or(ChatInput::Ban { target: rest, lasts: BAN_TIME })
 }
 
 /// Executes an input line. May block on backpressure from neighbors.
 pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &str) -> Outcome {
     match parse(line) {
-        Typed::Nothing => Outcome::Nothing,
-        Typed::Quit => Outcome::Quit,
-        Typed::Say(text) => match channel.publish(text.to_owned()).await {
-            Ok(published) => Outcome::Said(published),
+        ChatInput::Nothing => Outcome::Nothing,
+        ChatInput::Quit => Outcome::Quit,
+        ChatInput::Say(text) => match channel.publish(text.to_owned()).await {
+            Ok(published) => Outcome::Accepted(published),
             Err(error) => Outcome::Show(format!("not sent: {}", with_causes(&error))),
         },
-        Typed::Members => Outcome::Show(match mesh.members().await {
+        ChatInput::Members => Outcome::Show(match mesh.members().await {
             Ok(members) => members_table(&members, Listing::WithoutLeft),
             Err(error) => error.to_string(),
         }),
-        Typed::Status => Outcome::Show(match (mesh.status().await, mesh.stats().await) {
+        ChatInput::Status => Outcome::Show(match (mesh.status().await, mesh.stats().await) {
             (Ok(status), Ok(stats)) => status_table(&status, &stats),
             (Err(error), _) | (_, Err(error)) => error.to_string(),
         }),
-        Typed::Invite => match mesh.invite(None).await {
+        ChatInput::Invite => match mesh.invite(None).await {
             Ok(ticket) => Outcome::Invite(format!("others join with --resolver and:\nticket:{ticket}")),
             Err(error) => Outcome::Show(with_causes(&error)),
         },
-        Typed::Admit => match mesh.admit_by_ticket(ADMIT_TIME, NonZeroU32::new(1)).await {
+        ChatInput::Admit => match mesh.admit_by_ticket(ADMIT_TIME, NonZeroU32::new(1)).await {
             Ok(ticket) => Outcome::Invite(format!(
                 "one newcomer can join with --resolver and the next line while you stay in the \
                  chat:\nticket:{ticket}"
             )),
             Err(error) => Outcome::Show(with_causes(&error)),
         },
-        Typed::Direct { to, text } => Outcome::Show(match member(mesh, to).await {
+        ChatInput::Direct { to, text } => Outcome::Show(match member(mesh, to).await {
             Err(why) => why,
             Ok(node) => match mesh.send_direct(node, text.to_owned()).await {
                 Ok(()) => format!("(to {to}) {text}"),
@@ -147,35 +147,35 @@ pub(super) async fn act(mesh: &Mesh, channel: &Channel, offers: &Offers, line: &
             },
         }),
         // The result is reported through `FileNews`.
-        Typed::Send(file) => {
+        ChatInput::Send(file) => {
             if offers.offer(file) {
                 Outcome::Nothing
             } else {
                 Outcome::Show("not offered: too many files are waiting to be read".to_owned())
             }
         }
-        Typed::Away(text) => {
+        ChatInput::Away(text) => {
             let text = if text.is_empty() { "away".to_owned() } else { format!("away: {text}") };
             presence(mesh, &text).await
         }
-        Typed::Back => presence(mesh, "").await,
-        Typed::Ban { whom, lasts } => Outcome::Show(match member(mesh, whom).await {
+        ChatInput::Back => presence(mesh, "").await,
+        ChatInput::Ban { target, lasts } => Outcome::Show(match member(mesh, target).await {
             Err(why) => why,
             Ok(node) => match mesh.ban(node, lasts).await {
-                Ok(()) => format!("you have banned {whom} for {}", duration_text(lasts)),
+                Ok(()) => format!("you have banned {target} for {}", duration_text(lasts)),
                 Err(error) => with_causes(&error),
             },
         }),
-        Typed::Unban(whom) => Outcome::Show(match banned(mesh, whom).await {
+        ChatInput::Unban(target) => Outcome::Show(match banned(mesh, target).await {
             Err(why) => why,
             Ok(node) => match mesh.unban(node).await {
-                Ok(_) => format!("{whom} is no longer banned"),
+                Ok(_) => format!("{target} is no longer banned"),
                 Err(error) => error.to_string(),
             },
         }),
-        Typed::Bans => Outcome::Show(bans(mesh).await.unwrap_or_else(|error| error.to_string())),
-        Typed::Help => Outcome::Show(HELP.to_owned()),
-        Typed::Unknown(why) => Outcome::Show(why.to_owned()),
+        ChatInput::Bans => Outcome::Show(bans(mesh).await.unwrap_or_else(|error| error.to_string())),
+        ChatInput::Help => Outcome::Show(HELP.to_owned()),
+        ChatInput::Unknown(why) => Outcome::Show(why.to_owned()),
     }
 }
 
@@ -193,15 +193,15 @@ async fn member(mesh: &Mesh, to: &str) -> Result<NodeId, String> {
 }
 
 /// Finds a banned node by name, or by node id prefix, since it may no longer be a member.
-async fn banned(mesh: &Mesh, whom: &str) -> Result<NodeId, String> {
+async fn banned(mesh: &Mesh, target: &str) -> Result<NodeId, String> {
     let bans = mesh.bans().await.map_err(|error| error.to_string())?;
-    let by_id = bans.iter().map(|ban| ban.node).find(|node| node.to_string().starts_with(whom));
-    let node = match member(mesh, whom).await {
+    let by_id = bans.iter().map(|ban| ban.node).find(|node| node.to_string().starts_with(target));
+    let node = match member(mesh, target).await {
         Ok(node) => Some(node),
         Err(_) => by_id,
     };
     node.filter(|node| bans.iter().any(|ban| ban.node == *node))
-        .ok_or_else(|| format!("{whom:?} is not banned: /ban lists the bans"))
+        .ok_or_else(|| format!("{target:?} is not banned: /ban lists the bans"))
 }
 
 /// Lists the banned nodes, one per line.
@@ -223,28 +223,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_message_unless_it_begins_with_one_slash() {
-        let check = |line: &str, typed: Typed<'_>| assert_eq!(parse(line), typed, "{line}");
-        check("", Typed::Nothing);
-        check("hello there\n", Typed::Say("hello there"));
-        check("//etc", Typed::Say("/etc"));
-        check("/members", Typed::Members);
-        check("/msg bob  how are you ", Typed::Direct { to: "bob", text: "how are you" });
-        check("/msg bob", Typed::Unknown("usage: /msg NAME TEXT"));
-        check("/send my picture.png ", Typed::Send("my picture.png"));
-        check("/send", Typed::Unknown("usage: /send FILE"));
-        check("/away lunch ", Typed::Away("lunch"));
-        check("/away", Typed::Away(""));
-        check("/ban", Typed::Bans);
-        check("/ban eve", Typed::Ban { whom: "eve", lasts: BAN_TIME });
-        check("/ban eve the bot 10m", Typed::Ban { whom: "eve the bot", lasts: Duration::from_secs(600) });
-        check("/unban eve", Typed::Unban("eve"));
-        check("/quit", Typed::Quit);
-        check("/fly", Typed::Unknown("unknown command: /help lists them"));
+    fn line_with_one_leading_slash_is_a_command() {
+        let check = |line: &str, typed: ChatInput<'_>| assert_eq!(parse(line), typed, "{line}");
+        check("", ChatInput::Nothing);
+        check("hello there\n", ChatInput::Say("hello there"));
+        check("//etc", ChatInput::Say("/etc"));
+        check("/members", ChatInput::Members);
+        check("/msg bob  how are you ", ChatInput::Direct { to: "bob", text: "how are you" });
+        check("/msg bob", ChatInput::Unknown("usage: /msg NAME TEXT"));
+        check("/send my picture.png ", ChatInput::Send("my picture.png"));
+        check("/send", ChatInput::Unknown("usage: /send FILE"));
+        check("/away lunch ", ChatInput::Away("lunch"));
+        check("/away", ChatInput::Away(""));
+        check("/ban", ChatInput::Bans);
+        check("/ban eve", ChatInput::Ban { target: "eve", lasts: BAN_TIME });
+        check(
+            "/ban eve the bot 10m",
+            ChatInput::Ban { target: "eve the bot", lasts: Duration::from_secs(600) },
+        );
+        check("/unban eve", ChatInput::Unban("eve"));
+        check("/quit", ChatInput::Quit);
+        check("/fly", ChatInput::Unknown("unknown command: /help lists them"));
     }
 
     #[test]
-    fn the_help_fits_beside_the_list_of_members() {
+    fn help_fits_beside_member_list() {
         for line in HELP.lines() {
             assert!(line.len() <= 56, "{line}");
         }

@@ -19,7 +19,7 @@ const WIDTH_WITH_MEMBERS: u16 = 70;
 
 /// A member in the list.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(super) struct MemberRow {
     pub(super) name: String,
     /// The member's presence text, or empty if it has none.
     pub(super) presence: String,
@@ -28,7 +28,7 @@ pub(super) struct Listed {
 
 /// The values shown in the status line.
 #[derive(Debug, Default)]
-pub(super) struct Standing {
+pub(super) struct StatusLine {
     pub(super) online: bool,
     pub(super) neighbors: u64,
     pub(super) members: usize,
@@ -44,8 +44,8 @@ pub(super) struct Standing {
 #[derive(Debug, Default)]
 pub(super) struct View {
     pub(super) title: String,
-    pub(super) standing: Standing,
-    pub(super) members: Vec<Listed>,
+    pub(super) status_line: StatusLine,
+    pub(super) members: Vec<MemberRow>,
     pub(super) names: Names,
     pub(super) conversation: Conversation,
     pub(super) editor: Editor,
@@ -81,7 +81,7 @@ impl View {
     }
 
     fn status(&self) -> Line<'static> {
-        let Standing { online, neighbors, members, estimated, last_minute, waiting } = self.standing;
+        let StatusLine { online, neighbors, members, estimated, last_minute, waiting } = self.status_line;
         let count = |number: u64, word: &str| {
             let plural = if number == 1 { "" } else { "s" };
             format!("{number} {word}{plural}")
@@ -177,15 +177,15 @@ mod tests {
     use super::super::pictures::picture;
     use super::*;
 
-    fn listed(name: &str, presence: &str) -> Listed {
-        Listed { name: name.into(), presence: presence.into(), own: false }
+    fn listed(name: &str, presence: &str) -> MemberRow {
+        MemberRow { name: name.into(), presence: presence.into(), own: false }
     }
 
     #[test]
-    fn messages_members_status_and_input_have_their_places() {
+    fn layout_shows_messages_members_status_and_input() {
         let mut view = View {
             title: "kitchen".into(),
-            standing: Standing { online: true, neighbors: 1, members: 2, ..Standing::default() },
+            status_line: StatusLine { online: true, neighbors: 1, members: 2, ..StatusLine::default() },
             members: vec![listed("ann", ""), listed("bob", "away: lunch")],
             ..View::default()
         };
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_no_room_in_the_list_is_counted() {
+    fn member_list_overflow_shows_a_count() {
         let members = (0..9).map(|n| listed(&format!("member {n}"), "")).collect();
         let mut view = View { members, ..View::default() };
         view.members[1].presence = "a long story about something else".into();
@@ -220,11 +220,11 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_status_fits_into_80_columns() {
+    fn status_line_fits_in_80_columns() {
         let (estimated, waiting) = (false, true);
-        let standing =
-            Standing { online: true, neighbors: 8, members: 120, estimated, last_minute: 42, waiting };
-        let mut view = View { standing, ..View::default() };
+        let status_line =
+            StatusLine { online: true, neighbors: 8, members: 120, estimated, last_minute: 42, waiting };
+        let mut view = View { status_line, ..View::default() };
         for number in 0..40 {
             view.conversation.add(Entry::Note(number.to_string()));
         }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn no_size_is_too_small() {
+    fn view_draws_at_any_terminal_size() {
         let mut view = View { members: vec![listed("ann", "away")], ..View::default() };
         for (width, height) in [(1, 1), (2, 3), (80, 2), (80, 4), (3, 50)] {
             picture(&mut view, width, height);

@@ -15,26 +15,26 @@ const FAULTS_MAX: usize = 5;
 
 /// The expected workload.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Want {
+pub(super) struct Workload {
     pub(super) members: usize,
     /// Messages per member in the latency phase.
-    pub(super) calm: u32,
+    pub(super) latency: u32,
     /// Messages per member in the load phase.
-    pub(super) busy: u32,
+    pub(super) load: u32,
 }
 
-impl Want {
+impl Workload {
     /// Returns the number of messages that each member publishes.
-    pub(super) fn of_each(&self) -> u64 {
-        u64::from(self.calm) + u64::from(self.busy)
+    pub(super) fn per_member(&self) -> u64 {
+        u64::from(self.latency) + u64::from(self.load)
     }
 
     /// Returns the expected number of deliveries in a phase: every message to every other member.
     pub(super) fn deliveries(&self, phase: Phase) -> u64 {
         let members = self.members as u64;
         let messages = match phase {
-            Phase::Calm => self.calm,
-            Phase::Busy => self.busy,
+            Phase::Latency => self.latency,
+            Phase::Load => self.load,
         };
         members * (members - 1) * u64::from(messages)
     }
@@ -79,10 +79,10 @@ impl Progress {
     }
 
     fn count(&self, phase: Phase) -> &AtomicU64 {
-        let [calm, busy] = &*self.counts;
+        let [latency, load] = &*self.counts;
         match phase {
-            Phase::Calm => calm,
-            Phase::Busy => busy,
+            Phase::Latency => latency,
+            Phase::Load => load,
         }
     }
 }
@@ -102,11 +102,11 @@ pub(super) struct Verdict {
 pub(super) struct Receiver {
     index: usize,
     subscription: Subscription,
-    want: Want,
+    workload: Workload,
     clock: Clock,
     progress: Progress,
     // Each publisher's last sequence number and the member index in its payloads.
-    authors: BTreeMap<NodeId, (u64, u32)>,
+    publishers: BTreeMap<NodeId, (u64, u32)>,
     verdict: Verdict,
 }
 
@@ -114,12 +114,12 @@ impl Receiver {
     pub(super) fn new(
         index: usize,
         subscription: Subscription,
-        want: Want,
+        workload: Workload,
         clock: Clock,
         progress: Progress,
     ) -> Self {
-        let (authors, verdict) = (BTreeMap::new(), Verdict::default());
-        Self { index, subscription, want, clock, progress, authors, verdict }
+        let (publishers, verdict) = (BTreeMap::new(), Verdict::default());
+        Self { index, subscription, workload, clock, progress, publishers, verdict }
     }
 
     /// Receives messages until the demo stops it, and returns the verdict.
@@ -150,10 +150,10 @@ impl Receiver {
             return self.fault(&format!("a message from {} was corrupted", message.from.short()));
         };
         let expected_number = |sequence: u64| match stamp.phase {
-            Phase::Calm => sequence - 1,
-            Phase::Busy => sequence - 1 - u64::from(self.want.calm),
+            Phase::Latency => sequence - 1,
+            Phase::Load => sequence - 1 - u64::from(self.workload.latency),
         };
-        let (last, author) = self.authors.entry(message.from).or_insert((0, stamp.author));
+        let (last, author) = self.publishers.entry(message.from).or_insert((0, stamp.author));
         let (before, same_author) = (*last, *author == stamp.author);
         let sequence = message.sequence.get();
         *last = sequence;
@@ -165,7 +165,7 @@ impl Receiver {
                 message.from.short()
             ));
         }
-        if stamp.phase == Phase::Calm {
+        if stamp.phase == Phase::Latency {
             self.verdict.latencies.push(self.clock.since(stamp.nanos));
         }
         self.verdict.received += 1;
@@ -179,16 +179,21 @@ impl Receiver {
     }
 
     fn conclude(mut self) -> Verdict {
-        let others = self.want.members - 1;
-        if self.authors.len() != others {
-            self.fault(&format!("received messages from {} of {others} other members", self.authors.len()));
+        let others = self.workload.members - 1;
+        if self.publishers.len() != others {
+            self.fault(&format!(
+                "received messages from {} of {others} other members",
+                self.publishers.len()
+            ));
         }
-        let of_each = self.want.of_each();
+        let per_member = self.workload.per_member();
         let short: Vec<String> = self
-            .authors
+            .publishers
             .iter()
-            .filter(|(_, (last, _))| *last != of_each)
-            .map(|(node, (last, _))| format!("received {last} of {of_each} messages from {}", node.short()))
+            .filter(|(_, (last, _))| *last != per_member)
+            .map(|(node, (last, _))| {
+                format!("received {last} of {per_member} messages from {}", node.short())
+            })
             .collect();
         for what in short {
             self.fault(&what);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerchannel::MeshStats;
 
-use super::checks::{Verdict, Want};
+use super::checks::{Verdict, Workload};
 use super::payload::Phase;
 
 /// The statistics printed at the end of the demo.
@@ -17,8 +17,8 @@ pub(super) struct Figures {
     expected: u64,
     median: Duration,
     p99: Duration,
-    busy_per_second: f64,
-    busy_megabytes_per_second: f64,
+    load_per_second: f64,
+    load_megabytes_per_second: f64,
     duplicate_share: f64,
     gaps: u64,
     repairs: u64,
@@ -26,29 +26,29 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    #[allow(clippy::cast_precision_loss)] // Figures for people: three digits are read.
+    #[allow(clippy::cast_precision_loss)] // Display only: three significant digits suffice.
     pub(super) fn new(
-        want: &Want,
+        workload: &Workload,
         verdicts: &[Verdict],
         stats: &[MeshStats],
-        busy: Duration,
-        busy_bytes: usize,
+        load: Duration,
+        load_bytes: usize,
     ) -> Self {
         let mut latencies: Vec<Duration> =
             verdicts.iter().flat_map(|verdict| verdict.latencies.iter().copied()).collect();
         latencies.sort_unstable();
         let sum = |field: fn(&MeshStats) -> u64| stats.iter().map(field).sum::<u64>();
         let (delivered, duplicates) = (sum(|s| s.mesh.delivered), sum(|s| s.mesh.duplicates));
-        let busy_per_second = want.deliveries(Phase::Busy) as f64 / busy.as_secs_f64().max(1e-9);
+        let load_per_second = workload.deliveries(Phase::Load) as f64 / load.as_secs_f64().max(1e-9);
         Self {
-            members: want.members,
-            published: want.of_each() * want.members as u64,
+            members: workload.members,
+            published: workload.per_member() * workload.members as u64,
             delivered: verdicts.iter().map(|verdict| verdict.received).sum(),
-            expected: want.deliveries(Phase::Calm) + want.deliveries(Phase::Busy),
+            expected: workload.deliveries(Phase::Latency) + workload.deliveries(Phase::Load),
             median: percentile(&latencies, 50),
             p99: percentile(&latencies, 99),
-            busy_per_second,
-            busy_megabytes_per_second: busy_per_second * busy_bytes as f64 / 1e6,
+            load_per_second,
+            load_megabytes_per_second: load_per_second * load_bytes as f64 / 1e6,
             duplicate_share: 100.0 * duplicates as f64 / (delivered + duplicates).max(1) as f64,
             gaps: sum(|s| s.mesh.gaps),
             repairs: sum(|s| s.mesh.repairs),
@@ -83,8 +83,8 @@ impl fmt::Display for Figures {
             f,
             "  throughput {} deliveries per second in phase 2 ({:.0} MB/s), signed and encrypted,\n\
              \x20            all {} nodes sharing this machine",
-            grouped(rounded(self.busy_per_second)),
-            self.busy_megabytes_per_second,
+            grouped(rounded(self.load_per_second)),
+            self.load_megabytes_per_second,
             self.members
         )?;
         writeln!(
@@ -110,7 +110,7 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     sorted.get(rank).copied().unwrap_or_default()
 }
 
-#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // A rate: not negative, not huge.
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // A rate is non-negative and fits in `u64`.
 fn rounded(number: f64) -> u64 {
     number.round() as u64
 }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_read_well() {
+    fn numbers_and_durations_are_formatted() {
         assert_eq!(grouped(0), "0");
         assert_eq!(grouped(999), "999");
         assert_eq!(grouped(1_234_567), "1,234,567");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_values_that_occurred() {
+    fn percentile_uses_nearest_rank() {
         let values: Vec<Duration> = (1..=200).map(Duration::from_millis).collect();
         assert_eq!(percentile(&values, 50), Duration::from_millis(100));
         assert_eq!(percentile(&values, 99), Duration::from_millis(198));

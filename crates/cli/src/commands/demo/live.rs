@@ -25,11 +25,11 @@ use crate::signals::Stop;
 const PUBLISHERS_MAX: usize = 8;
 
 /// Interval between a publisher's messages in a small mesh.
-const PAUSE: Duration = Duration::from_millis(500);
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Mesh size at which the publish interval has doubled. The interval grows with the size to bound the
 /// delivery rate.
-const PAUSE_DOUBLES_AT: f64 = 64.0;
+const INTERVAL_DOUBLES_AT: f64 = 64.0;
 
 const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
 
@@ -42,7 +42,7 @@ pub(super) async fn run(args: &DemoArgs, mut stop: Stop) -> Result<(), Failure> 
     let nodes = Nodes {
         password,
         seed: observer.local_address(),
-        pause: PAUSE.mul_f64(1.0 + f64::from(args.nodes) / PAUSE_DOUBLES_AT),
+        pause: PUBLISH_INTERVAL.mul_f64(1.0 + f64::from(args.nodes) / INTERVAL_DOUBLES_AT),
         started: 0,
         running: HashMap::new(),
         publishers: HashSet::new(),

@@ -24,8 +24,8 @@ impl Clock {
 /// The demo phase that a message belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    Calm,
-    Busy,
+    Latency,
+    Load,
 }
 
 /// The header of a payload.
@@ -59,8 +59,8 @@ pub(super) fn encode(phase: Phase, author: usize, number: u32, clock: Clock, siz
 pub(super) fn decode(payload: &[u8]) -> Option<Stamp> {
     let (stamp, rest) = payload.split_at_checked(STAMP_BYTES)?;
     let phase = match stamp.first()? {
-        0 => Phase::Calm,
-        1 => Phase::Busy,
+        0 => Phase::Latency,
+        1 => Phase::Load,
         _ => return None,
     };
     let author = u32::from_be_bytes(stamp.get(1..5)?.try_into().ok()?);
@@ -79,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_tells_what_it_is_and_whether_it_was_changed() {
-        let mut payload = encode(Phase::Busy, 3, 7, Clock::start(), 64);
+    fn payload_round_trips_and_detects_corruption() {
+        let mut payload = encode(Phase::Load, 3, 7, Clock::start(), 64);
         assert_eq!(payload.len(), 64);
         let stamp = decode(&payload).unwrap();
-        assert_eq!((stamp.phase, stamp.author, stamp.number), (Phase::Busy, 3, 7));
+        assert_eq!((stamp.phase, stamp.author, stamp.number), (Phase::Load, 3, 7));
         payload[63] ^= 1;
         assert_eq!(decode(&payload), None);
         assert_eq!(decode(&payload[..16]), None);

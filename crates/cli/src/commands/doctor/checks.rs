@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::Finding;
-use crate::loopback::{self, ECHO_TIME};
+use crate::loopback::{self, ECHO_TIMEOUT};
 use crate::printable::shell_word;
 
 /// The UDP buffer size that the transport requests (its `socket_buffer`), in bytes.
@@ -110,7 +110,7 @@ pub(super) fn multicast() -> Finding {
         socket.set_multicast_loop_v4(true)?;
         // A TTL of zero keeps the datagram on this machine.
         socket.set_multicast_ttl_v4(0)?;
-        socket.set_read_timeout(Some(ECHO_TIME))?;
+        socket.set_read_timeout(Some(ECHO_TIMEOUT))?;
         let port = socket.local_addr()?.port();
         socket.send_to(b"peerchannel", (MDNS_GROUP, port))?;
         socket.recv_from(&mut [0; 32]).map(drop)
@@ -170,7 +170,7 @@ pub(super) fn secret(path: &Path) -> Finding {
 }
 
 /// Timeout for resolving one host name.
-const LOOK_UP: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks that a resolver URI is well-formed and that its host names resolve.
 pub(super) async fn resolver(uri: &str) -> Finding {
@@ -194,7 +194,7 @@ pub(super) async fn resolver(uri: &str) -> Finding {
     let mut looking = JoinSet::new();
     for host in hosts {
         looking.spawn(async move {
-            match timeout(LOOK_UP, tokio::net::lookup_host(&host)).await {
+            match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(&host)).await {
                 Ok(Ok(_)) => None,
                 Ok(Err(error)) => Some(format!("{host} ({error})")),
                 Err(_) => Some(format!("{host} (no answer)")),
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_is_a_failure_that_says_what_to_do() {
+    fn port_in_use_fails_with_hint() {
         let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
         let finding = sockets(taken.local_addr().ok());
         assert!(matches!(finding, Finding::Fail(text) if text.contains("--listen")));
@@ -235,7 +235,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_secret_that_others_can_read_is_a_failure() {
+    fn world_readable_secret_fails() {
         use std::os::unix::fs::PermissionsExt as _;
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn resolvers_are_read_and_their_hosts_looked_up() {
+    async fn resolver_check_parses_uri_and_resolves_hosts() {
         assert!(matches!(resolver("lan").await, Finding::Ok(_)));
         assert!(matches!(resolver("static:127.0.0.1:4000").await, Finding::Ok(_)));
         assert!(matches!(resolver("static:no-such-host.invalid:4000").await, Finding::Fail(_)));

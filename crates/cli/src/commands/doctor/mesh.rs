@@ -11,13 +11,13 @@ use crate::failure::Failure;
 use crate::kept_out::{REFUSED_GRACE, explained};
 use crate::session;
 use crate::signals::Stop;
-use crate::watch::looks_for_nobody;
+use crate::watch::is_discovery_disabled;
 
 /// Maximum number of findings from mesh events. Repeated findings are reported once.
 const FINDINGS_MAX: usize = 16;
 
 /// Interval between polls of the resolver and member state.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time within which all initial dials of a joining node have finished.
 const DIALED_WITHIN: Duration = Duration::from_secs(6);
@@ -27,7 +27,7 @@ pub(super) async fn examine(
     name: Option<&str>,
     options: MeshOptions,
     settings: &Settings,
-    patience: Duration,
+    time_limit: Duration,
     stop: &mut Stop,
 ) -> Result<Vec<(&'static str, Finding)>, Failure> {
     let complete = settings.complete(options.clone());
@@ -48,9 +48,10 @@ pub(super) async fn examine(
         Err(failure) => return Err(failure),
     };
     let all = async {
-        let joined = examined(&mesh, patience).await.into_iter().map(|finding| ("mesh", finding));
-        let (unreached, network) = tokio::join!(unreached(&mesh, patience), network::examine(&mesh));
-        joined.chain(unreached.map(|finding| ("mesh", finding))).chain(network).collect()
+        let joined = check_join(&mesh, time_limit).await.into_iter().map(|finding| ("mesh", finding));
+        let (unreachable_nodes, network) =
+            tokio::join!(unreachable_nodes(&mesh, time_limit), network::examine(&mesh));
+        joined.chain(unreachable_nodes.map(|finding| ("mesh", finding))).chain(network).collect()
     };
     let findings = tokio::select! {
         findings = all => findings,
@@ -61,8 +62,8 @@ pub(super) async fn examine(
 }
 
 /// Reports each resolver's result, then the neighbor that admitted this node or the reason why none did.
-async fn examined(mesh: &Mesh, patience: Duration) -> Vec<Finding> {
-    let deadline = Instant::now() + patience;
+async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
+    let deadline = Instant::now() + time_limit;
     let seen = watch(mesh, deadline).await;
     // A peer may have dialed this node before its resolvers answered, so wait for them.
     let resolvers = loop {
@@ -72,29 +73,29 @@ async fn examined(mesh: &Mesh, patience: Duration) -> Vec<Finding> {
         if all_answered || Instant::now() >= deadline {
             break resolvers;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     };
-    let mut findings: Vec<Finding> = resolvers.iter().map(asked).collect();
+    let mut findings: Vec<Finding> = resolvers.iter().map(resolver_finding).collect();
     let explained = seen.iter().any(|finding| !matches!(finding, Finding::Warn(_)));
     findings.extend(seen);
-    if !explained && resolvers.iter().all(looks_for_nobody) {
+    if !explained && resolvers.iter().all(is_discovery_disabled) {
         let text = format!(
             "no node connected within {}: other nodes must dial this node's address",
-            duration_text(patience)
+            duration_text(time_limit)
         );
         findings.push(Finding::Warn(text));
     } else if !explained {
         let named = resolvers.iter().map(|resolver| resolver.found.filter(|_| resolver.error.is_none()));
-        let (patience, why) = (duration_text(patience), why_alone(named.max().flatten()));
-        findings.push(Finding::Fail(format!("no member answered within {patience}: {why}")));
+        let (time_limit, why) = (duration_text(time_limit), why_alone(named.max().flatten()));
+        findings.push(Finding::Fail(format!("no member answered within {time_limit}: {why}")));
     }
     findings
 }
 
 /// Reports registered nodes that do not appear as members although this node is online, which suggests a
 /// partition.
-async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
-    let deadline = Instant::now() + patience.min(DIALED_WITHIN);
+async fn unreachable_nodes(mesh: &Mesh, time_limit: Duration) -> Option<Finding> {
+    let deadline = Instant::now() + time_limit.min(DIALED_WITHIN);
     while mesh.is_online() {
         let (status, members) = (mesh.status().await.ok()?, mesh.members().await.ok()?);
         let is_accounted_for = |node: &&NodeId| {
@@ -114,7 +115,7 @@ async fn unreached(mesh: &Mesh, patience: Duration) -> Option<Finding> {
                 missing.join(", "),
             )));
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     None
 }
@@ -137,9 +138,9 @@ const fn why_alone(named: Option<usize>) -> &'static str {
 
 /// Converts a resolver's status to a finding. An error is only a warning, since another resolver may find the
 /// mesh.
-fn asked(resolver: &ResolverInfo) -> Finding {
+fn resolver_finding(resolver: &ResolverInfo) -> Finding {
     let name = &resolver.resolver;
-    if looks_for_nobody(resolver) {
+    if is_discovery_disabled(resolver) {
         return Finding::Ok("none: discovery is disabled".into());
     }
     match (&resolver.error, resolver.found) {

@@ -53,7 +53,7 @@ struct Member {
     // Invariant: disjoint from `stored`.
     declined: BTreeSet<usize>,
     /// Time of the member's last activity, or `None` once it has left.
-    heard: Option<Instant>,
+    last_active: Option<Instant>,
     has_fetched: bool,
     is_complete: bool,
 }
@@ -115,7 +115,7 @@ impl Deliveries {
     /// Records that a member has left, so that it is no longer awaited.
     pub(super) fn note_left(&mut self, member: NodeId) {
         if let Some(member) = self.members.get_mut(&member) {
-            member.heard = None;
+            member.last_active = None;
         }
     }
 
@@ -131,7 +131,7 @@ impl Deliveries {
     }
 
     /// Returns whether the window has capacity for another offer.
-    pub(super) fn has_room(&self, now: Instant) -> bool {
+    pub(super) fn has_capacity(&self, now: Instant) -> bool {
         self.window.iter().filter(|(_, offered)| now < *offered + WINDOW_TIME).count() < WINDOW
     }
 
@@ -143,9 +143,9 @@ impl Deliveries {
     /// Returns whether any member is still fetching.
     pub(super) fn is_busy(&self, now: Instant) -> bool {
         self.members.values().filter(|member| !self.is_settled(member)).any(|member| {
-            let Some(heard) = member.heard else { return false };
-            let active = heard.max(self.uploaded.unwrap_or(heard));
-            now < heard + IDLE || (now < active + SILENCE && member.downloads.values().any(|n| *n > 0))
+            let Some(last_active) = member.last_active else { return false };
+            let active = last_active.max(self.uploaded.unwrap_or(last_active));
+            now < last_active + IDLE || (now < active + SILENCE && member.downloads.values().any(|n| *n > 0))
         })
     }
 
@@ -180,7 +180,7 @@ impl Deliveries {
             return None;
         }
         let member = self.members.entry(node).or_default();
-        member.heard = Some(now);
+        member.last_active = Some(now);
         Some(member)
     }
 }
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_counts_when_it_has_every_file_and_is_awaited_while_it_fetches() {
+    async fn member_is_awaited_until_it_has_every_file() {
         let (files, now) = (files(2).await, Instant::now());
         let [ann, bob] = [1, 2].map(|byte| NodeId::from_bytes([byte; 32]));
         let fetches = |member| ContentEvent::Fetches { id: files[0].id, member };
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_that_declines_a_file_is_awaited_only_for_the_others() {
+    async fn declined_file_is_not_awaited() {
         let (files, now, member) = (files(2).await, Instant::now(), NodeId::from_bytes([1; 32]));
         let mut deliveries = Deliveries::new(2);
         for file in &files {
@@ -260,10 +260,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn offers_that_nobody_takes_do_not_hold_up_the_others() {
+    async fn unanswered_offers_expire_from_window() {
         let (files, now) = (files(WINDOW).await, Instant::now());
         let mut deliveries = Deliveries::new(WINDOW + 1);
-        assert!(files.iter().all(|file| deliveries.has_room(now) && deliveries.add(file, now)));
-        assert!(!deliveries.has_room(now) && deliveries.has_room(now + WINDOW_TIME));
+        assert!(files.iter().all(|file| deliveries.has_capacity(now) && deliveries.add(file, now)));
+        assert!(!deliveries.has_capacity(now) && deliveries.has_capacity(now + WINDOW_TIME));
     }
 }

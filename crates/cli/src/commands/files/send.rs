@@ -16,7 +16,7 @@ use crate::commands::bars::Bars;
 use crate::failure::Failure;
 use crate::printable::{printable, shell_word};
 use crate::signals::Stop;
-use crate::watch::{nobody, watch};
+use crate::watch::{no_member_failure, watch};
 use crate::{output, session};
 
 /// Time without any download after which a hint is printed. Offers are repeated after 5 s.
@@ -53,11 +53,11 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     mesh.channel(channel.as_str()).take_custody().await?;
     let mut deliveries = Deliveries::new(paths.len());
     let sent = tokio::select! {
-        sent = give((&mesh, contents), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
+        sent = offer_and_wait((&mesh, contents), &paths, args.to.as_deref(), args.count, &mut deliveries) => sent,
         () = after(args.timeout) => {
             let waited = args.timeout.unwrap_or_default();
             if mesh.is_online() { Err(Failure::runtime(format!("not delivered within {}", duration_text(waited)))) }
-            else { Err(nobody(&mesh, waited, None).await) }
+            else { Err(no_member_failure(&mesh, waited, None).await) }
         }
         () = stop.requested() => Err(Failure::runtime("interrupted")),
         failure = watch(&mesh, mesh.events(), None) => Err(failure),
@@ -105,7 +105,7 @@ fn check(path: &Path) -> Result<(), Failure> {
     Err(Failure::runtime(format!("{}: {why}", shown(path))))
 }
 
-async fn give(
+async fn offer_and_wait(
     (mesh, mut contents): (&Mesh, Contents),
     paths: &[PathBuf],
     to: Option<&str>,
@@ -124,7 +124,7 @@ async fn give(
     let (mut first_offer, mut is_hinted, mut last_stall) = (None, to.is_some(), None);
     while deliveries.complete() < count || deliveries.is_busy(Instant::now()) {
         if reading.is_empty()
-            && deliveries.has_room(Instant::now())
+            && deliveries.has_capacity(Instant::now())
             && let Some(path) = unread.next()
         {
             bar.set_label(format!("reading {}", shown(path)));
@@ -233,7 +233,7 @@ async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Failure> {
     if let Ok(node) = member.parse() {
         return Ok(node);
     }
-    let mut told = false;
+    let mut reported = false;
     loop {
         let members = mesh.wait_members().await?;
         let named: Vec<NodeId> = members
@@ -244,7 +244,7 @@ async fn find(mesh: &Mesh, member: &str) -> Result<NodeId, Failure> {
         match named.as_slice() {
             [node] => return Ok(*node),
             [] => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut reported, true) {
                     output::tell(&format!("waiting for a member called {member:?}"));
                 }
                 tokio::time::sleep(Duration::from_millis(200)).await;

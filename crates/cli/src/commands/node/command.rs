@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_the_contract_are_understood() {
+    fn documented_commands_parse() {
         let check =
             |text: &str, command: Command| assert_eq!(parse(text).unwrap().command, command, "{text}");
         let reliable = |key: &str| PublishLane::Reliable { key: key.into() };
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn any_reference_comes_back_even_from_a_malformed_command() {
+    fn ref_is_returned_even_for_malformed_command() {
         assert_eq!(
             parse(r#"{"cmd":"stats","ref":[1,{"a":null}]}"#).unwrap().reference,
             Some(serde_json::json!([1, {"a": null}]))
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_command_says_what_is_wrong() {
+    fn malformed_command_error_names_the_problem() {
         let check = |text: &str, part: &str| {
             let detail = parse(text).unwrap_err().detail;
             assert!(detail.contains(part), "{text}: {detail}");

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_particular_rule_decides() {
+    fn most_specific_rule_wins() {
         let mut rules = Rules::default();
         let mut set = |channel: &str, contains: &str, verdict| {
             rules.set(Rule { channel: channel.into(), contains: contains.into(), verdict }).unwrap();
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_replaced_and_removed() {
+    fn rule_can_be_replaced_and_removed() {
         let mut rules = Rules::default();
         let rule = |verdict| Rule { channel: "*".into(), contains: String::new(), verdict };
         rules.set(rule(Verdict::None)).unwrap();

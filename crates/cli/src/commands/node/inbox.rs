@@ -22,7 +22,7 @@ const CHANNELS_MAX: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Inbox {
     subscription: Subscription,
-    chosen: Chosen,
+    chosen: ChannelSet,
     // Dedicated subscriptions of the channels that started with history.
     begun: Vec<(String, Subscription)>,
     // Round-robin offset for polling the subscriptions, so that a busy channel cannot starve the others.
@@ -36,7 +36,7 @@ impl Inbox {
         Self {
             subscription: in_mode(mesh.subscribe_all(), lossless),
             lossless,
-            chosen: Chosen::Initial,
+            chosen: ChannelSet::Initial,
             begun: Vec::new(),
             turn: 0,
         }
@@ -61,8 +61,8 @@ impl Inbox {
         poll_fn(|context| {
             let count = self.begun.len() + 1;
             let mut outcome = Poll::Ready(None);
-            for place in (0..count).map(|place| (place + self.turn) % count) {
-                let (subscription, begun) = match self.begun.get_mut(place) {
+            for index in (0..count).map(|index| (index + self.turn) % count) {
+                let (subscription, begun) = match self.begun.get_mut(index) {
                     Some((_, subscription)) => (subscription, true),
                     None => (&mut self.subscription, false),
                 };
@@ -109,7 +109,7 @@ impl Inbox {
 
 /// The set of selected channels.
 #[derive(Debug, PartialEq, Eq)]
-enum Chosen {
+enum ChannelSet {
     /// No selection yet: all channels, until the first `subscribe`.
     Initial,
     /// Every channel but these.
@@ -118,7 +118,7 @@ enum Chosen {
     Only(BTreeSet<String>),
 }
 
-impl Chosen {
+impl ChannelSet {
     fn has(&self, channel: &str) -> bool {
         match self {
             Self::Initial => true,
@@ -185,8 +185,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_subscribe_replaces_all_and_a_star_is_all_again() {
-        let mut chosen = Chosen::Initial;
+    fn first_subscribe_narrows_and_star_restores_all() {
+        let mut chosen = ChannelSet::Initial;
         assert!(chosen.has("a") && chosen.has("b"));
         chosen.subscribe("a").unwrap();
         assert!(chosen.has("a") && !chosen.has("b"));
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn named_channels_are_bounded() {
-        let mut chosen = Chosen::Only(BTreeSet::new());
+        let mut chosen = ChannelSet::Only(BTreeSet::new());
         for number in 0..CHANNELS_MAX {
             chosen.subscribe(&number.to_string()).unwrap();
         }

@@ -10,20 +10,20 @@ use crate::json::{Line, publish_error_word, publish_reason_word};
 use crate::output::Lines;
 
 /// Capacity of the publish queue. It is small because each entry may hold a maximum-size message.
-const ORDERS_MAX: usize = 16;
+const QUEUE_MAX: usize = 16;
 
 /// A message to publish, and the `ref` for its reply.
 #[derive(Debug)]
-pub(super) struct PublishOrder {
+pub(super) struct PublishRequest {
     pub(super) message: Publish,
     pub(super) reference: Option<Value>,
 }
 
 /// Spawns the publisher task, which ends when the sender is dropped.
-pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, JoinHandle<()>) {
-    let (sender, mut orders) = mpsc::channel::<PublishOrder>(ORDERS_MAX);
+pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishRequest>, JoinHandle<()>) {
+    let (sender, mut orders) = mpsc::channel::<PublishRequest>(QUEUE_MAX);
     let task = tokio::spawn(async move {
-        while let Some(PublishOrder { message, reference }) = orders.recv().await {
+        while let Some(PublishRequest { message, reference }) = orders.recv().await {
             let channel = mesh.channel(&message.channel);
             let reliable = matches!(message.lane, PublishLane::Reliable { .. });
             let lane = lane_word(&message.lane);
@@ -47,7 +47,7 @@ pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, Jo
             if let Some((reference, channel, published)) = counted {
                 // The library bounds the number of pending receipts, and each task ends on completion or with
                 // the mesh.
-                tokio::spawn(tell_reached(reference, channel, published, lines.clone()));
+                tokio::spawn(report_reached(reference, channel, published, lines.clone()));
             }
         }
     });
@@ -55,7 +55,7 @@ pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishOrder>, Jo
 }
 
 /// Reports how many members have a message, once all do or the wait times out.
-async fn tell_reached(reference: Option<Value>, channel: String, published: Published, lines: Lines) {
+async fn report_reached(reference: Option<Value>, channel: String, published: Published, lines: Lines) {
     let (epoch, seq) = (published.epoch.get(), published.sequence.get());
     let line = match published.delivered().await {
         Ok(reached) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel::{Channel, Mesh, MeshEvent, Published};
 use tokio::time::{sleep, timeout};
 
-use super::{LARGER, Lane, Source, count, publish};
+use super::{Lane, Source, TOO_LARGE_HINT, count, publish};
 use crate::failure::Failure;
 use crate::input::InputLine;
 use crate::output::say;
@@ -22,7 +22,7 @@ pub(super) async fn run(
     mesh: &Mesh,
     channel: &Channel,
     input: (Source, &str),
-    patience: Duration,
+    time_limit: Duration,
     mut stop: Stop,
 ) -> Result<(), Failure> {
     let (events, mut later_events) = (mesh.events(), mesh.events());
@@ -30,16 +30,16 @@ pub(super) async fn run(
     let is_keyed = !input.1.is_empty();
     let mut stop_input = stop.clone();
     let work = async {
-        let last = accept((mesh, channel), input, (patience, &mut stop_input), &mut accepted).await?;
-        let is_drained = drain(mesh, patience).await?;
+        let last = accept((mesh, channel), input, (time_limit, &mut stop_input), &mut accepted).await?;
+        let is_drained = drain(mesh, time_limit).await?;
         let Some(value) = last.filter(|_| is_drained && is_keyed) else { return Ok(is_drained) };
         // A value that lost to an earlier one goes through the outbox again.
-        if !matches!(timeout(patience, value.committed()).await, Ok(Ok(()))) {
+        if !matches!(timeout(time_limit, value.committed()).await, Ok(Ok(()))) {
             return Err(Failure::runtime(format!(
-                "no member confirmed the value's date within {patience:?}"
+                "no member confirmed the value's date within {time_limit:?}"
             )));
         }
-        drain(mesh, patience).await
+        drain(mesh, time_limit).await
     };
     let result = tokio::select! {
         result = work => result,
@@ -96,7 +96,7 @@ pub(super) async fn run(
 async fn accept(
     (mesh, channel): (&Mesh, &Channel),
     (mut source, key): (Source, &str),
-    (patience, stop): (Duration, &mut Stop),
+    (time_limit, stop): (Duration, &mut Stop),
     accepted: &mut u64,
 ) -> Result<Option<Published>, Failure> {
     let mut last = None;
@@ -106,10 +106,10 @@ async fn accept(
         line = source.next() => line,
     } {
         let result = match line {
-            InputLine::Bytes(payload) => publish(mesh, channel, payload, (Lane::Reliable, key), patience)
+            InputLine::Bytes(payload) => publish(mesh, channel, payload, (Lane::Reliable, key), time_limit)
                 .await
                 .map_err(|error| error.to_string()),
-            InputLine::TooLong => Err(format!("longer than {} bytes: {LARGER}", source.limit())),
+            InputLine::TooLong => Err(format!("longer than {} bytes: {TOO_LARGE_HINT}", source.limit())),
             InputLine::Failed(why) => Err(format!("stdin cannot be read: {why}")),
         };
         last = result.map_err(|why| Failure::runtime(format!("message {}: {why}", *accepted + 1)))?;
@@ -129,9 +129,9 @@ fn check_intact(events: &[MeshEvent]) -> Result<(), Failure> {
 }
 
 /// Flushes the outbox for as long as it shrinks. Returns whether it was emptied.
-async fn drain(mesh: &Mesh, patience: Duration) -> Result<bool, Failure> {
+async fn drain(mesh: &Mesh, time_limit: Duration) -> Result<bool, Failure> {
     let mut before = waiting(mesh).await?;
-    while timeout(patience, mesh.flush_outbox()).await.is_err() {
+    while timeout(time_limit, mesh.flush_outbox()).await.is_err() {
         let left = waiting(mesh).await?;
         if left >= std::mem::replace(&mut before, left) {
             return Ok(false);

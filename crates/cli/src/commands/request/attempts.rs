@@ -14,11 +14,11 @@ use tokio::time::Instant;
 const OPEN_MAX: usize = 32;
 
 /// Delay before retrying a member, and the time allowed for its leave notice to arrive (a guess).
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 /// Divisor of the timeout that gives the hedging delay, after which another member is also asked (as in
 /// `request_any`).
-const PATIENCE: u32 = 4;
+const HEDGE_DIVISOR: u32 = 4;
 
 /// Whose replies are wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ enum Attempt {
 #[derive(Debug)]
 pub(super) struct Attempts {
     goal: Goal,
-    patience: Duration,
+    hedge_delay: Duration,
     // Bounded by the members that appear before the timeout.
     latest: BTreeMap<NodeId, Attempt>,
     // When a member was last asked, unless an attempt has ended since.
@@ -51,13 +51,13 @@ pub(super) struct Attempts {
 
 impl Attempts {
     pub(super) fn new(goal: Goal, timeout: Duration) -> Self {
-        Self { goal, patience: timeout / PATIENCE, latest: BTreeMap::new(), waiting_since: None }
+        Self { goal, hedge_delay: timeout / HEDGE_DIVISOR, latest: BTreeMap::new(), waiting_since: None }
     }
 
     /// Starts an attempt and returns the member to ask, if one is due.
     pub(super) fn start(&mut self, candidates: &[NodeId], now: Instant) -> Option<NodeId> {
         let may_start = match self.goal {
-            Goal::Any => self.waiting_since.is_none_or(|since| now - since >= self.patience),
+            Goal::Any => self.waiting_since.is_none_or(|since| now - since >= self.hedge_delay),
             Goal::One => !self.may_be_handled(),
             Goal::All { .. } => true,
         };
@@ -69,7 +69,7 @@ impl Attempts {
         let is_short = self.answers() < self.replies_min();
         let due = candidates.iter().filter_map(|member| match self.latest.get(member) {
             None => Some((None, *member)),
-            Some(Attempt::Failed { error, at }) if is_unhandled(error) && now - *at >= PAUSE => {
+            Some(Attempt::Failed { error, at }) if is_unhandled(error) && now - *at >= RETRY_DELAY => {
                 (is_short || !is_not_listening(error)).then_some((Some(*at), *member))
             }
             Some(_) => None,
@@ -94,7 +94,7 @@ impl Attempts {
             Some(Attempt::Replied | Attempt::Failed { error: RequestError::Failed(_), .. }) => true,
             Some(Attempt::Failed { error, .. }) if is_unhandled(error) => is_not_listening(error),
             // The member may be another short-lived process whose leave notice has not arrived yet.
-            Some(Attempt::Failed { at, .. }) => now - *at >= PAUSE,
+            Some(Attempt::Failed { at, .. }) => now - *at >= RETRY_DELAY,
         };
         match self.goal {
             Goal::Any if self.replies() > 0 => true,
@@ -176,18 +176,18 @@ mod tests {
     const BOB: NodeId = NodeId::from_bytes([2; 32]);
 
     #[test]
-    fn a_member_is_asked_again_only_if_it_did_not_get_the_request() {
+    fn member_is_retried_only_if_request_was_unhandled() {
         let (mut attempts, now) = (Attempts::new(Goal::Any, TIMEOUT), Instant::now());
         assert_eq!(attempts.start(&[ANN], now), Some(ANN));
         attempts.ended(ANN, Some(RequestError::NotTaken), now);
         assert!(!attempts.is_finished(&[ANN], now) && attempts.start(&[ANN], now).is_none());
-        assert_eq!(attempts.start(&[ANN], now + PAUSE), Some(ANN));
-        attempts.ended(ANN, Some(RequestError::Gone(String::new())), now + PAUSE);
+        assert_eq!(attempts.start(&[ANN], now + RETRY_DELAY), Some(ANN));
+        attempts.ended(ANN, Some(RequestError::Gone(String::new())), now + RETRY_DELAY);
         assert_eq!(attempts.start(&[ANN], now + TIMEOUT), None);
     }
 
     #[test]
-    fn an_error_is_not_hidden_by_members_that_do_not_listen() {
+    fn non_listening_members_do_not_mask_an_error() {
         let (mut attempts, now) = (Attempts::new(Goal::Any, TIMEOUT), Instant::now());
         let failed = RequestError::Failed("no".into());
         for (member, error) in [(ANN, failed.clone()), (BOB, RequestError::NotTaken)] {
@@ -200,22 +200,22 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_member_is_joined_by_another_unless_one_was_named() {
+    fn slow_request_is_hedged_unless_member_is_named() {
         for (goal, second) in [(Goal::Any, Some(BOB)), (Goal::One, None)] {
             let (mut attempts, now) = (Attempts::new(goal, TIMEOUT), Instant::now());
             assert_eq!(attempts.start(&[ANN, BOB], now), Some(ANN));
             assert_eq!(attempts.start(&[ANN, BOB], now), None);
-            assert_eq!(attempts.start(&[ANN, BOB], now + TIMEOUT / PATIENCE), second);
+            assert_eq!(attempts.start(&[ANN, BOB], now + TIMEOUT / HEDGE_DIVISOR), second);
         }
     }
 
     #[test]
-    fn all_waits_for_a_busy_member_and_ignores_one_that_left() {
+    fn goal_all_awaits_busy_but_not_departed_member() {
         let (mut attempts, now) = (Attempts::new(Goal::All { replies_min: 1 }, TIMEOUT), Instant::now());
         assert_eq!([(); 3].map(|()| attempts.start(&[ANN, BOB], now)), [Some(ANN), Some(BOB), None]);
         attempts.ended(ANN, None, now);
         attempts.ended(BOB, Some(RequestError::Busy), now);
-        assert!(!attempts.is_finished(&[ANN, BOB], now + PAUSE));
+        assert!(!attempts.is_finished(&[ANN, BOB], now + RETRY_DELAY));
         assert_eq!(attempts.failures(|_| false), [(BOB, Some(&RequestError::Busy))]);
         assert!(attempts.is_finished(&[ANN], now) && attempts.failures(|member| member == BOB).is_empty());
     }

@@ -14,7 +14,7 @@ use crate::credential::warn_if_readable_by_others;
 use crate::failure::{Failure, with_causes};
 
 /// Interval between checks of the files, the same as for members' certificates.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The files of a directory's certificate.
 pub(super) struct Certificate {
@@ -34,7 +34,7 @@ impl Certificate {
     }
 
     /// Loads the certificate and installs it in the server. Returns the name that it certifies.
-    pub(super) fn show(&self, server: &Server) -> Result<MemberName, Failure> {
+    pub(super) fn install(&self, server: &Server) -> Result<MemberName, Failure> {
         let chain =
             CertificateFiles::read_chain(&self.certificate, &self.key, self.key_password_file.as_deref())
                 .map_err(|error| Failure::runtime(error.to_string()))?;
@@ -60,10 +60,10 @@ impl Certificate {
         let Some(files) = certificate else { return pending().await };
         let mut seen = files.stamps();
         loop {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let stamps = files.stamps();
             if std::mem::replace(&mut seen, stamps.clone()) != stamps {
-                match files.show(server) {
+                match files.install(server) {
                     Ok(name) => tracing::info!(name = name.as_str(), "the certificate was replaced"),
                     Err(error) => tracing::warn!("{error}; the previous certificate stays in use"),
                 }

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_the_numbers_that_say_something() {
+    fn text_report_omits_zero_metrics() {
         let mut metrics = Metrics::default();
         assert_eq!(reported(&metrics, false), "no activity yet");
         (metrics.registrations, metrics.commits_failed) = (2, 1);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn every_number_is_in_the_docs() {
+    fn every_directory_metric_is_documented() {
         let page = include_str!("../../../../../docs/observability.md");
         for number in NUMBERS {
             let kind = if number.metric.ends_with("_total") { "counter" } else { "gauge" };

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::printable::printable;
 
 /// Interval between cursor saves while messages arrive. It bounds what is redelivered after a crash.
-const PAUSE: Duration = Duration::from_millis(100);
+const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum file size per selection, in bytes: several times the largest cursor.
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -27,7 +27,7 @@ const NO_CURSOR: &str = "-";
 
 /// The saved cursors and their file, which has two lines per selection: the cursor and a description of the
 /// selection.
-pub(super) struct Place {
+pub(super) struct Checkpoint {
     file: PathBuf,
     // Held until a save has ended, even if its caller was cancelled.
     writer: Arc<Mutex<CursorFile>>,
@@ -35,13 +35,13 @@ pub(super) struct Place {
     is_unfinished: bool,
     // Invariant: both have one entry for each selection.
     of: Vec<String>,
-    kept: Vec<Option<Cursor>>,
+    saved: Vec<Option<Cursor>>,
     at: Instant,
     // Fallback cursors to save for selections that have none yet; empty if there are no fallbacks.
     starts: Vec<Option<Cursor>>,
 }
 
-impl Place {
+impl Checkpoint {
     /// Locks the file, and reads it if it exists.
     pub(super) fn read(file: PathBuf, mesh: &str, selections: &[Selection]) -> Result<Self, Failure> {
         // Mesh names are case-insensitive.
@@ -72,8 +72,8 @@ impl Place {
             }
         }
         let is_unfinished = of.iter().any(|of| entries.get(of) == Some(&None));
-        let kept = of.iter().map(|of| entries.remove(of).flatten()).collect();
-        Ok(Self { file, writer, is_unfinished, of, kept, at: Instant::now(), starts: Vec::new() })
+        let saved = of.iter().map(|of| entries.remove(of).flatten()).collect();
+        Ok(Self { file, writer, is_unfinished, of, saved, at: Instant::now(), starts: Vec::new() })
     }
 
     /// Saves the current time as the start of each selection without a cursor. The next run then skips
@@ -86,36 +86,36 @@ impl Place {
             )));
         }
         self.starts = selections.iter().map(Selection::cursor_at_now).collect();
-        let resumed = self.kept.clone();
-        self.keep(resumed.clone()).await?;
+        let resumed = self.saved.clone();
+        self.save(resumed.clone()).await?;
         // This run can start more precisely than a time-based cursor allows.
-        self.kept = resumed;
+        self.saved = resumed;
         Ok(())
     }
 
     /// Returns the saved cursor of the selection at `index`.
     pub(super) fn cursor(&self, index: usize) -> Option<Cursor> {
-        self.kept.get(index)?.clone()
+        self.saved.get(index)?.clone()
     }
 
     /// Returns when the next save is due.
     pub(super) fn due(&self) -> Instant {
-        self.at + PAUSE
+        self.at + SAVE_INTERVAL
     }
 
     /// Saves the cursors atomically if they have changed. A crash leaves the old ones.
-    pub(super) async fn keep(&mut self, mut cursors: Vec<Option<Cursor>>) -> Result<(), Failure> {
+    pub(super) async fn save(&mut self, mut cursors: Vec<Option<Cursor>>) -> Result<(), Failure> {
         for (cursor, start) in cursors.iter_mut().zip(&self.starts).filter(|(cursor, _)| cursor.is_none()) {
             cursor.clone_from(start);
         }
-        if self.kept != cursors && cursors.iter().any(Option::is_some) {
+        if self.saved != cursors && cursors.iter().any(Option::is_some) {
             let text = self.of.iter().zip(&cursors).map(entry).collect::<String>();
             let mut writer = self.writer.clone().lock_owned().await;
             let written = tokio::task::spawn_blocking(move || writer.replace(&text)).await;
             written.map_err(io::Error::other).and_then(|written| written).map_err(|error| {
                 Failure::runtime(format!("--cursor {}: cannot write it: {error}", self.file.display()))
             })?;
-            self.kept = cursors;
+            self.saved = cursors;
         }
         self.at = Instant::now();
         Ok(())
@@ -163,11 +163,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_in_another_channel_is_refused() {
+    fn cursor_for_another_channel_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("place");
         let read = |mesh: &str, channel: &str| {
-            Place::read(file.clone(), mesh, &[Selection::Channel(ChannelName::new(channel).unwrap())])
+            Checkpoint::read(file.clone(), mesh, &[Selection::Channel(ChannelName::new(channel).unwrap())])
         };
         assert!(read("kitchen", "chat").unwrap().cursor(0).is_none(), "there is no file yet");
         let of = read("kitchen", "chat").unwrap().of;
@@ -185,30 +185,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_selection_without_a_cursor_does_not_hold_up_the_others() {
+    async fn missing_cursor_does_not_block_saving_others() {
         let folder = tempfile::tempdir().unwrap();
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let selections = [Selection::Channel(a), Selection::Channel(b.clone())];
-        let read = || Place::read(folder.path().join("place"), "m", &selections).unwrap();
+        let read = || Checkpoint::read(folder.path().join("place"), "m", &selections).unwrap();
         let cursor = Cursor { channel: b, since_ms: 0, positions: BTreeMap::new() };
-        read().keep(vec![None, Some(cursor.clone())]).await.unwrap();
-        assert_eq!(read().kept, [None, Some(cursor)]);
+        read().save(vec![None, Some(cursor.clone())]).await.unwrap();
+        assert_eq!(read().saved, [None, Some(cursor)]);
         assert!(read().start_now(&selections).await.unwrap_err().to_string().contains("did not finish"));
     }
 
-    fn open(folder: &tempfile::TempDir, channels: &[&str]) -> Result<(Place, Vec<Selection>), Failure> {
+    fn open(folder: &tempfile::TempDir, channels: &[&str]) -> Result<(Checkpoint, Vec<Selection>), Failure> {
         let selections: Vec<_> =
             channels.iter().map(|name| Selection::Channel(ChannelName::new(name).unwrap())).collect();
-        Ok((Place::read(folder.path().join("place"), "m", &selections)?, selections))
+        Ok((Checkpoint::read(folder.path().join("place"), "m", &selections)?, selections))
     }
 
     #[tokio::test]
-    async fn a_start_is_saved_at_once_and_survives_an_added_channel() {
+    async fn initial_cursor_is_saved_and_survives_new_channel() {
         let folder = tempfile::tempdir().unwrap();
         let run = async |channels| {
-            let (mut place, selections) = open(&folder, channels).unwrap();
-            place.start_now(&selections).await.unwrap();
-            place.kept
+            let (mut checkpoint, selections) = open(&folder, channels).unwrap();
+            checkpoint.start_now(&selections).await.unwrap();
+            checkpoint.saved
         };
         assert_eq!(run(&["b"]).await, [None]);
         let added = run(&["a", "b"]).await;
@@ -217,35 +217,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_added_channel_cannot_take_messages_from_a_pattern() {
+    async fn new_channel_overlapping_saved_pattern_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let selections = Selection::list(&["a/b".to_owned()], &["a/#".parse().unwrap()]).unwrap();
-        let read = |selections| Place::read(folder.path().join("place"), "m", selections);
+        let read = |selections| Checkpoint::read(folder.path().join("place"), "m", selections);
         read(&selections[1..]).unwrap().start_now(&selections[1..]).await.unwrap();
         assert!(read(&selections).err().unwrap().to_string().contains("overlaps"));
     }
 
     #[test]
-    fn a_second_reader_is_refused() {
+    fn locked_cursor_file_rejects_second_reader() {
         let folder = tempfile::tempdir().unwrap();
         let _first = open(&folder, &["a"]).unwrap();
         assert!(open(&folder, &["a"]).err().unwrap().to_string().contains("another process"));
     }
 
     #[tokio::test]
-    async fn a_cancelled_save_does_not_race_with_the_next() {
+    async fn cancelled_save_does_not_race_with_next() {
         let folder = tempfile::tempdir().unwrap();
-        let (mut place, selections) = open(&folder, &["a"]).unwrap();
+        let (mut checkpoint, selections) = open(&folder, &["a"]).unwrap();
         let at = |since_ms| vec![Some(Cursor { since_ms, ..selections[0].cursor_at_now().unwrap() })];
         for round in 0..50 {
             tokio::select! {
                 biased;
-                result = place.keep(at(2 * round)) => result.unwrap(),
+                result = checkpoint.save(at(2 * round)) => result.unwrap(),
                 () = std::future::ready(()) => {}
             }
-            place.keep(at(2 * round + 1)).await.unwrap();
+            checkpoint.save(at(2 * round + 1)).await.unwrap();
         }
-        drop(place);
-        assert_eq!(open(&folder, &["a"]).unwrap().0.kept, at(99));
+        drop(checkpoint);
+        assert_eq!(open(&folder, &["a"]).unwrap().0.saved, at(99));
     }
 }
