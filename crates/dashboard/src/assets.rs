@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_page_is_embedded() {
+    fn every_web_asset_is_embedded() {
         for folder in ["src", "vendor"] {
             for entry in std::fs::read_dir(format!("{}/web/{folder}", env!("CARGO_MANIFEST_DIR"))).unwrap() {
                 let file = format!("{folder}/{}", entry.unwrap().file_name().display());

@@ -54,13 +54,13 @@ mod tests {
     use crate::topology::tests::{node, topology};
 
     #[test]
-    fn a_label_cannot_end_its_string_or_use_an_escape() {
+    fn label_escapes_quotes_and_backslashes() {
         assert_eq!(label(&[r#"a"]; b [\N &lt; \"#]), r#""a\"]; b [\\N &amp;lt; \\""#);
         assert_eq!(label(&["\u{202e}", "x"]), r#""\\u{202e}\nx""#);
     }
 
     #[test]
-    fn members_and_links_are_drawn() {
+    fn dot_output_has_members_and_links() {
         let mut topology = topology(2, &[1], &[(0, 1)]);
         topology.links[0].path = PathKind::Relayed;
         let dot = topology.to_dot().replace(&node(0).to_string(), "A").replace(&node(1).to_string(), "B");

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_is_logged_once_it_has_lasted() {
+    fn partition_is_logged_after_two_topologies() {
         let (whole, split) = (&topology(2, &[], &[(0, 1)]), &topology(2, &[], &[]));
         assert_eq!(texts(&[whole, split, whole, whole]), [""; 0]);
         assert_eq!(
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_losses_is_summarized() {
+    fn burst_of_losses_is_summarized() {
         let mut journal = Journal::new(&[]);
         (0..1000).for_each(|number| journal.loss(None, number.to_string()));
         journal.topology(Instant::now(), &topology(1, &[], &[]));

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_use_the_members_clock_and_do_not_span_a_restart() {
+    fn rates_use_member_uptime_and_reset_on_restart() {
         let (mut readings, now) = (Readings::default(), Instant::now());
         let mut rate_after = |report| {
             readings.record(now, Ok(report));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_unreachable_once_its_report_is_stale() {
+    fn stale_report_marks_member_unreachable() {
         let (mut readings, now) = (Readings::default(), Instant::now());
         assert_eq!(readings.state(now), ReportState::Pending);
         readings.record(now, Ok(report(1, 0)));

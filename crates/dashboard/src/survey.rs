@@ -240,7 +240,7 @@ mod tests {
     use crate::topology::tests::node;
 
     #[test]
-    fn a_link_that_its_other_end_contradicts_is_left_out() {
+    fn link_contradicted_by_other_end_is_omitted() {
         let now = Instant::now();
         let reporting = |neighbors: &[u8]| {
             let (mut readings, mut report) = (Readings::default(), Diagnostics::default());

@@ -269,14 +269,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn groups_without_a_link_between_them_are_partitions() {
+    fn disconnected_groups_are_partitions() {
         assert_eq!(partitions(&topology(3, &[], &[(0, 2), (1, 2)])), (1, vec![Some(0); 3]));
         let split = topology(5, &[], &[(0, 3), (1, 2)]);
         assert_eq!(partitions(&split), (3, [0, 1, 1, 0, 2].map(Some).to_vec()));
     }
 
     #[test]
-    fn members_that_do_not_report_may_be_the_bridge() {
+    fn non_reporting_members_may_bridge_groups() {
         let bridged = topology(4, &[1, 2], &[(0, 1), (2, 3)]);
         assert_eq!(partitions(&bridged), (1, vec![Some(0), None, None, Some(0)]));
         assert_eq!(topology(3, &[1], &[(0, 1)]).partitions, 2);

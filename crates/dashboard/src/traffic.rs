@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_preview_is_text_only_if_the_payload_is() {
+    fn preview_is_text_only_for_text_payloads() {
         assert_eq!(text_of(b"a\r\nb\x1b").unwrap(), "a\nb\\u{1b}");
         assert_eq!(text_of("€".repeat(200).as_bytes()).unwrap(), "€".repeat(170));
         assert_eq!(text_of(b"a\xe2\x82"), None);

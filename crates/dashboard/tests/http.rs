@@ -53,7 +53,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn the_token_the_host_and_the_origin_are_checked_on_every_path() {
+async fn token_host_and_origin_are_checked_on_every_path() {
     let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
     assert!(server.host.starts_with("127.0.0.1:") && server.token.len() == 32);
     let cases = [
@@ -84,7 +84,7 @@ async fn the_token_the_host_and_the_origin_are_checked_on_every_path() {
 }
 
 #[tokio::test]
-async fn a_publish_is_confirmed_by_a_member_and_bad_input_is_explained() {
+async fn publish_is_confirmed_and_bad_input_is_explained() {
     let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
     let ann = join().resolver(format!("static:{}", server.mesh.local_address())).await.unwrap();
     let mut inbox = ann.channel("c").subscribe();
@@ -140,7 +140,7 @@ async fn demo_controls_reach_the_program() {
 }
 
 #[tokio::test]
-async fn stopping_the_server_closes_a_stalled_connection() {
+async fn server_shutdown_closes_stalled_connection() {
     let dashboard = Dashboard::bind(0).await.unwrap();
     let url = dashboard.url();
     let host = url.split('/').nth(2).unwrap();

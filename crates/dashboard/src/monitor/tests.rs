@@ -75,7 +75,7 @@ fn named<'a>(topology: &'a Topology, name: &str) -> Option<&'a Member> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn links_and_channels_show_the_traffic() {
+async fn links_and_channels_report_traffic_rates() {
     let mut world = World::new().await;
     let [ann, bob] = world.members(["ann", "bob"]).await;
     let (channel, _inbox) = (ann.channel("c"), bob.channel("c").subscribe());
@@ -105,7 +105,7 @@ async fn links_and_channels_show_the_traffic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crashed_member_stops_answering_fails_and_disappears() {
+async fn crashed_member_goes_unreachable_failed_removed() {
     let mut world = World::new().await;
     let [_ann, _bob, cleo] = world.members(["ann", "bob", "cleo"]).await;
     world.network.silence(address(2));
@@ -123,7 +123,7 @@ async fn a_crashed_member_stops_answering_fails_and_disappears() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_are_cut_off_together_are_a_partition_that_heals() {
+async fn joint_failure_and_recovery_log_healed_partition() {
     let mut world = World::new().await;
     let _members = world.members(["ann", "bob", "cleo", "dan"]).await;
     [2, 3].into_iter().for_each(|node| world.network.silence(address(node)));
@@ -137,7 +137,7 @@ async fn members_that_are_cut_off_together_are_a_partition_that_heals() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_without_diagnostics_keeps_the_links_that_others_report() {
+async fn non_reporting_member_keeps_peer_reported_links() {
     let mut world = World::new().await;
     let mut config = Config::default();
     config.diagnostics = false;
@@ -150,7 +150,7 @@ async fn a_member_without_diagnostics_keeps_the_links_that_others_report() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_does_not_read_is_slow_until_it_does() {
+async fn stalled_subscriber_is_slow_until_it_reads() {
     let mut world = World::new().await;
     let mut config = Config::default();
     config.subscription_items = 10;
@@ -167,7 +167,7 @@ async fn a_member_that_does_not_read_is_slow_until_it_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_tail_and_the_channel_list_are_bounded_and_fair() {
+async fn tail_and_channel_list_are_bounded_and_fair() {
     let mut world = World::new().await;
     let [ann] = world.members(["ann"]).await;
     ann.channel("quiet").publish("needle").await.unwrap();
@@ -200,7 +200,7 @@ async fn the_tail_and_the_channel_list_are_bounded_and_fair() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_waits_for_a_member_that_joins_during_it() {
+async fn snapshot_waits_for_late_joiner() {
     let mut world = World::new().await;
     let _ann = world.members(["ann"]).await;
     let late = world.join("late");
@@ -212,7 +212,7 @@ async fn a_snapshot_waits_for_a_member_that_joins_during_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_that_answer_but_have_no_link_to_the_rest_are_a_partition() {
+async fn reachable_but_unlinked_member_is_a_partition() {
     // Without referrals, the observer and Bob link only to Ann.
     let mut config = Config::default();
     (config.mesh.full_mesh_members_max, config.mesh.referrals) = (1, false);

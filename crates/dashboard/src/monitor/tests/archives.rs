@@ -35,7 +35,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_archive_is_a_problem_until_its_store_returns_under_a_new_identity() {
+async fn crashed_archive_is_absent_until_store_returns() {
     let (mut world, disk) = (World::new().await, SimulatedDisk::default());
     let _ann = world.members(["ann"]).await;
     let vault = world.archive(&disk).await;
@@ -59,7 +59,7 @@ async fn a_dead_archive_is_a_problem_until_its_store_returns_under_a_new_identit
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_that_another_store_replaced_is_a_problem_until_it_is_dismissed() {
+async fn replaced_archive_is_absent_until_dismissed() {
     let mut world = World::new().await;
     world.archive(&SimulatedDisk::default()).await.leave().await;
     let _other = world.archive(&SimulatedDisk::default()).await;
@@ -70,7 +70,7 @@ async fn an_archive_that_another_store_replaced_is_a_problem_until_it_is_dismiss
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_a_problem_until_there_is_space() {
+async fn full_disk_marks_archive_failing_until_freed() {
     let (mut world, disk) = (World::new().await, SimulatedDisk::default());
     let _vault = world.archive(&disk).await;
     disk.set_full(true);
@@ -82,7 +82,7 @@ async fn a_full_disk_is_a_problem_until_there_is_space() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_page_of_history_is_bounded_and_says_when_it_is_partial() {
+async fn history_page_is_bounded_and_flags_truncation() {
     let mut world = World::new().await;
     assert_eq!(world.page(json!({ "channel": "s/a", "view": "last" })).await["timed_out"], true);
     assert_eq!(world.page(json!({ "channel": "", "view": "last" })).await, Value::Null);
