@@ -146,7 +146,7 @@ impl Channel {
                     .map(|body| request::Reply { from, body }),
                 None => channel.request_any(payload.0).within(rest).await.map(request::Reply::from),
             };
-            reply.map_err(|error| request::of_whole_timeout(error, limit).into())
+            reply.map_err(|error| request::with_full_timeout(error, limit).into())
         }))
     }
 

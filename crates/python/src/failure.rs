@@ -39,7 +39,9 @@ impl Failure {
     fn exception(self, py: Python<'_>) -> PyResult<PyErr> {
         let class = |name| py.import("peerchannel._errors")?.getattr(name);
         let exception = match self {
-            Self::Left | Self::Request { .. } if is_outlived() => return Ok(PySystemExit::new_err(())),
+            Self::Left | Self::Request { .. } if is_exiting_elsewhere() => {
+                return Ok(PySystemExit::new_err(()));
+            }
             Self::Named { class: name, message } => class(name)?.call1((message,))?,
             Self::Invalid(message) => return Ok(PyValueError::new_err(message)),
             Self::Request { message, reason, may_have_arrived } => {
@@ -63,7 +65,7 @@ pub(crate) fn begin_exit() {
 }
 
 /// Returns whether another thread is shutting the interpreter down.
-pub(crate) fn is_outlived() -> bool {
+pub(crate) fn is_exiting_elsewhere() -> bool {
     EXITING.get().is_some_and(|exiting| *exiting != thread::current().id())
 }
 
@@ -146,7 +148,7 @@ impl From<StoredError> for Failure {
 
 impl From<CommitError> for Failure {
     fn from(error: CommitError) -> Self {
-        if is_outlived() { Self::Left } else { Self::new("Closed", error) }
+        if is_exiting_elsewhere() { Self::Left } else { Self::new("Closed", error) }
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::answers::Answers;
 use crate::arguments::{Count, Options, Seconds};
-use crate::failure::{Failure, is_outlived};
+use crate::failure::{Failure, is_exiting_elsewhere};
 use crate::lock;
 use crate::pending::{Pending, within};
 use crate::request::Request;
@@ -161,7 +161,7 @@ impl ToPython for Item {
             Self::Event(event) => event.to_python(py),
             Self::Direct(direct) => direct.to_python(py),
             Self::Request(request) => request.to_python(py),
-            Self::End if is_outlived() => Err(Failure::Left.into()),
+            Self::End if is_exiting_elsewhere() => Err(Failure::Left.into()),
             Self::End => ().to_python(py),
         }
     }

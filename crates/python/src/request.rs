@@ -98,7 +98,7 @@ pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Dur
 }
 
 /// Makes a timeout error report the caller's whole limit, not the remainder after [`find_members`].
-pub(crate) fn of_whole_timeout(error: RequestError, limit: Duration) -> RequestError {
+pub(crate) fn with_full_timeout(error: RequestError, limit: Duration) -> RequestError {
     if matches!(error, RequestError::TimedOut(_)) { RequestError::TimedOut(limit) } else { error }
 }
 
