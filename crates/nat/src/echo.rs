@@ -1,4 +1,5 @@
-//! Asks other endpoints which address a datagram came from, as STUN does, and answers the same question.
+//! Public address discovery: asks other endpoints for the source address that they observe, as STUN does, and
+//! answers their requests.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -14,13 +15,14 @@ use tokio::time::timeout;
 use crate::lock;
 use crate::punch::QUIC_DATAGRAM;
 
-/// Requests per question, and the pause after each. At 10 % loss each way, one question in 800 fails.
+/// Number of attempts per echo request, and the timeout of each. At 10 % loss each way, one request in 800
+/// fails.
 const ATTEMPTS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(400);
 
 type Waiting = Mutex<HashMap<u64, mpsc::Sender<SocketAddr>>>;
 
-/// Answers echo requests on an endpoint, and sends them. It stops when it is dropped.
+/// Sends and answers echo requests on an endpoint. Stops when dropped.
 #[derive(Debug)]
 pub struct EchoService {
     endpoint: Endpoint,
@@ -28,7 +30,7 @@ pub struct EchoService {
     _task: JoinSet<()>,
 }
 
-/// What UDP achieves between this endpoint and another.
+/// The result of a UDP reachability test between this endpoint and another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UdpReach {
     /// Datagrams of QUIC's size pass both ways.
@@ -46,7 +48,7 @@ pub enum UdpReach {
 }
 
 impl UdpReach {
-    /// This endpoint's address as the other sees it.
+    /// Returns this endpoint's address as observed by the remote endpoint.
     #[must_use]
     pub const fn observed(self) -> Option<SocketAddr> {
         match self {
@@ -57,7 +59,7 @@ impl UdpReach {
 }
 
 impl EchoService {
-    /// Starts to answer. Must be called within a tokio runtime.
+    /// Starts answering echo requests. Must be called within a tokio runtime.
     #[must_use]
     pub fn new(endpoint: &Endpoint) -> Self {
         let waiting = Arc::<Waiting>::default();
@@ -113,7 +115,7 @@ impl EchoService {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NatKind {
-    /// Nobody answered.
+    /// No observer answered.
     Unknown,
     /// Others see the endpoint's own address. There may still be a firewall.
     NoNat,

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-/// How long a dial should wait for UDP before it also tries a WebSocket: more than a round trip around the
-/// world.
+/// Delay before a UDP dial also tries a WebSocket. Longer than a round trip around the world.
 const UDP_HEAD_START: Duration = Duration::from_millis(500);
 
-/// Runs a dial over UDP, and beside it one over a WebSocket if the first takes more than 500 ms or fails
-/// with an error for which `is_silence` holds. The first success wins. Dropping the future drops both.
+/// Dials over UDP, and also over a WebSocket if UDP takes more than 500 ms or fails with an error for which
+/// `is_silence` holds. The first success wins. Dropping the future cancels both dials.
 ///
 /// # Errors
-/// That of the UDP dial.
+/// The error of the UDP dial.
 pub async fn prefer_udp<T, E>(
     udp: impl Future<Output = Result<T, E>>,
     websocket: impl Future<Output = Option<T>>,

@@ -9,8 +9,8 @@ use peerchannel_wire::{FrameDecoder, RelayFrame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-/// Frames that wait to be written; further ones are dropped, as a router would. This is 300 KB: a few
-/// bursts of quinn, and 120 ms at 20 Mbit/s.
+/// Maximum number of frames queued for writing; further frames are dropped. This is 300 KB: a few quinn
+/// bursts, or 120 ms at 20 Mbit/s.
 pub(crate) const QUEUED_MAX: usize = 256;
 
 /// Frames per write, and bytes per read: enough to fill one offloaded send.
@@ -31,7 +31,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// The next frame. The end of the stream is an error. Cancel safe.
+    /// Reads the next frame. End of stream is an error. Cancel safe.
     pub(crate) async fn next(&mut self) -> io::Result<RelayFrame> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         loop {

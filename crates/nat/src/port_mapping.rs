@@ -1,4 +1,4 @@
-//! Asks the local router to forward a UDP port, by PCP (RFC 6887), NAT-PMP (RFC 6886) or UPnP IGD.
+//! Asks the NAT gateway to forward a UDP port, by PCP (RFC 6887), NAT-PMP (RFC 6886) or UPnP IGD.
 
 use std::error::Error;
 use std::fmt;
@@ -14,33 +14,33 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
-/// The lease that is asked for. Short, since a crashed process cannot release its mapping.
+/// Requested lease duration. Short, since a crashed process cannot release its mapping.
 const LEASE_SECONDS: u32 = 600;
 
-/// The shortest time between renewals, whatever lease the router grants.
+/// Minimum interval between renewals, regardless of the lease that the gateway grants.
 const RENEW_MIN: Duration = Duration::from_secs(10);
 
-/// The pause after a failure.
+/// Retry delay after a failure.
 const RETRY: Duration = Duration::from_secs(120);
 
-/// How long PCP and NAT-PMP, and then UPnP, may take. The router is on the local network.
+/// Timeouts for PCP and NAT-PMP, and for UPnP. The gateway is on the local network.
 const PCP_WITHIN: Duration = Duration::from_secs(1);
 const UPNP_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long releasing may delay an exit.
+/// Maximum time by which releasing the mapping may delay shutdown.
 const RELEASE_WITHIN: Duration = Duration::from_millis(150);
 
 const DESCRIPTION: &str = "peerchannel";
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// A port that the router forwards.
+/// A port that the NAT gateway forwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Mapping {
-    /// The router's outer address. It is private behind a second NAT.
+    /// The gateway's external address. Behind a second NAT, this is a private address.
     pub external: SocketAddr,
-    /// How it was obtained.
+    /// The protocol that created the mapping.
     pub protocol: MappingProtocol,
 }
 
@@ -49,7 +49,7 @@ pub struct Mapping {
 pub enum MappingProtocol {
     /// The Port Control Protocol.
     Pcp,
-    /// Its predecessor.
+    /// The NAT Port Mapping Protocol, PCP's predecessor.
     NatPmp,
     /// UPnP's Internet Gateway Device.
     Upnp,
@@ -65,8 +65,8 @@ impl fmt::Display for MappingProtocol {
     }
 }
 
-/// Keeps an IPv4 mapping for one UDP port. If it is dropped without [`close`](Self::close), the mapping
-/// expires within ten minutes.
+/// Maintains an IPv4 mapping for one UDP port. If dropped without [`close`](Self::close), the mapping expires
+/// within ten minutes.
 #[derive(Debug)]
 pub struct PortMapper {
     mapping: watch::Receiver<Option<Mapping>>,
@@ -75,7 +75,7 @@ pub struct PortMapper {
 }
 
 impl PortMapper {
-    /// Starts to ask for a mapping, and asks again whenever `network` changes. Must be called within a
+    /// Requests a mapping in the background, and again whenever `network` changes. Must be called within a
     /// tokio runtime.
     #[must_use]
     pub fn start(port: NonZeroU16, network: watch::Receiver<u64>) -> Self {
@@ -94,7 +94,7 @@ impl PortMapper {
         Self { mapping, stop, task }
     }
 
-    /// The present mapping, and its changes.
+    /// Returns a receiver that tracks the current mapping.
     #[must_use]
     pub fn mapping(&self) -> watch::Receiver<Option<Mapping>> {
         self.mapping.clone()
@@ -163,7 +163,7 @@ impl Lease {
         upnp.map_err(|error| format!("PCP and NAT-PMP at {gateway}: {pcp_error}; UPnP: {error}").into())
     }
 
-    /// The crate falls back to NAT-PMP by itself.
+    /// Requests a mapping by PCP. `crab_nat` falls back to NAT-PMP automatically.
     async fn by_pcp(
         local: Ipv4Addr,
         gateway: Ipv4Addr,
@@ -185,7 +185,7 @@ impl Lease {
         let mut options = SearchOptions::default();
         options.bind_addr = SocketAddr::new(local.ip(), 0);
         let gateway = Box::new(search_gateway(options).await?);
-        // With the same port outside, the mapping also serves the flows that this node opens.
+        // If the external port equals the local one, the mapping also serves this node's outbound flows.
         let external_port = match gateway
             .add_port(PortMappingProtocol::UDP, local.port(), local, LEASE_SECONDS, DESCRIPTION)
             .await
@@ -242,7 +242,7 @@ impl Lease {
         Duration::from_secs(u64::from(seconds / 2)).max(RENEW_MIN)
     }
 
-    /// A mapping that cannot be released expires.
+    /// Releases the mapping. On failure it is left to expire.
     async fn release(self) {
         match self {
             Self::Pcp(mapping) => drop(mapping.try_drop().await),
@@ -253,7 +253,7 @@ impl Lease {
     }
 }
 
-/// This machine's address on the default route, and the gateway's.
+/// Returns the local address and the gateway address of the default route.
 fn default_route() -> Result<(Ipv4Addr, Ipv4Addr), BoxError> {
     let interface = netdev::get_default_interface()?;
     let gateway =

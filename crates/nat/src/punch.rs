@@ -20,23 +20,23 @@ use peerchannel_wire::PathProbe;
 /// QUIC's smallest maximum datagram (RFC 9000 section 14).
 pub(crate) const QUIC_DATAGRAM: usize = 1200;
 
-/// A key that authenticates probes to the node that made it.
+/// A MAC key that authenticates probes sent to the node that generated it.
 pub(crate) type ProbeKey = [u8; 32];
 
 /// One side of the exchange with one peer.
 pub(crate) struct Punch {
     key: ProbeKey,
-    /// Makes challenges, and never leaves this node.
+    /// Key from which challenges are derived. Never leaves this node.
     secret: [u8; 32],
     peer_key: Option<ProbeKey>,
 }
 
-/// What follows from a probe.
+/// The result of handling a probe.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
-    /// For the probe's source.
+    /// The reply to send to the probe's source address.
     pub(crate) reply: Option<Vec<u8>>,
-    /// Both sides accept the path.
+    /// Whether both sides have accepted the path.
     pub(crate) is_usable: bool,
 }
 
@@ -49,7 +49,7 @@ impl Punch {
         self.key
     }
 
-    /// The number by which probes to this side name it.
+    /// Returns the route id that probes addressed to this side carry.
     pub(crate) fn route(&self) -> u64 {
         route(&self.key)
     }
@@ -58,13 +58,13 @@ impl Punch {
         self.peer_key = Some(key);
     }
 
-    /// The first probe for an address. `None` until the peer's key is known.
+    /// Builds the first probe for an address. Returns `None` until the peer's key is known.
     pub(crate) fn probe(&self, to: SocketAddr) -> Option<Vec<u8>> {
         self.seal(self.challenge(to), 0, false)
     }
 
-    /// Takes a probe. `accept` is called once `from` is validated, and says whether the connection's
-    /// packets are accepted from there.
+    /// Handles a probe. Once `from` is validated, `accept` is called and returns whether the connection
+    /// accepts packets from that address.
     pub(crate) fn handle(
         &self,
         from: SocketAddr,

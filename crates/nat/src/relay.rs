@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! * Frames go only to connected clients that named the same mesh, never to an address.
-//! * The relay writes the sender into every frame, so a client cannot pose as another.
-//! * A slow client loses its own datagrams and delays nobody else.
+//! * The relay writes the sender into every frame, so a client cannot impersonate another.
+//! * A slow client loses its own datagrams and delays no other client.
 
 use std::collections::HashMap;
 use std::io;
@@ -22,36 +22,37 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use crate::framed::{self, QUEUED_MAX, Reader};
 use crate::lock;
 
-/// How long a client may take to say hello: as long as admission may take.
+/// Timeout for a client's `Hello`, equal to the admission timeout.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
 
-/// Sessions of one node in one mesh: one per address family, and those of a process that crashed.
+/// Maximum sessions per node and mesh: one per address family, plus stale ones of a crashed process.
 const SESSIONS_PER_NODE_MAX: usize = 4;
 
-/// Offers and answers of one client: a burst of this many, refilled within the window. A joining node
-/// offers to 16 peers at once.
+/// Per-client rate limit for offers and answers: burst size and refill window. A joining node sends offers to
+/// 16 peers at once.
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(4);
 
-/// How far a client may run ahead of its byte rate.
+/// Burst allowance of the byte rate limit, as time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
-/// What a frame costs at least, so that tiny ones are limited too.
+/// Minimum bytes charged per frame, so that tiny frames are rate-limited too.
 const FRAME_COST_MIN: usize = 100;
 
 /// How often a client's address is checked for a change.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// What a [`Relay`] grants.
+/// Session and bandwidth limits of a [`Relay`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayLimits {
-    /// Sessions at a time. One subnet may use half of those that the others leave. Default: 10,000.
+    /// Maximum concurrent sessions. One subnet may use half of the slots not used by other subnets. Default:
+    /// 10,000.
     pub clients_max: usize,
-    /// Bytes per second that one client may send; a faster one is slowed down. Default: 12.5 MB, which is
-    /// 100 Mbit/s.
+    /// Maximum bytes per second that one client may send; a faster client is throttled. Default: 12.5 MB,
+    /// which is 100 Mbit/s.
     pub bytes_per_second: u64,
-    /// The same for all clients together. Default: 125 MB, which is 1 Gbit/s.
+    /// Maximum bytes per second for all clients combined. Default: 125 MB, which is 1 Gbit/s.
     pub total_bytes_per_second: u64,
 }
 
@@ -61,11 +62,11 @@ impl Default for RelayLimits {
     }
 }
 
-/// What a [`Relay`] has done since it was made.
+/// Counters of a [`Relay`] since its creation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RelayMetrics {
-    /// Sessions now.
+    /// Currently open sessions.
     pub clients: u64,
     /// Sessions refused: too many, or for a mesh that is not served.
     pub clients_refused: u64,
@@ -73,7 +74,7 @@ pub struct RelayMetrics {
     pub offers: u64,
     /// Datagrams forwarded.
     pub packets: u64,
-    /// Their bytes.
+    /// Bytes of forwarded datagrams.
     pub bytes: u64,
     /// Frames dropped: the receiver was slow or gone, or the sender made too many offers.
     pub dropped: u64,
@@ -111,14 +112,15 @@ fn count(counter: &AtomicU64, amount: usize) {
     counter.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
-/// Holds a stream of bytes to a rate.
+/// Rate limiter for a byte stream.
 #[derive(Debug, Default)]
 struct Pacer {
     paid_until: Option<Instant>,
 }
 
 impl Pacer {
-    /// Counts bytes. Returns until when their sender must pause, if it is more than a burst ahead.
+    /// Charges `bytes`. If the burst allowance is exceeded, returns the time until which the sender must
+    /// wait.
     fn charge(&mut self, now: Instant, bytes: usize, per_second: u64) -> Option<Instant> {
         let cost = Duration::from_nanos(bytes as u64 * 1_000_000_000 / per_second.max(1));
         let paid_until = *self.paid_until.insert(self.paid_until.map_or(now, |until| until.max(now)) + cost);
@@ -133,19 +135,20 @@ struct Clients {
 }
 
 impl Relay {
-    /// A relay without clients.
+    /// Creates a relay without clients.
     #[must_use]
     pub fn new(limits: RelayLimits) -> Self {
         Self { shared: Arc::new(Shared { limits, ..Shared::default() }) }
     }
 
-    /// Tells clients whether anybody can dial this relay. They advertise it only then. Default: yes.
+    /// Sets whether the relay reports itself as publicly reachable. Clients advertise it only if it is.
+    /// Default: `true`.
     pub fn set_reachable(&self, reachable: bool) {
         self.shared.unreachable.store(!reachable, Ordering::Relaxed);
     }
 
-    /// Serves one client until it leaves, then closes its connection, which must carry nothing else.
-    /// `allows` decides about the mesh that the client names. Dropping the future ends the session.
+    /// Serves one client until it leaves, then closes its connection, which must carry nothing else. `allows`
+    /// decides whether the requested mesh is served. Dropping the future ends the session.
     pub async fn serve(&self, stream: ControlStream, allows: impl FnOnce(&MeshKey) -> bool) {
         let connection = stream.connection().clone();
         let reason = self.run(&connection, stream, allows).await;
@@ -166,7 +169,7 @@ impl Relay {
         }
     }
 
-    /// The counters now.
+    /// Returns a snapshot of the counters.
     #[must_use]
     pub fn metrics(&self) -> RelayMetrics {
         let (counters, read) = (&self.shared.counters, |counter: &AtomicU64| counter.load(Ordering::Relaxed));
@@ -258,14 +261,14 @@ impl<'a> Client<'a> {
         (self.connection.remote_address(), !self.relay.unreachable.load(Ordering::Relaxed))
     }
 
-    /// Queues a welcome, and returns what it said if there was room.
+    /// Queues a welcome and returns its contents, or `None` if the queue is full.
     fn welcome(&self) -> Option<(SocketAddr, bool)> {
         let (observed, reachable) = self.standing();
         let queued = self.queue.try_send(RelayFrame::Welcome { observed, reachable }.encode());
         queued.ok().map(|()| (observed, reachable))
     }
 
-    /// Repeats the welcome whenever it changes.
+    /// Resends the welcome whenever the client's address or the relay's reachability changes.
     async fn observe(&self) -> io::Result<()> {
         let mut told = Some(self.standing());
         let mut ticks = interval(OBSERVE_INTERVAL);

@@ -15,44 +15,45 @@ use crate::lock;
 use crate::punch::Punch;
 use crate::session::RelaySession;
 
-/// Pauses after the rounds of probes that follow an offer. The first round usually reaches the peer's NAT
-/// before that is open.
+/// Delay after each round of probes that follows an offer. The first round usually reaches the peer's NAT
+/// before the hole is open.
 const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(1000)];
 
-/// The pause before a relayed route tries again; it doubles up to the second value.
+/// Initial and maximum exponential backoff before a relayed route retries hole punching.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
-/// A route ends after this much silence, which no connection survives.
+/// Idle timeout of a route. Any connection on it has timed out by then.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
-/// Addresses of a peer that are probed. One offer causes at most 48 small datagrams.
+/// Maximum number of a peer's addresses to probe. One offer causes at most 48 small datagrams.
 const CANDIDATES_MAX: usize = 8;
 
-/// Those of them with one IP address: a mapped port and an observed one.
+/// Maximum candidates per IP address: a mapped port and an observed one.
 const CANDIDATES_PER_HOST_MAX: usize = 2;
 
-/// Probes that a route handles: a burst of this many, refilled within the window.
+/// Per-route rate limit for incoming probes: burst size and refill window.
 const PROBES_MAX: u32 = 128;
 const PROBES_WINDOW: Duration = Duration::from_secs(4);
 
-/// Relay sessions through which a peer may send at once (a guess: all of both sides).
+/// Maximum relay sessions through which a peer may send at once (a guess: enough for all relays of both
+/// sides).
 const LEGS_MAX: usize = 6;
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// A way to the peer through a relay.
+/// A path to the peer through one relay.
 #[derive(Debug, Clone)]
 pub(crate) struct Leg {
     pub(crate) session: RelaySession,
     /// The peer's session at the same relay.
     pub(crate) peer: SessionId,
-    /// Where that relay sees the peer.
+    /// The peer's address as observed by the relay.
     pub(crate) observed: SocketAddr,
 }
 
-/// Names a leg: this node's session and the peer's.
+/// Identifies a leg by this node's session and the peer's.
 pub(crate) type LegId = (u64, SessionId);
 
 impl Leg {
@@ -72,13 +73,13 @@ pub(crate) struct Route {
 
 struct State {
     punch: Punch,
-    /// The last one carries what this node sends.
+    /// Known relay paths. The last one carries outgoing datagrams.
     legs: Vec<Leg>,
-    /// The sessions through which this node offered a path last.
+    /// Ids of the sessions through which this node most recently sent offers.
     asked: Vec<u64>,
     candidates: Vec<SocketAddr>,
     probes: TokenBucket,
-    /// When the peer last offered or answered, or this node last offered for a dial.
+    /// Time of the peer's last offer or answer, or of this node's last offer for a dial.
     touched: Instant,
 }
 
@@ -103,7 +104,7 @@ impl Route {
         &self.tunnel
     }
 
-    /// The number by which the peer's probes name this route.
+    /// Returns the route id that the peer's probes carry.
     pub(crate) fn id(&self) -> u64 {
         lock(&self.state).punch.route()
     }
@@ -112,7 +113,8 @@ impl Route {
         self.heard.subscribe()
     }
 
-    /// Lets a relay speak for the peer, because this node dials the peer through it.
+    /// Records that this node dials the peer through `session`, so that the peer's offers are accepted from
+    /// that relay.
     pub(crate) fn ask_through(&self, session: &RelaySession) {
         let asked = &mut lock(&self.state).asked;
         asked.retain(|other| *other != session.id());
@@ -124,7 +126,7 @@ impl Route {
         lock(&self.state).asked.contains(&session.id())
     }
 
-    /// Keeps the route from ending as idle.
+    /// Resets the idle timer.
     pub(crate) fn touch(&self) {
         lock(&self.state).touched = Instant::now();
     }
@@ -137,7 +139,7 @@ impl Route {
         self.idle_for() >= IDLE_MAX
     }
 
-    /// An offer to the peer, or the answer to the offer of one of its sessions.
+    /// Builds an offer to the peer, or an answer if `answering` names the peer's offering session.
     pub(crate) fn offer(&self, answering: Option<SessionId>, candidates: Vec<SocketAddr>) -> RelayFrame {
         RelayFrame::Offer(PathOffer {
             node: self.peer,
@@ -149,7 +151,7 @@ impl Route {
         })
     }
 
-    /// Takes the peer's offer or answer. Returns a leg that had to make room.
+    /// Handles the peer's offer or answer. Returns the evicted leg, if any.
     pub(crate) fn take_offer(&self, leg: Leg, offer: &PathOffer) -> Option<LegId> {
         let mut state = lock(&self.state);
         state.punch.set_peer_key(offer.probe_key);
@@ -173,14 +175,14 @@ impl Route {
         let evicted = (state.legs.len() > LEGS_MAX).then(|| state.legs.remove(0).id());
         drop(state);
         if !offer.answer {
-            // The peer has restarted, moved, or hears nothing.
+            // The peer has restarted, changed address, or receives nothing on the direct path.
             self.tunnel.doubt_direct();
         }
         self.heard.send_replace(());
         evicted
     }
 
-    /// Takes a datagram from a relay. Replies take the same leg.
+    /// Handles a relayed datagram. Replies use the same leg.
     pub(crate) async fn take_packet(&self, leg: LegId, datagram: Bytes) {
         self.prefer(leg);
         self.tunnel.receive(datagram).await;
@@ -196,7 +198,7 @@ impl Route {
         }
     }
 
-    /// Forgets a leg whose far end is gone.
+    /// Removes a leg whose remote session has ended.
     pub(crate) fn remove_leg(&self, leg: LegId) {
         let legs = &mut lock(&self.state).legs;
         legs.retain(|other| other.id() != leg);

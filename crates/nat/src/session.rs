@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::framed::{self, QUEUED_MAX, Reader, Writer};
 use crate::websocket::WebSocketLink;
 
-/// How long the relay may take to answer the hello: as long as a handshake may take.
+/// Timeout for the relay's `Welcome`, equal to the handshake timeout.
 const WELCOME_WITHIN: Duration = Duration::from_secs(5);
 
 /// A session with a relay, made by [`Traversal::open_session`](crate::Traversal::open_session).
@@ -53,12 +53,12 @@ pub enum SessionError {
     /// The relay refused, or the connection was lost.
     #[error("the relay ended the session: {0}")]
     Ended(#[from] StreamError),
-    /// It did not answer in time, or not as a relay does.
+    /// The relay did not answer in time, or its answer was not a welcome.
     #[error("the relay sent no welcome")]
     NoWelcome,
 }
 
-/// The ends of a session's stream, for the task that serves it.
+/// The read and write halves of a session's stream, owned by the session's task.
 pub(crate) struct SessionIo {
     reader: Reader,
     writer: Writer,
@@ -99,13 +99,14 @@ impl RelaySession {
         self.inner.accepts_offers.store(true, Ordering::Relaxed);
     }
 
-    /// The relay's address: that of its WebSocket listener or of the proxy, if the session uses one.
+    /// Returns the relay's address. For a WebSocket session, this is the address of the listener or the
+    /// proxy.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.inner.connection.remote_address()
     }
 
-    /// The relay's node key.
+    /// Returns the relay's node id.
     #[must_use]
     pub fn relay(&self) -> NodeId {
         self.inner.connection.peer()
@@ -123,13 +124,13 @@ impl RelaySession {
         matches!(self.inner.connection.path(), Path::Relayed { .. })
     }
 
-    /// This node's UDP address as the relay sees it. `None` over a WebSocket.
+    /// Returns this node's UDP address as observed by the relay, or `None` over a WebSocket.
     #[must_use]
     pub fn observed(&self) -> Option<SocketAddr> {
         (!self.is_websocket()).then(|| self.inner.welcome.borrow().observed)
     }
 
-    /// Whether the relay says that anybody can dial it.
+    /// Returns whether the relay reports itself as publicly reachable.
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.inner.welcome.borrow().reachable
@@ -157,13 +158,13 @@ impl RelaySession {
         }
     }
 
-    /// A handle that does not keep the session open.
+    /// Returns a handle that does not keep the session open.
     #[must_use]
     pub fn downgrade(&self) -> WeakRelaySession {
         WeakRelaySession(Arc::downgrade(&self.inner))
     }
 
-    /// A number that no other session of this process has.
+    /// Returns an id that is unique among this process's sessions.
     pub(crate) fn id(&self) -> u64 {
         self.inner.connection.id()
     }
@@ -172,12 +173,12 @@ impl RelaySession {
         self.inner.accepts_offers.load(Ordering::Relaxed)
     }
 
-    /// Queues a frame, or drops it if the relay is behind.
+    /// Queues a frame, or drops it if the queue is full.
     pub(crate) fn send(&self, frame: &RelayFrame) {
         let _ = self.inner.queue.try_send(frame.encode());
     }
 
-    /// The queue alone, which does not keep the session open.
+    /// Returns a sender for the frame queue, which does not keep the session open.
     pub(crate) fn queue(&self) -> mpsc::Sender<Bytes> {
         self.inner.queue.clone()
     }
@@ -192,7 +193,7 @@ impl PartialEq for RelaySession {
 impl Eq for RelaySession {}
 
 impl WeakRelaySession {
-    /// The session, unless it is over.
+    /// Returns the session, unless it has ended.
     #[must_use]
     pub fn upgrade(&self) -> Option<RelaySession> {
         self.0.upgrade().map(|inner| RelaySession { inner }).filter(|session| !session.is_closed())

@@ -21,7 +21,7 @@ impl TlsIdentity {
         Self::new(parse(certificates)?.with_key(parse(key)?).map_err(invalid)?)
     }
 
-    /// Takes a parsed file that has both the certificates and the private key.
+    /// Creates an identity from a parsed file that contains both the certificates and the private key.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] with the cause.

@@ -23,25 +23,26 @@ use crate::route::{Leg, LegId, Route};
 use crate::session::{RelaySession, SessionError, WeakRelaySession};
 use crate::websocket::WebSocketLink;
 
-/// Routes that peers may open: as many as a node serves connections. One subnet may use half of those that
-/// the others leave.
+/// Maximum number of routes opened by peers, equal to a node's connection limit. One subnet may use half of
+/// the slots not used by other subnets.
 const ROUTES_MAX: usize = 1024;
 
-/// Offers that are answered for one subnet: a burst of this many, refilled within the window.
+/// Per-subnet rate limit for answering offers: burst size and refill window.
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(8);
 
-/// Probes to unvalidated addresses in one subnet: a burst of this many, refilled within the window. Peers
-/// name those addresses, and must not be able to flood a third party through this node.
+/// Per-subnet rate limit for probes to unvalidated addresses: burst size and refill window. Peers choose
+/// those addresses, and must not be able to flood a third party through this node.
 const PROBES_MAX: u32 = 256;
 const PROBES_WINDOW: Duration = Duration::from_secs(16);
 
-/// Pauses between the offers of one dial, in ms. The peer may be about to connect to the relay.
+/// Delays between the offers of one dial, in ms. The peer may be about to connect to the relay.
 const OFFER_PAUSES_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
 
 /// Reaches peers through relays and moves the connections to direct paths.
 ///
-/// Connections that peers open this way arrive at [`Endpoint::accept`]. Dropping it cuts them all off.
+/// Incoming connections arrive at [`Endpoint::accept`]. Dropping the `Traversal` breaks all of its
+/// connections.
 pub struct Traversal {
     shared: Arc<Shared>,
 }
@@ -56,7 +57,7 @@ pub struct PeerPath {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ReachError {
-    /// It is not a client of this relay, or accepts no offers there.
+    /// The peer is not a client of this relay, or accepts no offers there.
     #[error("the peer does not answer through the relay")]
     NoAnswer,
     /// The session with the relay is over.
@@ -124,8 +125,8 @@ impl Traversal {
         }
     }
 
-    /// Opens a session on a stream to a relay. The stream's connection must be of this endpoint and carry
-    /// nothing else. `websocket` is kept for as long as the session. Dropping the future opens nothing.
+    /// Opens a session on a stream to a relay. The stream's connection must belong to this endpoint and carry
+    /// nothing else. `websocket` stays open as long as the session. Dropping the future opens nothing.
     ///
     /// # Errors
     /// [`SessionError`].
@@ -167,7 +168,7 @@ impl Traversal {
         Err(ReachError::NoAnswer)
     }
 
-    /// Ends all sessions and routes. Close the endpoint first, so that peers are told.
+    /// Ends all sessions and routes. Close the endpoint first, so that peers are notified.
     pub fn close(&self) {
         drop(lock(&self.shared.tasks).take());
         let mut table = lock(&self.shared.table);
@@ -185,7 +186,7 @@ impl Drop for Traversal {
 }
 
 impl PeerPath {
-    /// Dials the peer. Dropping the future gives the attempt up.
+    /// Dials the peer. Dropping the future cancels the attempt.
     ///
     /// # Errors
     /// [`ConnectError`].
@@ -206,7 +207,7 @@ impl Shared {
         lock(&self.table).candidates.clone()
     }
 
-    /// The route to a peer. A new one holds `guard` until it ends.
+    /// Returns the route to a peer, creating it if needed. A new route holds `guard` until it ends.
     fn route_to(
         self: &Arc<Self>,
         peer: NodeId,
@@ -241,7 +242,8 @@ impl Shared {
         }
     }
 
-    /// Under the table's lock, so that a route that was just handed out stays.
+    /// Removes the route if it has expired. Checks under the table lock, so that a route that was just handed
+    /// out is not removed.
     fn remove_if_expired(&self, route: &Arc<Route>) -> bool {
         let mut table = lock(&self.table);
         let is_expired = route.is_expired();
@@ -292,7 +294,8 @@ impl Shared {
             return;
         }
         let known = table.by_peer.get(&offer.node).cloned();
-        // A relay names the sender, so one that was dialed for one peer must not speak for others.
+        // A relay can claim any sender, so one that was dialed for a single peer is trusted only for that
+        // peer.
         if !session.accepts_offers() && !known.as_ref().is_some_and(|route| route.was_asked_through(session))
         {
             return;

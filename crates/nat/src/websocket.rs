@@ -27,7 +27,7 @@ use crate::framed::QUEUED_MAX;
 /// The path of the upgrade request, for reverse proxies to route by.
 const PATH: &str = "/peerchannel";
 
-/// A socket ends after this much silence, which no QUIC connection survives.
+/// Idle timeout of a socket. Any QUIC connection on it has timed out by then.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
 /// Pings after which a socket is closed. The library queues a pong for each, whether or not the peer reads.
@@ -38,7 +38,8 @@ fn limits() -> Limits {
     Limits::default().max_payload_len(Some(RELAYED_DATAGRAM_MAX))
 }
 
-/// Makes a TCP socket send at once and queue little. Either setting only affects latency.
+/// Disables Nagle's algorithm and limits unsent data. Both options only affect latency, so errors are
+/// ignored.
 fn tune(socket: &TcpStream) {
     let _ = socket.set_nodelay(true);
     #[cfg(any(target_os = "linux", target_os = "android"))]
@@ -52,7 +53,7 @@ fn attach(tunnel: &Tunnel, peer: SocketAddr) -> mpsc::Receiver<Bytes> {
     queued
 }
 
-/// Copies datagrams both ways until the socket fails or falls silent.
+/// Copies datagrams both ways until the socket fails or its idle timeout expires.
 async fn pump<S: AsyncRead + AsyncWrite + Unpin>(
     socket: WebSocketStream<S>,
     tunnel: &Tunnel,

@@ -1,4 +1,4 @@
-//! The client's end of a WebSocket, directly or through the proxy that the environment names.
+//! The WebSocket client, which connects directly or through the proxy set in the environment.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -27,7 +27,7 @@ use crate::WebSocketError;
 /// The port that firewalls leave open.
 const HTTPS_PORT: u16 = 443;
 
-/// How long the proxy, TCP, TLS and the upgrade may take together: as long as a QUIC handshake.
+/// Timeout for the proxy, TCP, TLS and upgrade steps combined, equal to the QUIC handshake timeout.
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -76,7 +76,7 @@ impl WebSocketLink {
         Ok(Self { tunnel, _pump: task })
     }
 
-    /// The tunnel to dial through.
+    /// Returns the tunnel to dial through.
     #[must_use]
     pub fn tunnel(&self) -> &Tunnel {
         &self.tunnel
@@ -111,8 +111,8 @@ fn tls_config() -> Result<ClientConfig, rustls::Error> {
     Ok(config)
 }
 
-/// Accepts any certificate. The QUIC connection inside authenticates the service, and is safe from whoever
-/// ends this TLS, as it is from a router.
+/// Accepts any certificate. The inner QUIC connection authenticates the service, so a middlebox that
+/// terminates this TLS gains no more than any on-path router.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

@@ -16,17 +16,17 @@ use tokio_websockets::ServerBuilder;
 use super::{attach, limits, pump, tune};
 use crate::TlsIdentity;
 
-/// How long TLS and the upgrade may take.
+/// Timeout for the TLS handshake and the upgrade.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Bytes of an upgrade request: what web servers allow.
+/// Maximum size of an upgrade request in bytes, as in common web servers.
 const REQUEST_BYTES_MAX: u64 = 16 * 1024;
 
-/// Handshakes of one subnet: a burst of this many, refilled within the window. The same as for QUIC.
+/// Per-subnet rate limit for handshakes: burst size and refill window. Matches the limit for QUIC.
 const HANDSHAKES_MAX: u32 = 512;
 const HANDSHAKES_WINDOW: Duration = Duration::from_secs(2);
 
-/// Pause after `accept` fails, as it does without free file descriptors.
+/// Delay after `accept` fails, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts WebSockets for an endpoint. Dropping it closes them all.
@@ -37,11 +37,11 @@ pub struct WebSocketListener {
 }
 
 impl WebSocketListener {
-    /// Listens on a TCP address for at most `clients_max` sockets at a time. One subnet may use half of
-    /// those that the others leave. Cancel safe.
+    /// Listens on a TCP address for at most `clients_max` concurrent sockets. One subnet may use half of the
+    /// slots not used by other subnets. Cancel safe.
     ///
     /// # Errors
-    /// Those of binding the address.
+    /// Fails if the address cannot be bound.
     pub async fn bind(
         address: SocketAddr,
         tls: TlsIdentity,
@@ -54,7 +54,7 @@ impl WebSocketListener {
         Ok(Self { local_address, _accepting: accepting })
     }
 
-    /// The address, with its port filled in.
+    /// Returns the bound address, including the assigned port.
     #[must_use]
     pub const fn local_address(&self) -> SocketAddr {
         self.local_address

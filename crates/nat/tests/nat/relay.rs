@@ -1,4 +1,4 @@
-//! What a relay refuses and limits.
+//! Tests of a relay's access control and limits.
 
 use std::net::SocketAddr;
 use std::task::{Context, Waker};

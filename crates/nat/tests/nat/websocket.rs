@@ -1,4 +1,4 @@
-//! What the WebSocket listener rejects. Sessions over it are tested in `crates/netlab`.
+//! Tests of input that the WebSocket listener rejects. Sessions over it are tested in `crates/netlab`.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

@@ -28,7 +28,7 @@ pub(crate) fn relay_address() -> SocketAddr {
 pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) relay: Relay,
-    /// While it is set, datagrams between clients are lost.
+    /// Whether datagrams between clients are dropped.
     blocked: Arc<AtomicBool>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Client {
 }
 
 impl World {
-    /// Direct paths are blocked at first.
+    /// Creates a network with a relay. Direct paths are initially blocked.
     pub(crate) fn new(limits: RelayLimits) -> Self {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(10));
         let socket = Arc::new(network.socket(relay_address()));
@@ -61,7 +61,7 @@ impl World {
         client
     }
 
-    /// A client that accepts no offers.
+    /// Creates a client that accepts no offers.
     pub(crate) async fn guest(&self, host: u8, mesh: MeshKey) -> Result<Client, SessionError> {
         let (inside, identity) = (SocketAddr::from(([10, 0, host, 2], 4000)), Identity::generate());
         self.network.put_behind_router(inside, ([198, 51, host, 1], 4000).into());
@@ -87,7 +87,7 @@ pub(crate) async fn serve(endpoint: Endpoint, relay: Relay) {
 }
 
 impl Client {
-    /// Both ends of a new connection.
+    /// Connects to `other` and returns both ends of the connection.
     pub(crate) async fn connect(&self, other: &Self) -> [Connection; 2] {
         let path = self.traversal.reach(other.id, &self.session).await.unwrap();
         let (dialed, accepted) = tokio::join!(path.connect(), other.endpoint.accept());
