@@ -1,10 +1,10 @@
-//! Which meshes a directory serves, if not any.
+//! The allowlist of meshes that a directory serves.
 
 use peerchannel_security::{mesh_id, resolver_key};
 use peerchannel_wire::{CredentialKind, MeshKey, MeshName};
 
-/// The keys by which a directory knows the mesh of a name: one for each kind of credential that
-/// the mesh may ask for. For [`ServerConfig::meshes`](crate::ServerConfig::meshes).
+/// Returns the directory keys for a mesh name, one per credential kind. For use in
+/// [`ServerConfig::meshes`](crate::ServerConfig::meshes).
 #[must_use]
 pub fn mesh_keys(name: &MeshName) -> [MeshKey; 4] {
     use CredentialKind::{Certificate, Open, Password, PasswordAndCertificate};

@@ -1,7 +1,8 @@
-//! The thread that owns the store: what arrives while one commit runs shares the next.
+//! The store thread, which does group commit: changes that arrive during one commit are batched into the
+//! next.
 //!
-//! No clock and no batch size to tune: an idle store commits a lone registration at once, a
-//! busy one gathers as many as came in during an fsync.
+//! There is no timer or batch size to tune. An idle store commits a single registration immediately, and a
+//! busy one batches everything that arrived during an fsync.
 
 use std::io;
 use std::sync::Arc;
@@ -12,22 +13,22 @@ use tokio::sync::{mpsc, oneshot};
 use crate::metrics::Counters;
 use crate::store::{Change, Store};
 
-/// Most orders that wait for the store; further clients wait for a place. At 1 400 commits/s
-/// a full queue is gone after a handful of batches.
+/// Capacity of the commit queue; further clients wait for a slot. At 1 400 commits/s a full queue drains in a
+/// few batches.
 const WAITING_MAX: usize = 4096;
 
-/// Most orders in one commit: bounds what a client waits for, far above what one fsync takes.
+/// Maximum requests per commit. Bounds client latency, and is far more than arrive during one fsync.
 const BATCH_MAX: usize = 1024;
 
-/// Changes to store, and whom to tell.
+/// Changes to persist, with a channel for the result.
 #[derive(Debug)]
 pub(crate) struct Commit {
     pub(crate) changes: Vec<Change>,
-    /// Told whether the changes are durable. Nobody may listen any more.
+    /// Receives whether the changes are durable. The receiver may already be dropped.
     pub(crate) done: oneshot::Sender<bool>,
 }
 
-/// Starts the thread; it ends, and drops the store, when all senders are gone.
+/// Starts the store thread. It exits and drops the store once all senders are dropped.
 pub(crate) fn start(
     mut store: Box<dyn Store>,
     counters: Arc<Counters>,

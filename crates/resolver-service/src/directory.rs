@@ -1,4 +1,5 @@
-//! Who judges requests and remembers registrations: this process, or a database behind several.
+//! The backend that handles requests and stores registrations: this process, or a database shared by several
+//! instances.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,23 +14,23 @@ use crate::metrics::Counters;
 use crate::postgres::Database;
 use crate::registry::{Answer, Registry};
 
-/// How often expired registrations are removed. Until then they are merely not given out.
+/// Interval for removing expired registrations. Until removed, they are omitted from replies.
 pub(crate) const EXPIRE_EVERY: Duration = Duration::from_secs(1);
 
-/// Most registrations removed at a time, so that nobody waits long for it.
+/// Maximum registrations removed per pass, so that requests are not blocked for long.
 pub(crate) const EXPIRE_MAX: u16 = 4096;
 
 /// The registrations that a server answers from.
 #[derive(Debug)]
 pub(crate) enum Directory {
-    /// Those of this process, with a store behind them.
+    /// An in-process registry, backed by a store.
     Own(Own),
-    /// Those of a database, which other instances use as well.
+    /// A database shared with other instances.
     #[cfg(feature = "postgres")]
     Shared(Database),
 }
 
-/// What works for a directory. It ends when that is dropped, and what is queued is stored.
+/// A directory's background workers. When the directory is dropped, they store the queued changes and exit.
 #[derive(Debug)]
 pub(crate) enum Workers {
     /// The thread that owns the store.
@@ -40,7 +41,7 @@ pub(crate) enum Workers {
 }
 
 impl Directory {
-    /// Judges a request of `client`, and waits until what it changed is stored.
+    /// Handles a request from `client`, and waits until its changes are stored.
     pub(crate) async fn answer(&self, client: NodeId, request: &ResolverRequest) -> ResolverReply {
         match self {
             Self::Own(own) => own.answer(client, request).await,
@@ -49,7 +50,7 @@ impl Directory {
         }
     }
 
-    /// Removes what expired, where that is this process's work; true if there may be more.
+    /// Removes expired registrations from an in-process registry. Returns `true` if more may remain.
     pub(crate) fn expire(&self, counters: &Counters) -> bool {
         match self {
             Self::Own(own) => own.expire(counters),
@@ -58,7 +59,7 @@ impl Directory {
         }
     }
 
-    /// Registrations and meshes now.
+    /// Returns the current numbers of registrations and meshes.
     pub(crate) fn counts(&self) -> (usize, usize) {
         match self {
             Self::Own(own) => {
@@ -72,7 +73,7 @@ impl Directory {
 }
 
 impl Workers {
-    /// Waits until everything is stored; true if nothing broke.
+    /// Waits for the workers to store all queued changes and exit. Returns `false` if one panicked.
     pub(crate) async fn ended(self) -> bool {
         match self {
             Self::Thread(storing) => {
@@ -90,11 +91,10 @@ impl Workers {
     }
 }
 
-/// The registry of this process and the way to its store.
+/// The in-process registry and the queue to its store.
 #[derive(Debug)]
 pub(crate) struct Own {
-    // A lock, because requests of many clients meet here; held for microseconds, never over
-    // an await.
+    // Shared by all client tasks. The lock is held for microseconds, and never across an await.
     registry: Mutex<Registry>,
     commits: mpsc::Sender<Commit>,
 }
@@ -105,7 +105,7 @@ impl Own {
     }
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        // The registry does not panic half-way; if it ever did, it is soft state.
+        // The registry does not panic mid-update, and is only soft state, so poisoning is ignored.
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -118,8 +118,8 @@ impl Own {
                 false
             }
         };
-        // A place in the store's queue first: under the lock nobody waits, and changes are
-        // queued in the order in which the registry made them.
+        // Reserve a queue slot first, so that nothing waits under the lock and changes are queued in the
+        // order in which the registry made them.
         let place = if changes { self.commits.reserve().await.ok() } else { None };
         if changes && place.is_none() {
             return unavailable("the store is closed");
@@ -138,12 +138,11 @@ impl Own {
             }
         };
         let Some(stored) = stored else { return reply };
-        // The record is in memory even if storing failed: the client tries again, and until then
-        // it is found all the same.
+        // If the commit failed, the record is still in memory, so it resolves until the client retries.
         if stored.await.unwrap_or(false) { reply } else { unavailable("the store failed, try again later") }
     }
 
-    /// Removes expired registrations, also from the store; not while the store is that busy.
+    /// Removes expired registrations from the registry and the store, unless the commit queue is full.
     fn expire(&self, counters: &Counters) -> bool {
         let Ok(place) = self.commits.try_reserve() else { return false };
         let mut registry = self.registry();
@@ -153,14 +152,15 @@ impl Own {
         }
         let more = changes.len() >= usize::from(EXPIRE_MAX);
         counters.expired.add(changes.len());
-        // If storing fails, they come back after a restart for one lifetime: harmless.
+        // If the commit fails, the registrations reappear for one lifetime after a restart, which is
+        // harmless.
         let (done, _) = oneshot::channel();
         place.send(Commit { changes, done });
         more
     }
 }
 
-/// What a client hears that should ask again, here or elsewhere.
+/// Builds the refusal that asks a client to retry, on this or another instance.
 pub(crate) fn unavailable(detail: &str) -> ResolverReply {
     let kind = ResolverRefusalKind::Unavailable;
     ResolverReply::Refused(ResolverRefusal { kind, detail: detail.to_owned() })

@@ -1,11 +1,10 @@
-//! The durable store: one file, by the embedded database `redb`.
+//! The durable store: a single file managed by the embedded database `redb`.
 //!
-//! Each commit is one write transaction that is on the disk (fsync) before it returns; the
-//! server gathers the registrations that arrive meanwhile into the next one, so that many
-//! share one fsync. A crash at any moment loses nothing that was acknowledged: the database
-//! keeps the previous state until the new one is on the disk (its own commit protocol).
+//! Each commit is one write transaction, fsynced before it returns. The server batches registrations that
+//! arrive meanwhile into the next commit, so that they share one fsync. A crash loses no acknowledged change,
+//! because `redb` retains the previous state until the new one is on disk.
 //!
-//! What it cannot survive is a disk that lies about fsync, and the loss of the file.
+//! The store does not survive a disk that ignores fsync, or the loss of the file.
 
 use std::fmt;
 use std::io;
@@ -21,10 +20,10 @@ use redb::{
 
 use crate::store::{Change, Store, StoreError, StoredRegistration};
 
-/// Mesh key and node id to [`encode`]d registration.
+/// Maps mesh key and node id to an [`encode`]d registration.
 const REGISTRATIONS: TableDefinition<'_, &[u8; KEY_LEN], &[u8]> = TableDefinition::new("registrations");
 
-/// `format` to [`FORMAT`].
+/// Metadata table. The key `format` holds [`FORMAT`].
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 
 /// The version of keys and values. Raise it with every incompatible change.
@@ -36,7 +35,7 @@ const KEY_LEN: usize = 64;
 /// only serves the tree pages that commits touch.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// Keeps registrations in one file.
+/// A store that persists registrations in one file.
 ///
 /// ```
 /// use peerchannel_resolver_service::{DurableStore, Store, StoreError};
@@ -50,7 +49,7 @@ const CACHE_BYTES: usize = 16 * 1024 * 1024;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct DurableStore {
-    // None only while it is opened again, and after that failed.
+    // `None` only while reopening, or after reopening failed.
     database: Option<Database>,
     path: PathBuf,
     reopen: Reopen,
@@ -59,18 +58,17 @@ pub struct DurableStore {
 type Reopen = Box<dyn Fn() -> Result<Database, DatabaseError> + Send>;
 
 impl DurableStore {
-    /// Opens the file, or creates it. The directory it is in must exist.
+    /// Opens or creates the file. Its parent directory must exist.
     ///
     /// # Errors
-    /// [`StoreError`] names the file and says what to do.
+    /// [`StoreError`], whose message names the file and the remedy.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref().to_owned();
         let file = path.clone();
         Self::opened(path, Box::new(move || builder().create(&file)))
     }
 
-    /// A store on something else than a file, under the name `path`: for tests that inject
-    /// faults.
+    /// Opens a store on a custom backend, for fault injection in tests. `path` is only used as its name.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -85,7 +83,7 @@ impl DurableStore {
         Ok(Self { database: Some(database), path, reopen })
     }
 
-    /// Checks the format, and writes it into a new file.
+    /// Checks the format version, or writes it if the file is new.
     fn check(database: &Database, path: &Path) -> Result<(), StoreError> {
         let found = (|| -> Result<Option<u64>, redb::Error> {
             match database.begin_read()?.open_table(META) {
@@ -107,8 +105,8 @@ impl DurableStore {
         }
     }
 
-    /// The database. After an error of the disk it takes nothing more until it is opened again:
-    /// a disk that was full for a moment must not end the directory.
+    /// Returns the database, reopening it if needed. `redb` rejects all operations after an I/O error until
+    /// it is reopened, and a briefly full disk must not stop the directory.
     fn database(&mut self) -> Result<&Database, StoreError> {
         let database = match self.database.take() {
             Some(database) => database,
@@ -148,7 +146,7 @@ impl DurableStore {
                 }
             }
         }
-        // Durability::Immediate is the default: on the disk when this returns.
+        // The default is `Durability::Immediate`, so the data is on disk when this returns.
         Ok(transaction.commit()?)
     }
 }
@@ -205,7 +203,7 @@ fn database_error(path: &Path, error: DatabaseError) -> StoreError {
 fn storage_error(path: PathBuf, error: StorageError) -> StoreError {
     match error {
         StorageError::Corrupted(detail) => StoreError::Corrupted { path, detail },
-        // The database says so of a file that does not begin as one of its own.
+        // `redb` returns this for a file without its magic number.
         StorageError::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
             StoreError::Corrupted { path, detail: error.to_string() }
         }
@@ -232,8 +230,8 @@ fn key(mesh: &MeshKey, node: &NodeId) -> [u8; KEY_LEN] {
     key
 }
 
-/// Registration id (16 bytes), then per address: 4 or 6, the IP address, the port (big
-/// endian).
+/// Encodes the registration id (16 bytes), then for each address the IP version (4 or 6), the IP address and
+/// the big-endian port.
 fn encode(registration: &StoredRegistration) -> Vec<u8> {
     let mut value = registration.registration.as_bytes().to_vec();
     for address in &registration.addresses {

@@ -1,38 +1,37 @@
-//! The Peer Channel directory: the server that tells the nodes of a mesh where others are.
+//! The Peer Channel directory: a server through which the nodes of a mesh find each other.
 //!
-//! A mesh needs no server. But nodes spread over the Internet must hear of one another
-//! somewhere, and who wants to run that place runs this. A directory knows meshes by derived
-//! keys, not by their names, sees no message, and is needed only while somebody joins: when
-//! it is down, meshes go on.
+//! A mesh needs no server, but nodes spread over the Internet need a rendezvous point, and this crate lets
+//! you host one. A directory identifies meshes by derived keys, not by their names, and sees no messages. It
+//! is needed only while a node joins: existing meshes keep working when it is down.
 //!
 //! # What it does
-//! A node **registers** its addresses in a mesh and gets a **lease** (10 min); it
-//! **refreshes** before half of that has passed, **updates** its addresses when they change
-//! and **unregisters** when it leaves. Others **resolve**: they get up to 32 nodes of the mesh
-//! at random, never themselves, never an expired one.
+//! A node **registers** its addresses in a mesh and gets a **lease** (10 min). It **refreshes** before half
+//! of the lease has passed, **updates** its addresses when they change and **unregisters** when it leaves.
+//! Other nodes **resolve**: they get up to 32 random nodes of the mesh, excluding themselves and expired
+//! registrations.
 //!
-//! It is also a **relay**: nodes behind NATs meet there to punch holes, and send their encrypted packets
-//! through it where that fails. Only links of the latter kind depend on the service staying up.
+//! The server is also a **relay**: nodes behind NATs use it to coordinate hole punching, and send their
+//! encrypted packets through it if that fails. Only relayed links depend on the service staying up.
 //!
-//! # What it promises
-//! * **Nobody touches another's record.** A client is the node key of its TLS connection.
-//! * **Acknowledged means stored.** With a [`DurableStore`] a registration is answered after
-//!   its commit is on the disk. What arrives during one fsync shares the next.
-//! * **A restart loses no client.** Every stored registration then has one whole lifetime,
-//!   in which its owner refreshes.
-//! * **Everything is bounded**: registrations per client, per mesh and in all, connections,
-//!   requests per second, frames, queues. What goes over a limit gets a typed refusal.
-//! * **A client's misdeed is its own**: its connection is closed with a reason, and no other.
+//! # Guarantees
+//! * **A client can change only its own records.** Clients are identified by the node key of their TLS
+//!   connection.
+//! * **Acknowledged means stored.** With a [`DurableStore`], a registration is acknowledged after its commit
+//!   is on disk. Requests that arrive during one fsync share the next.
+//! * **A restart loses no client.** Every stored registration gets a full lifetime, within which its owner
+//!   refreshes.
+//! * **Everything is bounded**: registrations per client, per mesh and in total, connections, requests per
+//!   second, frames and queues. A request over a limit gets a typed refusal.
+//! * **Misbehaving clients are isolated.** Only the offending connection is closed, with a reason.
 //!
-//! # The parts
-//! [`Registry`] judges, without IO, clock or chance of its own. A [`Store`] remembers:
-//! [`MemoryStore`] nothing, [`DurableStore`] one file.
-//! A [`MeshShaper`], if there is one, decides who links to whom.
-//! [`Server`] joins them over QUIC. The client is `ServiceResolver` in the crate
-//! `peerchannel-resolver`; the protocol is docs/protocol.md section 6.
+//! # Components
+//! [`Registry`] is the sans-IO request logic, with time and randomness passed in. A [`Store`] persists
+//! registrations: [`DurableStore`] in one file, [`MemoryStore`] not at all. An optional [`MeshShaper`]
+//! controls the mesh topology. [`Server`] combines them and serves QUIC. The client is `ServiceResolver` in
+//! the crate `peerchannel-resolver`; the protocol is docs/protocol.md section 6.
 //!
-//! Several servers are one directory with a PostgreSQL database: `PostgresStore`, with the feature
-//! `postgres`, is no [`Store`], since there the database judges.
+//! Several servers can share one directory in a PostgreSQL database through `PostgresStore` (feature
+//! `postgres`). It does not implement [`Store`], because the request logic then runs in the database.
 //!
 //! # Example
 //! ```

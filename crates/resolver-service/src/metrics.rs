@@ -1,23 +1,23 @@
-//! What a directory did, in numbers.
+//! Directory metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use peerchannel_nat::RelayMetrics;
 use peerchannel_wire::ResolverRequest;
 
-/// The numbers of a [`Server`](crate::Server) since its start, read at one moment.
+/// A snapshot of a [`Server`](crate::Server)'s counters since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Clients connected now.
+    /// Currently connected clients.
     pub clients: u64,
-    /// Registrations now.
+    /// Current number of registrations.
     pub registrations: u64,
-    /// Meshes with registrations now.
+    /// Current number of meshes with registrations.
     pub meshes: u64,
     /// Connections that were served.
     pub connections: u64,
-    /// Connections turned away: too many in all, or of one client.
+    /// Connections refused by the total or the per-client limit.
     pub connections_refused: u64,
     /// Requests to register.
     pub registers: u64,
@@ -33,9 +33,9 @@ pub struct Metrics {
     pub settings: u64,
     /// Requests refused by a quota on registrations, or since the mesh is not served.
     pub quota_refusals: u64,
-    /// Requests refused because a client asked too often.
+    /// Requests refused by the per-client rate limit.
     pub throttled: u64,
-    /// Clients disconnected for what the protocol does not allow.
+    /// Clients disconnected for protocol violations.
     pub violations: u64,
     /// Registrations whose lease ended.
     pub expired: u64,
@@ -43,9 +43,9 @@ pub struct Metrics {
     pub commits: u64,
     /// Commits that failed.
     pub commits_failed: u64,
-    /// Changes stored; divided by `commits`, how many shared one.
+    /// Changes stored. Divide by `commits` for the mean batch size.
     pub changes_committed: u64,
-    /// The relay. Its clients are not among the directory's.
+    /// Relay metrics. Relay clients are not counted as directory clients.
     pub relay: RelayMetrics,
 }
 

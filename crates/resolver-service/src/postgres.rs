@@ -1,11 +1,11 @@
-//! The shared store: a PostgreSQL database, in which several instances keep one directory.
+//! The shared store: a PostgreSQL database through which several instances serve one directory.
 //!
-//! Instances hold nothing of their own. A change is judged and stored by one statement of the
-//! database (`schema.sql`), a look-up is answered from it, so what one instance acknowledged
-//! is what all others know, at once. What arrives during one statement shares the next.
+//! Instances are stateless. One SQL statement (`schema.sql`) validates and stores a change, and lookups query
+//! the database, so a change that one instance acknowledged is immediately visible to all. Requests that
+//! arrive during one statement are batched into the next.
 //!
-//! An instance has a few connections, however many clients it has. Each is made again when it
-//! ends, with growing pauses; meanwhile clients are told at once to ask elsewhere or later.
+//! An instance uses a few connections, regardless of the number of clients. Each reconnects with exponential
+//! backoff. Meanwhile requests are refused immediately, so that clients retry elsewhere or later.
 
 mod connect;
 mod conninfo;
@@ -27,14 +27,14 @@ use crate::store::StoreError;
 
 pub(crate) use database::Database;
 
-/// A directory that several instances serve: its registrations are in a PostgreSQL database.
+/// A PostgreSQL database that holds the registrations of a directory served by several instances.
 ///
-/// What a restart or a crash of an instance loses: nothing, and the others go on. What one of the
-/// database loses is up to how it runs: with `synchronous_commit` (its default) nothing that was
-/// acknowledged, without it the last moments; a fail-over to a replica that was behind loses what
-/// that had not received.
+/// A restart or crash of an instance loses nothing and does not affect the others. What a database crash
+/// loses depends on its configuration: no acknowledged change with `synchronous_commit` (the default), and
+/// the most recent changes without it. Failover to a lagging replica loses the changes that it had not
+/// received.
 ///
-/// The tables are made by the first instance, in a schema `peerchannel`.
+/// The first instance creates the tables, in the schema `peerchannel`.
 ///
 /// ```no_run
 /// use peerchannel_resolver_service::{PostgresStore, Server, ServerConfig};
@@ -56,20 +56,20 @@ pub struct PostgresStore {
     options: Options,
     /// Replaces `sslrootcert`, and makes TLS mandatory.
     authority: Option<Arc<Roots>>,
-    /// Where the database is, for people: no secrets.
+    /// The database name and hosts, for display. Contains no secrets.
     place: String,
 }
 
 impl PostgresStore {
-    /// The database of a libpq connection string: `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full`
-    /// or `host=HOST user=USER dbname=DATABASE sslmode=verify-full`. Several hosts are separated by commas,
-    /// and `target_session_attrs=primary` selects among them. Nothing is read or connected yet.
+    /// Parses a libpq connection string: `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full` or
+    /// `host=HOST user=USER dbname=DATABASE sslmode=verify-full`. Several hosts are separated by commas, and
+    /// `target_session_attrs=primary` selects among them. Reads no files and does not connect.
     ///
     /// Unlike in libpq, `sslmode=require` without `sslrootcert` or `channel_binding=require` verifies the
     /// server against the system's authorities.
     ///
     /// # Errors
-    /// [`StoreError::Url`], also for a parameter that is not supported; its text has no part of a password.
+    /// [`StoreError::Url`], also for an unsupported parameter. The message never contains part of a password.
     pub fn new(url: &str) -> Result<Self, StoreError> {
         let options = Options::parse(url).map_err(|detail| StoreError::Url { detail })?;
         let database = options.config.get_dbname().or(options.config.get_user()).unwrap_or_default();
@@ -78,15 +78,16 @@ impl PostgresStore {
         Ok(Self { options, authority: None, place })
     }
 
-    /// The password of the URL's user, in the place of one in the URL. Default: that one.
+    /// Sets the user's password, overriding any in the URL. Default: the URL's password.
     #[must_use]
     pub fn password(mut self, password: &str) -> Self {
         self.options.config.password(password);
         self
     }
 
-    /// Requires TLS, and a certificate for the host's name that is in this file (PEM or DER) or issued by
-    /// one in it. This replaces `sslrootcert`, and any `sslmode` but `verify-ca`, which skips the name.
+    /// Requires TLS, with a server certificate that matches the host name and is either in `file` (PEM or
+    /// DER) or issued by a CA in it. Overrides `sslrootcert` and any `sslmode` except `verify-ca`, which
+    /// skips the name check.
     ///
     /// # Errors
     /// [`StoreError::Io`] and [`StoreError::Corrupted`] name the file.
@@ -100,24 +101,24 @@ impl PostgresStore {
         Ok(self)
     }
 
-    /// Whether a text is meant as the URL of a database, and not as the name of a file.
+    /// Returns whether `text` looks like a database URL rather than a file name.
     #[must_use]
     pub fn is_url(text: &str) -> bool {
         conninfo::strip_scheme(text).is_some()
     }
 
-    /// Whether a text is meant as a connection string of either form.
+    /// Returns whether `text` looks like a connection string, in URL or `key=value` form.
     #[must_use]
     pub fn is_connection_string(text: &str) -> bool {
         Self::is_url(text) || options::is_list(text)
     }
 
-    /// What it is, for logs and people.
+    /// Returns a human-readable description for logs.
     pub(crate) fn describe(&self) -> String {
         format!("database {}", self.place)
     }
 
-    /// Whether what is said to the database can be read on its way.
+    /// Returns whether traffic to the database could be intercepted on the network.
     fn is_exposed(&self) -> bool {
         !tls::authenticates(&self.options.tls, self.authority.as_deref())
             && self.options.targets.iter().any(Target::is_remote)

@@ -1,17 +1,14 @@
-//! Who is registered where, for how long: the memory and the judgement of a directory.
+//! The registry: a directory's registrations, leases and request handling.
 //!
-//! Sans-IO: time and chance are arguments, and what must be stored before a client may be
-//! told is returned as an order ([`Answer::AfterCommit`]). A record belongs to the node that
-//! made it: it is found by the node key of the connection, so nobody can touch another's
-//! (in the original, whoever knew a GUID could). Expired records are never given out, a
-//! caller is never told of itself, and a choice is made without repetition: three faults of
-//! the original's service.
+//! Sans-IO: time and randomness are arguments, and a change that must be stored before the reply is returned
+//! as [`Answer::AfterCommit`]. A record is keyed by the node key of the connection that created it, so no
+//! client can modify another's (in the original Peer Channel, knowing a GUID was enough). Unlike in the
+//! original's service, results contain no expired records, no duplicates and never the caller.
 //!
 //! # Time
-//! Leases run on a monotonic clock, so that a jump of the wall clock ends nobody's. Refreshes
-//! are therefore not stored; after a restart every stored record gets one whole lifetime, in
-//! which a client that refreshes at half-life comes by. What
-//! really died is given out for at most that long.
+//! Leases use a monotonic clock, so that a wall clock jump expires none. Refreshes are therefore not stored.
+//! After a restart every stored record gets a full lifetime, enough for a client that refreshes halfway
+//! through its lease. Records of dead nodes are returned for at most that long.
 
 mod members;
 
@@ -32,24 +29,24 @@ pub use self::members::{Member, Members};
 use crate::shape::MeshShaper;
 use crate::store::{Change, StoredRegistration};
 
-/// How a directory is run.
+/// Lease, quota and topology settings of a directory.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct RegistryConfig {
-    /// How long a registration stays without a refresh; clients refresh at half of it.
-    /// 1 s to 24 h, brought into that range. Default: 10 min (Peer Channel's value).
+    /// Lifetime of a registration without a refresh; clients refresh halfway through. Clamped to between 1 s
+    /// and 24 h. Default: 10 min (Peer Channel's value).
     pub lifetime: Duration,
-    /// Most registrations of one client, which is the number of meshes it is in. Default: 64
-    /// (a guess: a busy person's, tenfold).
+    /// Maximum registrations per client, which has one per mesh. Default: 64 (a guess: ten times a heavy
+    /// user's).
     pub client_registrations_max: usize,
-    /// Most registrations in one mesh. Default: 100 000: ten times the members a node keeps
-    /// in its table; a mesh needs no more to be joined.
+    /// Maximum registrations per mesh. Default: 100 000, ten times the size of a node's member table and
+    /// enough to join any mesh.
     pub mesh_registrations_max: usize,
-    /// Most registrations in all. Default: 1 000 000, about 500 MB.
+    /// Maximum total registrations. Default: 1 000 000, about 500 MB.
     pub registrations_max: usize,
-    /// Decides alone who links to whom: clients are told to pass no referrals. Default: none;
-    /// clients are told of others at random and pass on whom they know. A database that
-    /// instances share names anybody, whatever the shaper.
+    /// Controls the mesh topology. If set, clients are instructed not to share referrals. Default: none, so
+    /// clients get random peers and share referrals. A shared database returns random peers regardless of the
+    /// shaper.
     pub shaper: Option<Arc<dyn MeshShaper>>,
 }
 
@@ -66,25 +63,25 @@ impl Default for RegistryConfig {
 }
 
 impl RegistryConfig {
-    /// With a lifetime that the protocol allows.
+    /// Clamps the lifetime to the range that the protocol allows.
     pub(crate) fn bounded(mut self) -> Self {
         self.lifetime = self.lifetime.clamp(LEASE_MIN, LEASE_MAX);
         self
     }
 }
 
-/// What to do with a request.
+/// The action that the caller must take to answer a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use = "the client waits"]
 pub enum Answer {
-    /// Send it.
+    /// Send the reply.
     Reply(ResolverReply),
-    /// Store the change durably, then send the reply. If storing fails, say so instead; the
-    /// client then tries again.
+    /// Store the change durably, then send the reply. If storing fails, send a refusal instead, so that the
+    /// client retries.
     AfterCommit {
-        /// What to store.
+        /// The change to store.
         change: Change,
-        /// What to say then.
+        /// The reply to send after the commit.
         reply: ResolverReply,
     },
 }
@@ -112,7 +109,7 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct Registry {
     config: RegistryConfig,
-    // Hash maps with random keys: clients choose the mesh keys.
+    // Clients choose the mesh keys, so the maps need a randomly seeded hasher.
     meshes: HashMap<MeshKey, Mesh>,
     /// Registrations per client. Invariant: no zeros; sums up to `count`.
     clients: HashMap<NodeId, usize>,
@@ -122,34 +119,34 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// An empty directory.
+    /// Creates an empty registry.
     #[must_use]
     pub fn new(config: RegistryConfig) -> Self {
         let config = config.bounded();
         Self { config, meshes: HashMap::new(), clients: HashMap::new(), expiries: BTreeSet::new(), count: 0 }
     }
 
-    /// How many registrations there are, those that expired since the last
-    /// [`expire`](Self::expire) included.
+    /// Returns the number of registrations, including those that expired since the last
+    /// [`expire`](Self::expire).
     #[must_use]
     pub const fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no registrations.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// How many meshes have registrations.
+    /// Returns the number of meshes with registrations.
     #[must_use]
     pub fn meshes(&self) -> usize {
         self.meshes.len()
     }
 
-    /// Takes back a stored registration after a restart, with one whole lifetime from `now`.
-    /// Returns false if there is no room for it: the limits were lowered.
+    /// Restores a stored registration after a restart, with a full lifetime from `now`. Returns `false` if it
+    /// exceeds a quota, which happens when limits were lowered.
     pub fn restore(&mut self, now: Instant, stored: StoredRegistration) -> bool {
         if self.quota(stored.mesh, stored.node).is_err() {
             return false;
@@ -158,7 +155,7 @@ impl Registry {
         true
     }
 
-    /// Judges one request of `client`, the node key of its connection.
+    /// Handles one request. `client` is the node key of the connection.
     pub fn handle(
         &mut self,
         now: Instant,
@@ -201,8 +198,8 @@ impl Registry {
         }
     }
 
-    /// Forgets at most `max` registrations whose lease is over, and says what to remove from
-    /// the store. Fewer than `max` means that none is left.
+    /// Removes up to `max` expired registrations and returns the changes for the store. Fewer than `max`
+    /// changes means that no expired registration remains.
     pub fn expire(&mut self, now: Instant, max: usize) -> Vec<Change> {
         let mut changes = Vec::new();
         while changes.len() < max {
@@ -217,7 +214,7 @@ impl Registry {
         changes
     }
 
-    /// When the next lease is over.
+    /// Returns when the next lease expires.
     #[must_use]
     pub fn next_expiry(&self) -> Option<Instant> {
         self.expiries.first().map(|(expires, ..)| *expires)
@@ -253,7 +250,7 @@ impl Registry {
         Answer::AfterCommit { change: Change::Put(stored), reply }
     }
 
-    /// The new lifetime, or `None` if there is no such registration.
+    /// Renews a lease. Returns the new lifetime, or `None` if there is no such registration.
     fn refresh(
         &mut self,
         now: Instant,
@@ -273,7 +270,7 @@ impl Registry {
         Some(lifetime)
     }
 
-    /// Whom a client is told of.
+    /// Selects up to `max` peers to return to `client`.
     fn resolve(
         &self,
         now: Instant,
@@ -293,12 +290,12 @@ impl Registry {
         chosen.into_iter().take(max).filter_map(address).collect()
     }
 
-    /// The registration of a node, if its lease is not over.
+    /// Returns a node's registration, unless it has expired.
     fn entry(&self, now: Instant, mesh: MeshKey, node: NodeId) -> Option<&Entry> {
         self.meshes.get(&mesh)?.living(now, node)
     }
 
-    /// Whether one more registration is allowed; one that replaces another always is.
+    /// Checks the quotas for a new registration. Replacing an existing one is always allowed.
     fn quota(&self, mesh: MeshKey, node: NodeId) -> Result<(), ResolverRefusal> {
         let in_mesh = self.meshes.get(&mesh);
         if in_mesh.is_some_and(|mesh| mesh.index.contains_key(&node)) {
@@ -317,7 +314,7 @@ impl Registry {
         }
     }
 
-    /// Adds or replaces.
+    /// Inserts or replaces a registration.
     fn insert(&mut self, now: Instant, stored: StoredRegistration) {
         let StoredRegistration { mesh, node, registration, addresses } = stored;
         self.remove(mesh, node);
@@ -345,7 +342,7 @@ impl Registry {
     }
 }
 
-/// What a client hears for whom there is no room.
+/// Builds the refusal for an exceeded quota.
 pub(crate) fn over_quota(whose: &str, max: usize) -> ResolverRefusal {
     let detail = format!("{whose} has {max} registrations, which is the limit");
     ResolverRefusal { kind: ResolverRefusalKind::Quota, detail }

@@ -10,7 +10,7 @@ use peerchannel_wire::MeshKey;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// A client that connects and opens no stream is dropped after this, as by the directory.
+/// Timeout for a client to open its first stream, equal to the directory's.
 const FIRST_STREAM: Duration = Duration::from_secs(10);
 
 /// The relay's sessions. Dropping it ends them.
@@ -18,7 +18,7 @@ const FIRST_STREAM: Duration = Duration::from_secs(10);
 pub(crate) struct Relaying {
     relay: Relay,
     meshes: Option<Arc<BTreeSet<MeshKey>>>,
-    /// The relay's own limit, and as many again for clients that have not opened their stream.
+    /// Twice the relay's client limit, to allow for clients that have not opened their stream yet.
     connections_max: usize,
     sessions: JoinSet<()>,
     _echo: EchoService,

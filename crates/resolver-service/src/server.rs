@@ -1,4 +1,4 @@
-//! The server: a QUIC endpoint, one task per client, and what works for the store.
+//! The server: a QUIC endpoint, one task per client, and the store's workers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -24,29 +24,29 @@ use crate::relaying::Relaying;
 use crate::session;
 use crate::store::{Store, StoreError};
 
-/// How a [`Server`] is run.
+/// Configuration of a [`Server`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ServerConfig {
-    /// Where to listen. Default `[::]:0`: any port, IPv4 and IPv6. Clients need a fixed one.
+    /// The listen address. Default `[::]:0`: any port, IPv4 and IPv6. Clients need a fixed port.
     pub listen: SocketAddr,
     /// Leases and quotas. Default: [`RegistryConfig::default`].
     pub registry: RegistryConfig,
-    /// The meshes it serves, by their [`mesh_keys`](crate::mesh_keys); requests about others are
-    /// refused. Default: `None`, which is any.
+    /// The meshes to serve, by their [`mesh_keys`](crate::mesh_keys); requests for others are refused.
+    /// Default: `None`, which serves all.
     pub meshes: Option<BTreeSet<MeshKey>>,
-    /// Most clients connected at a time. Default: 10 000 (a guess: about 50 KiB each). A
-    /// client stays connected only while it asks.
+    /// Maximum concurrent clients. Default: 10 000 (a guess: about 50 KiB each). A client stays connected
+    /// only while it makes requests.
     pub clients_max: usize,
-    /// Most connections of one node key at a time. Default: 16 (a guess): a node may have one
-    /// per mesh for the seconds in which it asks, and a restarted node's old one may linger.
+    /// Maximum concurrent connections per node key. Default: 16 (a guess): a node may briefly have one per
+    /// mesh, and a restarted node's old connection may linger.
     pub client_connections_max: usize,
-    /// Requests a client may make per second, on average. Default: 20 (a guess: a node with
-    /// twenty meshes that all resolve at once).
+    /// Sustained request rate limit per client. Default: 20 (a guess: a node with twenty meshes that all
+    /// resolve at once).
     pub requests_per_second: u32,
-    /// Requests a client may make at once before that counts. Default: 100.
+    /// Burst size of the per-client rate limit. Default: 100.
     pub requests_burst: u32,
-    /// A client that asks nothing this long is disconnected. Default: 60 s.
+    /// Time without a request after which a client is disconnected. Default: 60 s.
     pub idle_timeout: Duration,
     /// How long [`Server::shutdown`] waits for requests in progress. Default: 5 s.
     pub drain_timeout: Duration,
@@ -76,20 +76,20 @@ impl Default for ServerConfig {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// The address.
+    /// The listen address could not be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The store.
+    /// The store could not be opened or loaded.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The operating system gives no thread.
+    /// The store thread could not be started.
     #[error("cannot start the store thread: {0}")]
     Thread(#[source] std::io::Error),
 }
 
 /// A directory service.
 ///
-/// Dropping it stops it at once; what was acknowledged is in the store.
+/// Dropping the server stops it immediately; acknowledged changes are already stored.
 /// [`shutdown`](Self::shutdown) finishes requests in progress first.
 #[derive(Debug)]
 pub struct Server {
@@ -97,14 +97,14 @@ pub struct Server {
     node: NodeId,
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
-    /// One task, aborted when dropped.
+    /// The accept task, aborted on drop.
     accepting: JoinSet<()>,
     workers: Workers,
     relay: Option<Relay>,
     websockets: Vec<WebSocketListener>,
 }
 
-/// What all clients' tasks use.
+/// State shared by all client tasks.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: ServerConfig,
@@ -116,27 +116,27 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// What shows the directory's name.
+    /// Returns the certificate that proves the directory's name, if any.
     pub(crate) fn certificate(&self) -> Option<MemberCertificate> {
         self.certificate.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl Server {
-    /// Loads the store and begins to serve. The identity is the directory's: clients that
-    /// know its node key are sure to talk to it. Must be called within a tokio runtime.
+    /// Loads the store and starts serving. Clients that know the node key of `identity` use it to
+    /// authenticate the directory. Must be called within a tokio runtime.
     ///
     /// Dropping the future leaves nothing running.
     ///
     /// # Errors
-    /// [`ServeError`] says what to do; nothing is left running.
+    /// [`ServeError`], whose message gives the remedy. Nothing is left running.
     pub async fn start(
         identity: &Identity,
         config: ServerConfig,
         store: impl Store,
     ) -> Result<Self, ServeError> {
         let mut store: Box<dyn Store> = Box::new(store);
-        // The port first: it fails fastest, and a store of another instance must not be read.
+        // Bind first: it fails fastest, and avoids reading the store of another running instance.
         let endpoint = Endpoint::bind(identity, endpoint_config(&config))?;
         let mut registry = Registry::new(config.registry.clone());
         let loaded = task::spawn_blocking(move || {
@@ -160,17 +160,17 @@ impl Server {
         Ok(Self::serve(identity, endpoint, shared, Workers::Thread(storing), &kept_in))
     }
 
-    /// Begins to serve a directory whose registrations are in a database, beside other instances
-    /// with the same one. Give all of them the same identity, and the same leases and quotas.
+    /// Starts serving a directory from a database shared with other instances. Give all instances the same
+    /// identity, leases and quotas.
     ///
-    /// While the database cannot be reached clients are told so at once, and the server goes on
-    /// when it is back. Must be called within a tokio runtime.
+    /// While the database is unreachable, requests are refused immediately. Service resumes when it is back.
+    /// Must be called within a tokio runtime.
     ///
     /// Dropping the future leaves nothing running.
     ///
     /// # Errors
-    /// [`ServeError`] says what to do; nothing is left running. The database must be reachable
-    /// now.
+    /// [`ServeError`], whose message gives the remedy. Nothing is left running. The database must be
+    /// reachable at startup.
     #[cfg(feature = "postgres")]
     pub async fn start_shared(
         identity: &Identity,
@@ -209,11 +209,11 @@ impl Server {
         Self { endpoint, node, shared, stop, accepting, workers, relay, websockets: Vec::new() }
     }
 
-    /// Also serves clients whose network blocks UDP, by TLS and WebSocket on a TCP address, which it
-    /// returns with the port filled in. Clients try port 443 and the number of the UDP port. Cancel safe.
+    /// Listens for TLS WebSockets on a TCP address, for clients whose network blocks UDP. Returns the bound
+    /// address. Clients try port 443 and the number of the UDP port. Cancel safe.
     ///
     /// # Errors
-    /// Those of binding the address.
+    /// Fails if the address cannot be bound.
     pub async fn listen_websocket(
         &mut self,
         address: SocketAddr,
@@ -227,29 +227,28 @@ impl Server {
         Ok(address)
     }
 
-    /// The address it listens at, its port filled in.
+    /// Returns the bound address, including the assigned port.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.endpoint.local_address()
     }
 
-    /// Its node key: what clients put before the `@`.
+    /// Returns the server's node id, which clients put before the `@` in the URI.
     #[must_use]
     pub const fn node_id(&self) -> NodeId {
         self.node
     }
 
-    /// Shows clients from now on that this directory has a name, which it returns: that of a
-    /// certificate, perhaps followed by those of its issuers, whose private key is the other argument
-    /// (both PEM, the key without a password). Call it again with a renewed one. Clients that know the
-    /// directory by its node key need none.
+    /// Sets the certificate that proves this directory's name to clients, and returns that name.
+    /// `certificate` is PEM, optionally followed by its issuers, and `key` is its unencrypted PEM private
+    /// key. Call this again after renewal. Clients that pin the directory's node key need no certificate.
     ///
     /// # Errors
-    /// [`CertificateError`] if they cannot be used; then nothing has changed.
+    /// [`CertificateError`] if the certificate or key is unusable. The server is then unchanged.
     pub fn certify(&self, certificate: &[u8], key: &[u8]) -> Result<MemberName, CertificateError> {
         let holder = CertificateHolder::from_pem(certificate, key)?;
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        // Only a clock that is far in the future has none.
+        // This fails only if the clock is far in the future.
         let epoch = u64::try_from(since_1970.as_millis()).ok().and_then(Epoch::new);
         let epoch = epoch.ok_or(CertificateError::Fault(CertificateFault::Expired))?;
         let shown = holder.delegate_directory(&self.node, epoch)?;
@@ -257,7 +256,7 @@ impl Server {
         Ok(holder.name().clone())
     }
 
-    /// What it did, in numbers.
+    /// Returns a snapshot of the metrics.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let (registrations, meshes) = self.shared.directory.counts();
@@ -265,9 +264,9 @@ impl Server {
         self.shared.counters.read(registrations, meshes, relay)
     }
 
-    /// Takes no more clients, finishes the requests in progress (at most
-    /// [`drain_timeout`](ServerConfig::drain_timeout)), tells the clients, closes the store.
-    /// Dropping the future stops at once.
+    /// Stops accepting clients, finishes requests in progress (for at most
+    /// [`drain_timeout`](ServerConfig::drain_timeout)), notifies the clients and closes the store. Dropping
+    /// the future stops the server immediately.
     pub async fn shutdown(self) {
         let Self { endpoint, shared, stop, mut accepting, workers, .. } = self;
         let _ = stop.send(true);
@@ -276,7 +275,7 @@ impl Server {
             accepting.shutdown().await;
         }
         endpoint.close().await;
-        // The last owner: what is queued is stored, and the workers end.
+        // Dropping the last reference makes the workers store the queued changes and exit.
         drop(shared);
         if workers.ended().await {
             tracing::info!("the directory is closed");
@@ -284,8 +283,8 @@ impl Server {
     }
 }
 
-/// What is known of a client while it is connected, and until it may ask as much as a new one: to
-/// connect again must not be worth it.
+/// Per-client state. Retained after disconnecting until the token bucket has refilled, so that reconnecting
+/// does not bypass the rate limit.
 #[derive(Debug)]
 struct Client {
     connections: usize,
@@ -305,8 +304,8 @@ impl Client {
     }
 }
 
-/// Accepts clients and removes what expired, until told to stop; then waits for the clients'
-/// tasks. Aborting it aborts them.
+/// Accepts clients and removes expired registrations until `stop` is set, then waits for the client tasks.
+/// Aborting this task aborts them too.
 async fn accept(
     endpoint: Endpoint,
     shared: Arc<Shared>,
@@ -315,7 +314,7 @@ async fn accept(
 ) {
     // At most `clients_max` tasks, one per connection.
     let mut clients: JoinSet<()> = JoinSet::new();
-    // Whose each task is: one that panicked cannot say so any more.
+    // The client of each task, since a task that panicked cannot return it.
     let mut tasks: HashMap<task::Id, NodeId> = HashMap::new();
     let mut known: HashMap<NodeId, Client> = HashMap::new();
     let mut ticks = interval(EXPIRE_EVERY);
@@ -354,7 +353,7 @@ async fn accept(
                 }
                 let node = connection.peer();
                 let count = known.get(&node).map_or(0, |client| client.connections);
-                // Those that went a moment ago count as well: keys cost nothing.
+                // Recently disconnected clients count too, because new keys are free to generate.
                 let full = count == 0 && known.len() >= shared.config.clients_max.saturating_mul(2);
                 if full
                     || clients.len() >= shared.config.clients_max
@@ -393,7 +392,8 @@ fn endpoint_config(config: &ServerConfig) -> EndpointConfig {
     // One stream per client carries everything; no lanes, no datagrams.
     endpoint.control_streams_max = 1;
     endpoint.data_lanes_max = 2;
-    // Requests are small: what one client can make us hold. Only a relay session adds a stream window.
+    // Requests are small, so limit the memory that one client can occupy. Only a relay session adds a stream
+    // window.
     endpoint.base_window = 64 * 1024;
     endpoint.stream_window = 256 * 1024;
     endpoint.wan_window_budget = 0;

@@ -1,6 +1,6 @@
-//! One client: its requests, one after the other.
+//! A client session, which handles requests sequentially.
 //!
-//! Whatever a client does, only its own connection is closed, with a reason.
+//! A misbehaving client only gets its own connection closed, with a reason.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,19 +14,16 @@ use tokio::time::timeout;
 
 use crate::server::Shared;
 
-/// A client that connects and opens no stream is dropped after this (protocol.md section 2
-/// has the same for admission).
+/// Timeout for a client to open its first stream, equal to the admission timeout (protocol.md section 2).
 const FIRST_STREAM: Duration = Duration::from_secs(10);
 
-/// A client that does not take its reply is dropped after this: a reply is one packet or a
-/// dozen.
+/// Timeout for sending a reply, which is one to a dozen packets. A slower client is disconnected.
 const REPLY: Duration = Duration::from_secs(5);
 
-/// Refusals for asking too often in a row after which a client is disconnected: one that
-/// does not listen to them.
+/// Maximum consecutive rate-limit refusals before a client is disconnected for ignoring them.
 const THROTTLED_MAX: u32 = 200;
 
-/// Serves a client until it or the server ends, and says why for the log.
+/// Serves a client until it disconnects or the server stops, and logs the reason.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
     connection: &Connection,
@@ -74,7 +71,7 @@ async fn requests(
         };
         let frame = match frame {
             Ok(Ok(Some(frame))) => frame,
-            // It ended the stream, or asked nothing for a while: it comes back when it needs us.
+            // The client ended the stream or was idle. It reconnects when needed.
             Ok(Ok(None)) | Err(_) => return CloseReason::Unused,
             Ok(Err(StreamError::Frame(error))) => {
                 tracing::debug!(client = %client.short(), %error, "a client sent an invalid frame");
@@ -95,8 +92,8 @@ async fn requests(
             throttled = 0;
             tokio::select! {
                 biased;
-                // It has asked another instance meanwhile, and perhaps for something else since: what
-                // it wanted here must not be done any more, as after this process was stopped.
+                // The client has failed over to another instance and may have made newer changes there, so
+                // this stale request must be cancelled. This happens after the process was suspended.
                 _ = connection.closed() => return CloseReason::Abandoned,
                 reply = answer(shared, client, &request) => reply,
             }
@@ -120,7 +117,7 @@ async fn requests(
     }
 }
 
-/// Judges a request and waits until what it changed is stored.
+/// Handles a request and waits until its changes are stored.
 async fn answer(shared: &Arc<Shared>, client: NodeId, request: &ResolverRequest) -> ResolverReply {
     shared.counters.asked(request);
     if let (Some(meshes), Some(mesh)) = (&shared.config.meshes, request.mesh())

@@ -1,8 +1,8 @@
-//! The shape a directory gives a mesh: whom it tells whom of.
+//! Mesh topology control: which peers a directory returns to each node.
 //!
-//! Nodes that found each other by a directory with a shaper pass no referrals: they link to those
-//! it names, and take links from those it told of them. In the original this was the service's
-//! `ControlMeshShape`, without a word on how a service may choose.
+//! Nodes that use a directory with a shaper share no referrals. They link to the peers that it returns, and
+//! accept links from nodes that it referred to them. This corresponds to `ControlMeshShape` in the original
+//! Peer Channel, which left the selection unspecified.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -14,15 +14,14 @@ use peerchannel_wire::RelayAddress;
 
 use crate::registry::{Member, Members};
 
-/// Decides whom a node is told of, and so whom it links to.
+/// Selects the peers that the directory returns to a node, and thereby the node's neighbors.
 ///
-/// A node asks when it joins, while it has fewer neighbors than it wants, and every few minutes;
-/// it links to all it is told of, up to the number of neighbors it wants. Whoever answers
-/// differently each time gives a node ever new neighbors, and whoever names too few leaves a mesh
-/// in parts: a shape should be one that any member can be missing from.
+/// A node resolves when it joins, while it is below its target neighbor count, and every few minutes. It
+/// links to all returned peers, up to that target. A shaper whose results vary causes neighbor churn, and one
+/// that returns too few peers partitions the mesh. The topology should tolerate the loss of any member.
 ///
-/// # Writing one
-/// Here everybody links to the member that has been there longest:
+/// # Example
+/// This shaper links every node to the oldest member:
 ///
 /// ```
 /// use peerchannel_resolver_service::{Member, MeshShaper, Members, Rng};
@@ -40,14 +39,14 @@ use crate::registry::{Member, Members};
 /// config.registry.shaper = Some(std::sync::Arc::new(Star));
 /// ```
 pub trait MeshShaper: fmt::Debug + Send + Sync + 'static {
-    /// Whom the node that asks is told of: at most `max`, what exceeds it is cut off.
+    /// Returns the peers for the requesting node. The result is truncated to `max`.
     ///
-    /// Called while the directory is locked: it should look at hundreds of members, not at all of
-    /// a large mesh.
+    /// Called while the directory is locked, so it should examine at most hundreds of members, not all of a
+    /// large mesh.
     fn choose<'a>(&self, members: Members<'a>, max: usize, rng: &mut dyn Rng) -> Vec<Member<'a>>;
 }
 
-/// Anybody: a mesh that holds together whoever leaves it.
+/// Selects random peers, so that the mesh stays connected regardless of which members leave.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RandomShape;
 
@@ -57,18 +56,18 @@ impl MeshShaper for RandomShape {
     }
 }
 
-/// Mostly those nearby, by what their addresses have in common from the front: for sites with fast
-/// networks of their own and slow ones between them.
+/// Prefers peers with the longest common address prefix. Suits sites with fast internal networks and slow
+/// links between them.
 ///
-/// One in four is anybody. With near ones alone each site would be a mesh of its own.
+/// One peer in four is random, because otherwise each site would form its own partition.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NearFirstShape;
 
-/// Members that are looked at to find near ones: the nearest of so many are among the nearest
-/// twentieth of all.
+/// Number of members sampled to find nearby peers. The nearest in a sample of this size are within the
+/// nearest 5 % of the mesh.
 const LOOKED_AT: usize = 160;
 
-/// Members that are named: as many neighbors as a node wants (protocol.md section 3).
+/// Number of peers returned, equal to a node's target neighbor count (protocol.md section 3).
 const NAMED: usize = 8;
 
 impl MeshShaper for NearFirstShape {
@@ -87,7 +86,7 @@ impl MeshShaper for NearFirstShape {
     }
 }
 
-/// The longest prefix that an address of one has in common with an address of the other, in bits.
+/// Returns the longest common prefix, in bits, between any addresses of the two members.
 fn nearness(one: &Member<'_>, other: &Member<'_>) -> u32 {
     // A shared relay says nothing about distance.
     let direct = one.addresses().iter().filter(|address| RelayAddress::from_entry(**address).is_none());
@@ -95,7 +94,7 @@ fn nearness(one: &Member<'_>, other: &Member<'_>) -> u32 {
     pairs.map(|(a, b)| in_common(a, b)).max().unwrap_or(0)
 }
 
-/// Bits in common, of 32. A network of IPv6 has 64 bits, which count as much.
+/// Returns the common prefix length, from 0 to 32. The 64-bit IPv6 network prefix is scaled to that range.
 fn in_common(a: IpAddr, b: IpAddr) -> u32 {
     match (a.to_canonical(), b.to_canonical()) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
@@ -104,10 +103,10 @@ fn in_common(a: IpAddr, b: IpAddr) -> u32 {
     }
 }
 
-/// One after the other, as they registered: the fewest links there can be, and the longest way.
+/// Chains members in registration order, which gives the fewest links and the longest paths.
 ///
-/// Any member that fails cuts the line until its lease is over or its neighbors ask again: for
-/// tests and demonstrations.
+/// A failed member partitions the line until its lease expires or its neighbors resolve again, so this shape
+/// is for tests and demonstrations.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LineShape;
 
@@ -179,7 +178,7 @@ mod tests {
             assert_eq!(line.told(9, 16), [2], "a newcomer is told of the end");
         };
         check(&mut line);
-        // A restart, from a store that has an order of its own.
+        // Simulate a restart from a store that loads in a different order.
         line.registry =
             Registry::new(RegistryConfig { shaper: Some(Arc::new(LineShape)), ..Default::default() });
         line.stored.sort_by_key(|stored| stored.node);

@@ -1,4 +1,4 @@
-//! Where registrations survive a restart: the [`Store`] trait and the store that keeps none.
+//! Persistence of registrations: the [`Store`] trait and its no-op implementation.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,25 +7,25 @@ use std::path::PathBuf;
 use peerchannel_wire::{MeshKey, NodeId, RegistrationId};
 use thiserror::Error;
 
-/// A registration as it is stored. Its expiry is not: see [`Registry`](crate::Registry).
+/// The persisted form of a registration. The expiry is not stored: see [`Registry`](crate::Registry).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRegistration {
     /// The mesh.
     pub mesh: MeshKey,
-    /// The node that registered, by its own key.
+    /// The node that registered.
     pub node: NodeId,
-    /// The registration's name.
+    /// The registration id.
     pub registration: RegistrationId,
-    /// Where the node can be dialed: 1 to 16.
+    /// The node's 1 to 16 dialable addresses.
     pub addresses: Box<[SocketAddr]>,
 }
 
-/// One change of what is stored.
+/// A change to the stored registrations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Adds a registration or replaces the one of the same mesh and node.
     Put(StoredRegistration),
-    /// Removes the registration of a node in a mesh; none is no error.
+    /// Removes a node's registration in a mesh, if it exists.
     Remove {
         /// The mesh.
         mesh: MeshKey,
@@ -34,26 +34,26 @@ pub enum Change {
     },
 }
 
-/// Keeps registrations over a restart.
+/// Persists registrations across restarts.
 ///
-/// All calls come from one thread and may block it. A directory acknowledges a registration
-/// only after [`commit`](Self::commit) returned, so a store decides what "durable" means, and
-/// its documentation says what can be lost.
+/// All calls come from one thread and may block it. A directory acknowledges a registration only after
+/// [`commit`](Self::commit) returns, so the store defines the durability guarantee and should document what
+/// can be lost.
 pub trait Store: fmt::Debug + Send + 'static {
-    /// Gives every stored registration to `each`. Called once, before any commit.
+    /// Calls `each` for every stored registration. Called once, before any commit.
     ///
     /// # Errors
     /// [`StoreError`]; the directory then does not start.
     fn load(&mut self, each: &mut dyn FnMut(StoredRegistration)) -> Result<(), StoreError>;
 
-    /// Stores all changes in their order, all or none; durable when it returns.
+    /// Stores the changes atomically and in order. They are durable when this returns.
     ///
     /// # Errors
-    /// [`StoreError`]; all or none of it was stored, nobody knows which, and a later commit may
-    /// succeed.
+    /// [`StoreError`]. Either all or none of the changes were stored, but it is unknown which. A later commit
+    /// may succeed.
     fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError>;
 
-    /// What it is, for logs and people.
+    /// Returns a human-readable description for logs.
     fn describe(&self) -> String;
 }
 
@@ -61,7 +61,7 @@ pub trait Store: fmt::Debug + Send + 'static {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// Another process has it open.
+    /// Another process has the file open.
     #[error("the store {} is in use: stop the other directory service or choose another file", .path.display())]
     Locked {
         /// The file.
@@ -76,10 +76,10 @@ pub enum StoreError {
     Corrupted {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         detail: String,
     },
-    /// Written by another version.
+    /// The file has an unsupported format version.
     #[error(
         "the store {} has format {found}, this program knows format 1: use the program that wrote it",
         .path.display()
@@ -87,58 +87,58 @@ pub enum StoreError {
     Version {
         /// The file.
         path: PathBuf,
-        /// Its format.
+        /// The file's format version.
         found: u64,
     },
-    /// The operating system: no such directory, no permission, disk full.
+    /// An I/O error, such as a missing directory, denied permission or a full disk.
     #[error("cannot use the store {}: {detail}", .path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error message.
         detail: String,
     },
-    /// The address of a database cannot be used. The text has no part of a password.
+    /// The database connection string is invalid. The message never contains part of a password.
     #[cfg(feature = "postgres")]
     #[error("the store's URL is invalid ({detail}): expected postgres://USER@HOST:PORT/DATABASE")]
     Url {
         /// What is wrong.
         detail: String,
     },
-    /// A file with the authorities of a database's certificate.
+    /// The CA file for the database contains no usable certificates.
     #[cfg(feature = "postgres")]
     #[error("{} holds no usable certificates ({detail}): expected PEM", .path.display())]
     Authority {
         /// The file.
         path: PathBuf,
-        /// What was found.
+        /// The parse error.
         detail: String,
     },
-    /// A database that cannot be reached, or does not do what is needed.
+    /// The database is unreachable or rejected a required operation.
     #[cfg(feature = "postgres")]
     #[error("cannot use the database {place}: {detail}")]
     Database {
-        /// Which one, where.
+        /// The database name and hosts.
         place: String,
-        /// What it or the system said.
+        /// The error message from the database or the operating system.
         detail: String,
     },
-    /// The tables in a database were made by another version.
+    /// The database tables have an unsupported format version.
     #[cfg(feature = "postgres")]
     #[error(
         "the directory in the database {place} has format {found}, this program knows format 1: \
          use the program that made it"
     )]
     Schema {
-        /// Which one, where.
+        /// The database name and hosts.
         place: String,
-        /// Its format.
+        /// The tables' format version.
         found: i32,
     },
 }
 
-/// Keeps nothing: after a restart the directory is empty, and clients are found again when
-/// they next refresh (which answers "not found", so that they register anew).
+/// A store that persists nothing. After a restart the directory is empty, and clients register again when
+/// their next refresh returns "not found".
 #[derive(Debug, Default, Clone, Copy)]
 pub struct MemoryStore;
 

@@ -20,19 +20,19 @@ use super::options::{Mode, Options, Role, Target};
 use super::query::{self, QueryError, text_of};
 use super::tls::Tls;
 
-/// How long an attempt runs alone before the next begins, unless `connect_timeout` is set.
+/// Delay before the next connection attempt starts, unless `connect_timeout` is set.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// A longer `connect_timeout` does not delay the next attempt further: the first goes on beside it.
+/// Maximum delay before the next attempt. With a longer `connect_timeout`, attempts overlap.
 const HEAD_START_MAX: Duration = Duration::from_secs(5);
 
-/// How long an attempt may take, unless `connect_timeout` is set: a serverless database may have to start.
+/// Timeout per attempt, unless `connect_timeout` is set. Allows for the cold start of a serverless database.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
 const ROLE: &str =
     "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only')";
 
-/// What drives a connection; it ends when the connection does.
+/// The future that drives a connection's I/O. Completes when the connection closes.
 pub(super) type Driver = Pin<Box<dyn Future<Output = Result<(), tokio_postgres::Error>> + Send>>;
 
 /// A connection to a server that has answered a query.
@@ -42,7 +42,7 @@ pub(super) struct Connection {
     pub(super) is_read_only: bool,
 }
 
-/// Connects to the first server of the requested kind; otherwise says what was wrong with each.
+/// Connects to the first server with the requested role. The error lists why each server failed.
 pub(super) async fn connect(store: &PostgresStore) -> Result<Connection, String> {
     // Files are read for each connection, so renewed certificates need no restart.
     let (options, authority) = (store.options.clone(), store.authority.clone());
@@ -56,7 +56,7 @@ pub(super) async fn connect(store: &PostgresStore) -> Result<Connection, String>
     dialer.any_host(dialer.options.role).await
 }
 
-/// Awaits `work` while it drives the connection, without which nothing is sent or received.
+/// Awaits `work` while polling `driver`, which performs the connection's I/O.
 pub(super) async fn driven<T>(
     driver: &mut Driver,
     work: impl Future<Output = Result<T, QueryError>>,
@@ -67,7 +67,7 @@ pub(super) async fn driven<T>(
     }
 }
 
-/// Gives `work` a time limit.
+/// Runs `work` with a timeout.
 pub(super) async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, String>>,
@@ -108,7 +108,8 @@ impl Dialer {
         self.race(addresses.into_iter().map(attempt).collect()).await
     }
 
-    /// The first attempt that succeeds. There is at most one task for each, aborted on return.
+    /// Runs staggered attempts and returns the first success. Each runs in its own task, which is aborted on
+    /// return.
     async fn race<F>(&self, mut attempts: Vec<F>) -> Result<Connection, String>
     where
         F: Future<Output = Result<Connection, String>> + Send + 'static,
@@ -136,7 +137,7 @@ impl Dialer {
         Err(failures.join("; "))
     }
 
-    /// Logs in at one address, and checks the kind of server.
+    /// Logs in at one address, and checks the server's role.
     async fn attempt(&self, target: &Target, role: Role) -> Result<Connection, String> {
         let (client, mut driver) = self.log_in(target).await?;
         let (is_standby, is_read_only) = driven(&mut driver, async {

@@ -10,12 +10,12 @@ const SCHEMES: [&str; 2] = ["postgres://", "postgresql://"];
 /// A keyword and its value. A password or a socket's folder need not be UTF-8.
 pub(super) type Parameter = (String, Vec<u8>);
 
-/// What follows the scheme, if the text is a URL.
+/// Returns the text after the scheme, or `None` if `text` is not a PostgreSQL URL.
 pub(super) fn strip_scheme(text: &str) -> Option<&str> {
     SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme))
 }
 
-/// The parameters of a URL without its scheme, in order. Each address gives a `host` and a `port`.
+/// Parses a URL without its scheme into parameters, in order. Each address yields a `host` and a `port`.
 pub(super) fn parse_url(url: &str) -> Result<Vec<Parameter>, String> {
     let (server, query) = url.split_once('?').unwrap_or((url, ""));
     // Otherwise a part of the password would be taken for the host, and logged.
@@ -55,7 +55,7 @@ pub(super) fn parse_url(url: &str) -> Result<Vec<Parameter>, String> {
     Ok(parameters)
 }
 
-/// The parameters of a `key=value` list, in order. Of a repeated key only the last remains.
+/// Parses a `key=value` list into parameters, in order. For a repeated key, the last value wins.
 pub(super) fn parse_list(text: &str) -> Result<Vec<Parameter>, String> {
     let mut parameters: Vec<Parameter> = Vec::new();
     let mut rest = text.trim_ascii_start();

@@ -1,8 +1,8 @@
-//! The instance's side of a shared store: queues, batches, and connections that come back.
+//! An instance's client for the shared store: request queues, batching and reconnection.
 //!
-//! Each connection has two tasks. One *keeps* it: connects again when it ended, after a pause
-//! that grows. The other *works*: it takes what gathered in its queue as one batch, and without a
-//! connection refuses it at once, so that clients ask another instance instead of waiting here.
+//! Each connection has two tasks. The supervisor reconnects with exponential backoff. The worker executes the
+//! queued requests as one batch. While disconnected it refuses them immediately, so that clients try another
+//! instance instead of waiting.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
@@ -23,27 +23,27 @@ use crate::metrics::Counters;
 use crate::registry::RegistryConfig;
 use crate::store::StoreError;
 
-/// Connections that answer look-ups, beside the one for changes: as many processors of the database
-/// one instance can keep busy. A database takes 100 connections by default, of all its clients.
+/// Number of lookup connections, in addition to the one for changes. Limits how many database cores one
+/// instance can use. By default, PostgreSQL allows 100 connections in total.
 const LOOK_UP_CONNECTIONS: usize = 2;
 
-/// Most orders that wait for a connection; further clients wait for a place.
+/// Capacity of each connection's request queue; further clients wait for a slot.
 const WAITING_MAX: usize = 4096;
 
-/// Most changes in one batch: others wait for the lock meanwhile, some tens of milliseconds.
+/// Maximum changes per batch. Other instances wait for the lock meanwhile, for tens of milliseconds.
 const CHANGES_MAX: usize = 1024;
 
-/// Most look-ups in one batch: with 32 nodes for each a few hundred kilobytes.
+/// Maximum lookups per batch. At 32 nodes each, the result is a few hundred kilobytes.
 const LOOK_UPS_MAX: usize = 128;
 
-/// Pause before a lost connection is tried again: doubled from the first to the second, less up to
-/// half of it by chance, so that instances do not come back at once.
+/// Initial and maximum reconnect backoff. Jitter subtracts up to half, so that instances do not reconnect
+/// simultaneously.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// A connection that lived so long was a good one: the next pause is short again.
+/// Connection lifetime after which the backoff is reset.
 const GOOD: Duration = Duration::from_secs(10);
 
-/// How long saying goodbye to the database may take.
+/// Timeout for closing a database connection gracefully.
 const GOODBYE: Duration = Duration::from_secs(1);
 
 /// A shared directory, as one of its instances sees it.
@@ -52,12 +52,12 @@ pub(crate) struct Database {
     config: RegistryConfig,
     changes: mpsc::Sender<Order<Change>>,
     look_ups: Vec<mpsc::Sender<Order<LookUp>>>,
-    /// Whose turn it is among `look_ups`.
+    /// Round-robin index into `look_ups`.
     turn: AtomicUsize,
     held: Arc<Held>,
 }
 
-/// How much the directory held when it was last looked at, at most a second ago.
+/// Cached registration and mesh counts, at most a second old.
 #[derive(Debug)]
 struct Held {
     registrations: AtomicI64,
@@ -72,7 +72,7 @@ impl Held {
 }
 
 impl Database {
-    /// Connects, and begins to work. The tasks end when the database is dropped.
+    /// Connects and spawns the worker tasks. They end when the `Database` is dropped.
     pub(crate) async fn open(
         store: PostgresStore,
         config: RegistryConfig,
@@ -115,13 +115,13 @@ impl Database {
         Ok((Self { config, changes, look_ups, turn: AtomicUsize::new(0), held }, tasks))
     }
 
-    /// Registrations and meshes, of all instances.
+    /// Returns the numbers of registrations and meshes across all instances.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let read = |count: &AtomicI64| usize::try_from(count.load(Ordering::Relaxed)).unwrap_or(0);
         (read(&self.held.registrations), read(&self.held.meshes))
     }
 
-    /// Judges a request of `client`; what it changed is stored when this returns.
+    /// Handles a request from `client`. Its changes are stored when this returns.
     pub(crate) async fn answer(&self, client: NodeId, request: &ResolverRequest) -> ResolverReply {
         let (verb, mesh, known, addresses) = match request {
             ResolverRequest::Register { mesh, addresses } => (Verb::Register, mesh, None, addresses.clone()),
@@ -156,18 +156,18 @@ impl Database {
 async fn ask<T>(queue: Option<&mpsc::Sender<Order<T>>>, client: NodeId, wanted: T) -> ResolverReply {
     let (reply, answer) = oneshot::channel();
     if let Some(queue) = queue {
-        // If the queue is closed the order is dropped, and its reply with it.
+        // If the queue is closed, the request is dropped together with its reply sender.
         let _ = queue.send(Order { client, wanted, reply }).await;
     }
     answer.await.unwrap_or_else(|_| unavailable("the database does not answer, try again"))
 }
 
-/// A connection that comes back: the session there is now, if any.
+/// The current session of a reconnecting connection, or `None` while disconnected.
 type Link = watch::Receiver<Option<Arc<Session>>>;
 
-/// What became of a batch; without a result its orders are dropped, which tells the clients. The
-/// session is given up with the first error: what is wrong may be the connection, or the database may
-/// have a successor.
+/// Returns a batch's result, or `None` on failure. The caller then drops the requests, which notifies their
+/// clients. Any error abandons the session, because the connection may be broken or the database may have
+/// failed over.
 fn judged<T>(
     session: &Session,
     result: Result<Result<T, QueryError>, tokio::time::error::Elapsed>,
@@ -182,7 +182,7 @@ fn judged<T>(
     None
 }
 
-/// Works off changes, and removes what expired, until the queue is closed.
+/// Executes queued changes and removes expired registrations until the queue is closed.
 async fn change(
     link: Link,
     mut orders: mpsc::Receiver<Order<Change>>,
@@ -203,7 +203,7 @@ async fn change(
         };
         let session = link.borrow().clone();
         let Some(session) = session else {
-            // Their clients are told so.
+            // Dropping the requests notifies their clients.
             counters.commits_failed.add(usize::from(!batch.is_empty()));
             batch.clear();
             continue;
@@ -214,7 +214,7 @@ async fn change(
                 counters.expired.add(usize::try_from(expired).unwrap_or(0));
                 held.note(counts);
                 if expired == i64::from(EXPIRE_MAX) {
-                    // There are more, as after a time without the database.
+                    // More have expired, for example after a database outage.
                     ticks.reset_immediately();
                 }
             }
@@ -236,7 +236,7 @@ async fn change(
     }
 }
 
-/// Works off look-ups until the queue is closed.
+/// Executes queued lookups until the queue is closed.
 async fn look_up(link: Link, mut orders: mpsc::Receiver<Order<LookUp>>) {
     let mut batch = Vec::new();
     while orders.recv_many(&mut batch, LOOK_UPS_MAX).await > 0 {
@@ -255,7 +255,7 @@ fn reply<T>(batch: &mut Vec<Order<T>>, replies: Option<Vec<ResolverReply>>) {
     }
 }
 
-/// Keeps a connection, and makes it again when it ends, until nobody has its link any more.
+/// Spawns a task that drives a connection and reconnects it, until the returned link is dropped.
 fn keep(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Session, driver: Driver) -> Link {
     let mut opened = (Arc::new(session), driver);
     let (sessions, link) = watch::channel(Some(opened.0.clone()));
@@ -291,7 +291,7 @@ fn keep(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Session, dr
     link
 }
 
-/// Drives a session's connection until it ends; `None` when nobody works with it any more.
+/// Drives a session's connection until it ends. Returns `None` once all of its links are dropped.
 async fn drive(
     sessions: &watch::Sender<Option<Arc<Session>>>,
     (session, mut driver): (Arc<Session>, Driver),
@@ -305,7 +305,7 @@ async fn drive(
         () = sessions.closed() => {
             sessions.send_replace(None);
             drop(session);
-            // The driver says goodbye when the last handle is gone.
+            // The driver closes the connection gracefully once the last handle is dropped.
             let _ = timeout(GOODBYE, driver).await;
             return None;
         }

@@ -31,7 +31,7 @@ impl Handshake {
         Self { connector: config.into(), host: host.to_owned(), has_begun: Arc::default() }
     }
 
-    /// Whether the server agreed, to this handshake or a clone of it.
+    /// Returns whether the server agreed to TLS, for this handshake or a clone of it.
     pub(super) fn has_begun(&self) -> bool {
         self.has_begun.load(Ordering::Relaxed)
     }
@@ -78,14 +78,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     }
 }
 
-/// The certificate's hash, by the function of its signature. Ed25519 has none, and so no binding.
+/// Hashes the certificate with its signature's hash function. Ed25519 has none, and so no channel binding.
 fn end_point(der: &[u8]) -> Option<Vec<u8>> {
     let signature = verifier::parse(der).ok()?.signature_algorithm;
     let oid = match SignatureAlgorithm::try_from(&signature) {
         Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
         _ => signature.algorithm.to_id_string(),
     };
-    // In each line: with RSA, with ECDSA, and the hash alone.
+    // Each line lists the OIDs for RSA, for ECDSA, and for the bare hash.
     let function = match oid.as_str() {
         "1.2.840.113549.1.1.14" | "1.2.840.10045.4.3.1" | "2.16.840.1.101.3.4.2.4" => &digest::SHA224,
         "1.2.840.113549.1.1.11" | "1.2.840.10045.4.3.2" | "2.16.840.1.101.3.4.2.1" => &digest::SHA256,

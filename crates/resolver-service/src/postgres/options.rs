@@ -16,8 +16,8 @@ use super::query::STATEMENT;
 
 const PORT: u16 = 5432;
 
-/// By default an idle connection is probed after 5 s, and given up after three probes a second
-/// apart: a database that vanished is noticed before a client asks.
+/// Default TCP keepalive: an idle connection is probed after 5 s and dropped after three probes a second
+/// apart. Detects a dead database before a client's request does.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 3);
 
 /// The keywords of libpq that have no effect here, and are therefore errors.
@@ -66,7 +66,7 @@ pub(super) struct TlsOptions {
     pub(super) roots: Option<RootSource>,
     pub(super) certificate: Option<PathBuf>,
     pub(super) key: Option<PathBuf>,
-    /// The `x` of TLS 1.x.
+    /// The minimum TLS version, as the `x` of TLS 1.x.
     pub(super) minor_min: Option<u8>,
     pub(super) minor_max: Option<u8>,
     pub(super) sends_name: Option<bool>,
@@ -92,7 +92,7 @@ pub(super) enum RootSource {
 }
 
 impl Options {
-    /// Parses either form. The error never contains a value.
+    /// Parses a URL or a `key=value` list. The error never contains a value.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let url = conninfo::strip_scheme(text);
         let parameters = match url {
@@ -127,7 +127,7 @@ impl Options {
         if options.config.get_application_name().is_none() {
             options.config.application_name("peerchannel directory");
         }
-        // Anybody can get a certificate from a public authority, for some name.
+        // An attacker can get a certificate from a public CA for some other name.
         if options.tls.roots == Some(RootSource::System)
             && *options.tls.mode.get_or_insert(Mode::VerifyFull) != Mode::VerifyFull
         {
@@ -151,7 +151,7 @@ impl Options {
         }
     }
 
-    /// Applies a parameter; `false` if libpq has none of this name either.
+    /// Applies a parameter. Returns `false` if its name is unknown to libpq too.
     fn set(&mut self, value: Value<'_>) -> Result<bool, String> {
         let (config, tls) = (&mut self.config, &mut self.tls);
         let versions = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
@@ -212,7 +212,7 @@ impl Options {
             "sslsni" => tls.sends_name = Some(value.one_of(&[("0", false), ("1", true)])?),
             "ssl_min_protocol_version" => tls.minor_min = Some(value.one_of(&versions)?),
             "ssl_max_protocol_version" => tls.minor_max = Some(value.one_of(&versions[2..])?),
-            // These values ask for nothing that does not happen anyway.
+            // These values match the behavior that applies anyway.
             "sslcompression" => value.one_of(&[("0", ())])?,
             "gssencmode" => value.one_of(&[("disable", ()), ("prefer", ())])?,
             "client_encoding" => value.one_of(&[("UTF8", ()), ("UTF-8", ()), ("auto", ())])?,
@@ -225,7 +225,7 @@ impl Options {
     }
 }
 
-/// Whether a text is meant as a `key=value` list: one of its words sets a basic parameter.
+/// Returns whether `text` looks like a `key=value` list, that is, sets at least one basic parameter.
 pub(super) fn is_list(text: &str) -> bool {
     let keys = ["host", "hostaddr", "port", "dbname", "user", "password", "service"];
     let mut before_equals = text.rsplit('=').skip(1);
@@ -233,7 +233,7 @@ pub(super) fn is_list(text: &str) -> bool {
 }
 
 impl Target {
-    /// Whether traffic to it may leave this machine.
+    /// Returns whether traffic to this target may leave the machine.
     pub(super) fn is_remote(&self) -> bool {
         match (&self.host, self.address) {
             (_, Some(address)) => !address.is_loopback(),
@@ -304,13 +304,13 @@ impl<'a> Value<'a> {
         str::from_utf8(self.bytes).map_err(|_| format!("{} is not UTF-8", self.key))
     }
 
-    /// `None` if it is empty.
+    /// Parses the value. Returns `None` if it is empty.
     fn parsed<T: FromStr>(self) -> Result<Option<T>, String> {
         let text = Some(self.text()?).filter(|text| !text.is_empty());
         text.map(str::parse).transpose().map_err(|_| format!("invalid value for {}", self.key))
     }
 
-    /// `None`, which selects the default, unless it is positive.
+    /// Parses a number of seconds. Returns `None`, which selects the default, unless it is positive.
     fn seconds(self) -> Result<Option<Duration>, String> {
         let seconds = self.parsed::<i64>()?.filter(|seconds| *seconds > 0);
         Ok(seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs().min(u32::MAX.into()))))
@@ -342,7 +342,7 @@ impl<'a> Value<'a> {
 mod tests {
     use super::*;
 
-    /// Release 0.1.0 left URLs to this parser.
+    /// Release 0.1.0 parsed URLs with `tokio-postgres`, so their meaning must not change.
     #[test]
     fn urls_mean_what_they_mean_to_tokio_postgres() {
         for url in [

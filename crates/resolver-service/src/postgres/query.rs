@@ -11,12 +11,12 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
-/// How long the database may take for one statement, a lock it waits for included: a client waits
-/// for 5 s in all. The database gives up at the same time, so that nothing piles up there.
+/// Timeout for one statement, including lock waits. Below a client's total timeout of 5 s. The database
+/// enforces it too, so that statements do not pile up there.
 pub(super) const STATEMENT: Duration = Duration::from_secs(3);
 
-/// `schema.sql` needs this isolation level. Statements are short and always go by an index: a plan
-/// that was made for an empty table, or compiled, would be the slow one.
+/// Per-transaction settings. `schema.sql` needs this isolation level. Statements are short and always use an
+/// index, so JIT compilation or a plan made for an empty table would only slow them down.
 const SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL jit = off; \
                         SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off";
 
@@ -48,7 +48,7 @@ pub(super) async fn run_one(client: &Client, sql: &str) -> Result<Row, QueryErro
 pub(super) struct Row(SimpleQueryRow);
 
 impl Row {
-    /// `None` for NULL.
+    /// Returns a column as text, or `None` for NULL.
     pub(super) fn text(&self, column: usize) -> Result<Option<&str>, QueryError> {
         Ok(self.0.try_get(column)?)
     }
@@ -57,25 +57,25 @@ impl Row {
         self.text(column)?.and_then(|text| text.parse().ok()).ok_or(QueryError::Malformed)
     }
 
-    /// A column of `encode(…, 'hex')`; `None` for NULL or another length.
+    /// Decodes a column of `encode(…, 'hex')`. Returns `None` for NULL or a wrong length.
     pub(super) fn bytes<const N: usize>(&self, column: usize) -> Result<Option<[u8; N]>, QueryError> {
         Ok(self.text(column)?.and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok()?.try_into().ok()))
     }
 }
 
-/// An array literal, with NULL for `None`. `E'…'` is independent of `standard_conforming_strings`.
+/// Formats an array literal, with NULL for `None`. `E'…'` is independent of `standard_conforming_strings`.
 pub(super) fn array<T: AsRef<str>>(elements: impl Iterator<Item = Option<T>>) -> String {
     let quoted = |text: T| format!("\"{}\"", text.as_ref().replace('\\', r"\\").replace('"', "\\\""));
     let elements: Vec<String> = elements.map(|text| text.map_or_else(|| "NULL".to_owned(), quoted)).collect();
     format!("E'{{{}}}'", elements.join(",").replace('\\', r"\\").replace('\'', "''"))
 }
 
-/// The text form of a `bytea`.
+/// Formats bytes as `bytea` text.
 pub(super) fn bytea(bytes: &[u8]) -> String {
     format!(r"\x{}", HEXLOWER.encode(bytes))
 }
 
-/// An error with its causes: what the database says is one of them.
+/// Formats an error with its source chain, which includes the database's message.
 pub(super) fn text_of(error: &tokio_postgres::Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);

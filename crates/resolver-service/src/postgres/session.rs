@@ -1,4 +1,4 @@
-//! One connection to the database: set up, and asked in batches.
+//! One database connection: schema setup and batched queries.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::query::{self, QueryError, Row, array, bytea};
 use crate::registry::{RegistryConfig, over_quota};
 use crate::store::StoreError;
 
-/// How long reading or making the tables may take on a new connection: three statements.
+/// Timeout for reading or creating the tables on a new connection, which takes up to three statements.
 const SET_UP: Duration = Duration::from_secs(10);
 
 const SCHEMA: &str = include_str!("schema.sql");
 
-/// The format that `SCHEMA` makes.
+/// The format version that `SCHEMA` creates.
 const FORMAT: i32 = 1;
 
 const ABOUT: &str = "SELECT format, registrations, meshes, current_setting('synchronous_commit'), \
@@ -27,16 +27,16 @@ const ABOUT: &str = "SELECT format, registrations, meshes, current_setting('sync
 
 const LOOK_UP: &str = include_str!("look_up.sql");
 
-/// What a client wants, and whom to tell. If nobody listens any more, it shall not be done.
+/// A queued client request and its reply channel. A change is skipped if the receiver has been dropped.
 #[derive(Debug)]
 pub(super) struct Order<T> {
     pub(super) client: NodeId,
     pub(super) wanted: T,
-    /// Dropped where the database did not answer.
+    /// Dropped without a reply if the database fails.
     pub(super) reply: oneshot::Sender<ResolverReply>,
 }
 
-/// A change of what is registered.
+/// A requested change to a registration.
 #[derive(Debug)]
 pub(super) struct Change {
     pub(super) verb: Verb,
@@ -55,7 +55,7 @@ pub(super) enum Verb {
 }
 
 impl Verb {
-    /// What `schema.sql` calls it.
+    /// Returns the operation's name in `schema.sql`.
     const fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
@@ -66,39 +66,38 @@ impl Verb {
     }
 }
 
-/// A question for other nodes of a mesh.
+/// A request for other nodes of a mesh.
 #[derive(Debug)]
 pub(super) struct LookUp {
     pub(super) mesh: MeshKey,
     pub(super) nodes_max: i64,
 }
 
-/// A connection on which everything is ready.
+/// A connection whose schema has been verified.
 pub(super) struct Session {
     client: Client,
-    /// Told when an answer was an error or took too long: a new connection may do better, as after
-    /// a fail-over of the database.
+    /// Notified after an error or timeout to trigger a reconnect, which helps after a database failover.
     pub(super) given_up: Notify,
 }
 
-/// How much is in the directory.
+/// The numbers of registrations and meshes in the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Counts {
     pub(super) registrations: i64,
     pub(super) meshes: i64,
 }
 
-/// What a new connection tells of the database.
+/// The database status read when a connection opens.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct About {
     pub(super) counts: Counts,
-    /// Whether a crash of it may lose what it has acknowledged.
+    /// Whether a database crash may lose acknowledged commits.
     pub(super) is_forgetful: bool,
     pub(super) is_read_only: bool,
 }
 
 impl Session {
-    /// Connects, and makes the tables if there are none.
+    /// Connects, and creates the tables if they do not exist.
     pub(super) async fn open(store: &PostgresStore) -> Result<(Self, Driver, About), StoreError> {
         let fault = |detail| StoreError::Database { place: store.place.clone(), detail };
         let Connection { client, mut driver, is_read_only } = connect(store).await.map_err(fault)?;
@@ -109,8 +108,8 @@ impl Session {
         }
     }
 
-    /// Carries out changes, each judged after those before it: all of them or none, stored when
-    /// this returns. Replies are in the order of the changes.
+    /// Applies the changes in order, as one transaction that is committed when this returns. Replies are in
+    /// the order of the changes.
     pub(super) async fn change(
         &self,
         orders: &[Order<Change>],
@@ -167,7 +166,7 @@ impl Session {
         Ok(found.into_iter().map(ResolverReply::Resolved).collect())
     }
 
-    /// Removes registrations whose lease is over: how many, and how much is left.
+    /// Removes expired registrations. Returns the number removed and the remaining counts.
     pub(super) async fn expire(&self, at_most: i32) -> Result<(i64, Counts), QueryError> {
         let sql = format!("SELECT expired, registrations, meshes FROM peerchannel.expire({at_most})");
         let row = query::run_one(&self.client, &sql).await?;
@@ -175,11 +174,12 @@ impl Session {
     }
 }
 
-/// Makes the tables if there are none. The inner error is their format, if that is a foreign one.
+/// Creates the tables if they do not exist. The inner error is their format version, if it is unsupported.
 async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<About, i32>, QueryError> {
     let about = match query::run_one(client, ABOUT).await {
         Err(QueryError::Client(error)) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
-            // If another instance makes them at this moment, this fails, and they are there.
+            // This fails if another instance creates the tables concurrently, in which case the next query
+            // succeeds.
             let made = query::run(client, SCHEMA).await;
             query::run_one(client, ABOUT).await.map_err(|error| made.err().unwrap_or(error))?
         }
@@ -194,12 +194,12 @@ async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<About, i32
     Ok(Ok(About { counts, is_forgetful, is_read_only }))
 }
 
-/// What became of a change.
+/// The result of one change.
 #[derive(Debug, Clone, Default)]
 struct Outcome {
-    /// The registration that is there now.
+    /// The registration that exists after the change.
     granted: Option<RegistrationId>,
-    /// Whose quota was against it.
+    /// The scope of the quota that rejected the change, such as `client` or `mesh`.
     quota: Option<String>,
 }
 
@@ -224,7 +224,7 @@ impl Outcome {
     }
 }
 
-/// Which order of its batch a row is about; the database counts from one.
+/// Returns the batch index of the request that a row answers. The database counts from one.
 fn place(row: &Row) -> Result<usize, QueryError> {
     row.parsed::<usize>(0)?.checked_sub(1).ok_or(QueryError::Malformed)
 }
@@ -233,7 +233,7 @@ fn written(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// A stored node; none if somebody wrote nonsense into the table.
+/// Parses a stored node. Returns `None` if the row is malformed.
 fn read(node: Option<[u8; 32]>, addresses: Option<&str>) -> Option<NodeAddress> {
     let addresses = addresses?.split(',').filter_map(|address| address.parse().ok());
     NodeAddress::new(NodeId::from_bytes(node?), addresses)

@@ -1,7 +1,8 @@
 //! The TLS policy of a connection string, as a `rustls` configuration.
 //!
-//! It follows libpq, but is stricter in two cases. An authority that is named beside the string makes
-//! every mode but `verify-ca` mean `verify-full`. And `require` never accepts an unauthenticated server.
+//! It follows libpq, but is stricter in two cases. A CA that is configured outside the connection string
+//! makes every mode but `verify-ca` mean `verify-full`. And `require` never accepts an unauthenticated
+//! server.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::handshake::Handshake;
 use super::options::{Mode, Options, RootSource, TlsOptions};
 use super::verifier::{self, Check, Roots, Rules, Verifier};
 
-/// How to secure connections, with all files read.
+/// The TLS configuration, with all certificate and key files loaded.
 pub(super) struct Tls {
     config: Arc<ClientConfig>,
     mode: Mode,
@@ -67,7 +68,7 @@ impl Tls {
         })
     }
 
-    /// A handshake with this host.
+    /// Creates a handshake for `host`.
     pub(super) fn handshake(&self, host: &str) -> Handshake {
         Handshake::new(self.config.clone(), host)
     }
@@ -87,12 +88,12 @@ impl Tls {
     }
 }
 
-/// Whether every connection is encrypted, and to a server that has proven who it is.
+/// Returns whether every connection is encrypted and authenticates the server.
 pub(super) fn authenticates(tls: &TlsOptions, authority: Option<&Roots>) -> bool {
     effective_mode(tls, authority) >= Mode::Require || tls.channel_binding == Some(ChannelBinding::Require)
 }
 
-/// The authorities in the content of a file.
+/// Parses the CA certificates in a file's contents.
 pub(super) fn parse_roots(bytes: &[u8], rules: Rules) -> Result<Roots, String> {
     let file = X509File::parse(bytes).map_err(|error| error.to_string())?;
     if file.crls().next().is_some() {
@@ -126,7 +127,7 @@ fn check(tls: &TlsOptions, mode: Mode, authority: Option<&Roots>) -> Result<Chec
             None if mode == Mode::VerifyCa => {
                 return Err("sslmode=verify-ca needs sslrootcert=FILE".to_owned());
             }
-            // The server proves that it knows the password, for this very TLS session.
+            // Channel binding proves that the server knows the password, for this particular TLS session.
             None if mode == Mode::Require && tls.channel_binding == Some(ChannelBinding::Require) => {
                 return Ok(Check::Nothing);
             }
@@ -136,7 +137,7 @@ fn check(tls: &TlsOptions, mode: Mode, authority: Option<&Roots>) -> Result<Chec
     Ok(if mode == Mode::VerifyFull { Check::IssuerAndName(roots) } else { Check::Issuer(roots) })
 }
 
-/// libpq's default for `sslrootcert`, if that file exists.
+/// Returns libpq's default path for `sslrootcert`, if that file exists.
 fn default_roots() -> Option<PathBuf> {
     let folder = match cfg!(windows) {
         true => Path::new(&std::env::var_os("APPDATA")?).join("postgresql"),
@@ -153,7 +154,7 @@ fn client_key(certificate: &Path, key: &Path, provider: &CryptoProvider) -> Resu
         let der = PrivateKeyDer::try_from(file.private_key().ok_or("it has no private key")?)?;
         provider.key_provider.load_private_key(der.clone_key()).map_err(|error| error.to_string())
     })?;
-    // The check of `rustls` for this takes no certificate of version 1.
+    // The key match check in `rustls` rejects X.509 version 1 certificates.
     let leaf = chain.first().and_then(|der| verifier::parse(der).ok());
     if leaf.zip(key.public_key()).is_none_or(|(leaf, public)| leaf.public_key().raw != &*public) {
         return Err(format!(

@@ -47,7 +47,7 @@ impl Roots {
         Ok(Self { anchors, certificates, rules })
     }
 
-    /// The authorities of the operating system, or of `SSL_CERT_FILE` and `SSL_CERT_DIR`. Blocks.
+    /// Loads the operating system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. Blocks.
     pub(super) fn system() -> Self {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
@@ -95,7 +95,7 @@ impl ServerCertVerifier for Verifier {
                 return Err(CertificateError::InvalidPurpose.into());
             }
         } else if is_self_issued && leaf.is_ca() {
-            // `webpki` would complain of the CA mark instead.
+            // `webpki` would report the CA flag instead of the unknown issuer.
             return Err(unknown_issuer());
         } else if leaf.version() == X509Version::V1 {
             self.check_version_1(&leaf, roots, now)?;
@@ -130,7 +130,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // The function of `rustls` for this takes no certificate of version 1.
+        // The equivalent function in `rustls` rejects X.509 version 1 certificates.
         let mapping = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
         let algorithms = mapping.map(|(_, algorithms)| *algorithms).unwrap_or_default();
         if has_signed(&parse(der)?, algorithms, message, signed.signature()) {
@@ -159,7 +159,8 @@ impl ServerCertVerifier for Verifier {
 }
 
 impl Verifier {
-    /// Such a certificate has no extensions, so its dates and its signature are all there is to check.
+    /// Verifies an X.509 version 1 certificate. It has no extensions, so only its dates and signature are
+    /// checked.
     fn check_version_1(&self, leaf: &X509Certificate<'_>, roots: &Roots, now: UnixTime) -> Result<(), Error> {
         let is_issuer = |issuer: X509Certificate<'_>| {
             let (signed, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);

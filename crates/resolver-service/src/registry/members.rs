@@ -1,4 +1,4 @@
-//! The registrations of one mesh, and what a shaper sees of them.
+//! The registrations of one mesh, and a shaper's view of them.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -8,13 +8,13 @@ use std::time::Instant;
 use peerchannel_wire::{NodeId, RegistrationId};
 use rand::{Rng, RngExt as _};
 
-/// The registrations of one mesh, where the n-th can be had at once.
+/// The registrations of one mesh, with constant-time access by index.
 #[derive(Debug, Default)]
 pub(super) struct Mesh {
     pub(super) entries: Vec<Entry>,
-    /// Where a node's entry is. Invariant: one per entry.
+    /// Each node's index in `entries`. Invariant: one per entry.
     pub(super) index: HashMap<NodeId, usize>,
-    /// As they registered, since ids grow. Invariant: one per entry.
+    /// Entries in registration order, since ids increase. Invariant: one per entry.
     pub(super) order: BTreeSet<(RegistrationId, NodeId)>,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Entry {
 }
 
 impl Mesh {
-    /// The registration of a node, if its lease is not over.
+    /// Returns a node's registration, unless it has expired.
     pub(super) fn living(&self, now: Instant, node: NodeId) -> Option<&Entry> {
         self.entries.get(*self.index.get(&node)?).filter(|entry| entry.expires > now)
     }
@@ -50,8 +50,8 @@ impl Mesh {
     }
 }
 
-/// A name for one more registration of a mesh. It is larger than the last, so that their order
-/// survives a restart in any store; the second half is chance.
+/// Generates a mesh's next registration id. The first half is a counter, so that registration order survives
+/// a restart in any store. The second half is random.
 pub(super) fn next_registration(last: Option<&RegistrationId>, rng: &mut impl Rng) -> RegistrationId {
     let last = last.and_then(|last| last.as_bytes().first_chunk::<8>());
     let number = last.map_or(0, |number| u64::from_be_bytes(*number)).saturating_add(1);
@@ -61,7 +61,7 @@ pub(super) fn next_registration(last: Option<&RegistrationId>, rng: &mut impl Rn
     RegistrationId::from_bytes(bytes)
 }
 
-/// Whom a node may be told of: the others of its mesh whose leases are not over.
+/// The candidates for a resolve reply: the mesh's unexpired registrations, excluding the requester's.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {
     pub(super) mesh: &'a Mesh,
@@ -69,20 +69,20 @@ pub struct Members<'a> {
     pub(super) now: Instant,
 }
 
-/// One of them.
+/// A registered node of a mesh.
 #[derive(Debug, Clone, Copy)]
 pub struct Member<'a> {
     entry: &'a Entry,
 }
 
 impl<'a> Member<'a> {
-    /// Who it is.
+    /// Returns the member's node id.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.entry.node
     }
 
-    /// Where it can be dialed, as it says: 1 to 16.
+    /// Returns the 1 to 16 addresses that the member registered.
     #[must_use]
     pub const fn addresses(&self) -> &'a [SocketAddr] {
         &self.entry.addresses
@@ -90,15 +90,15 @@ impl<'a> Member<'a> {
 }
 
 impl<'a> Members<'a> {
-    /// The node that asks; `None` if it is not registered, as when it asks before its
-    /// registration arrives.
+    /// Returns the requesting node, or `None` if it is not registered, for example because its registration
+    /// has not arrived yet.
     #[must_use]
     pub fn asker(&self) -> Option<Member<'a>> {
         self.mesh.living(self.now, self.asker).map(|entry| Member { entry })
     }
 
-    /// Those that registered before the one that asks, the latest first; all, if it is not
-    /// registered.
+    /// Returns the members that registered before the requester, newest first. Returns all members if the
+    /// requester is not registered.
     pub fn before(&self) -> impl DoubleEndedIterator<Item = Member<'a>> + use<'a> {
         let (members, order) = (*self, &self.mesh.order);
         let before = match self.asker() {
@@ -108,8 +108,8 @@ impl<'a> Members<'a> {
         before.rev().filter_map(move |(_, node)| members.other(*node))
     }
 
-    /// Those that registered after the one that asks, the earliest first; none, if it is not
-    /// registered.
+    /// Returns the members that registered after the requester, oldest first. Returns none if the requester
+    /// is not registered.
     pub fn after(&self) -> impl DoubleEndedIterator<Item = Member<'a>> + use<'a> {
         let (members, order) = (*self, &self.mesh.order);
         let asker = self.asker().map(|asker| (asker.entry.registration, self.asker));
@@ -117,11 +117,10 @@ impl<'a> Members<'a> {
         after.filter_map(move |(_, node)| members.other(*node))
     }
 
-    /// At most `max` of them, at random and without repetition.
+    /// Returns a random sample of at most `max` distinct members.
     ///
-    /// The first steps of a Fisher-Yates shuffle that moves nothing: the exchanged places are
-    /// kept aside. The work grows with `max`, not with the mesh, but for expired entries, which
-    /// are removed every second.
+    /// This is a partial Fisher-Yates shuffle that records its swaps in a side table. The cost grows with
+    /// `max`, not with the mesh size, apart from skipping expired entries, which are removed every second.
     pub fn random(&self, max: usize, rng: &mut dyn Rng) -> Vec<Member<'a>> {
         let entries = &self.mesh.entries;
         let max = max.min(entries.len());

@@ -1,7 +1,7 @@
-//! Power cuts: everything acknowledged is there afterwards.
+//! Tests that acknowledged changes survive power loss.
 //!
-//! A storage backend that keeps unsynced writes apart and, at a random operation, fails and
-//! loses them: none, some or all, as a disk does whose cache had not been written.
+//! The storage backend buffers unsynced writes, fails at a random operation, and then loses none, some or all
+//! of them, like a disk with an unflushed write cache.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -63,10 +63,10 @@ impl Disk {
         Ok(())
     }
 
-    /// The power comes back: of the cached changes each survives with the given chance.
+    /// Simulates a power cycle, in which each cached write survives with probability `survival`.
     fn cut(&mut self, survival: f64, rng: &mut SmallRng) {
         for change in std::mem::take(&mut self.cached) {
-            // A file system journals lengths: those do not get lost out of order.
+            // File systems journal length changes, so these are never lost out of order.
             if matches!(change, Cached::Length(_)) || rng.random_bool(survival) {
                 apply(&mut self.synced, &change);
             }
@@ -151,7 +151,7 @@ fn nothing_acknowledged_is_lost_when_the_power_is_cut() {
     drop(open(&disk).unwrap());
     for cut in 0..60 {
         disk.lock().unwrap().fuse = Some(rng.random_range(0..120));
-        // What the last, failed commit may or may not have stored; nothing in between.
+        // The contents if the last, failed commit was stored. A partial commit is not allowed.
         let mut perhaps = None;
         if let Ok(mut store) = open(&disk) {
             for _ in 0..50 {
@@ -192,7 +192,7 @@ fn a_disk_that_failed_for_a_moment_is_used_again() {
         disk.lock().unwrap().fuse = Some(operations);
         let failed = (0..100).any(|_| store.commit(&[random_change(&mut rng)]).is_err());
         assert!(failed, "after {operations} operations");
-        // Still full: opening it again fails too.
+        // The disk is still failing, so reopening fails too.
         assert!(store.commit(&[random_change(&mut rng)]).is_err());
         disk.lock().unwrap().fuse = None;
         store.commit(&[random_change(&mut rng)]).unwrap();

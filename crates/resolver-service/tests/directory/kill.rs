@@ -15,18 +15,18 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 
-/// The store's file, for the child.
+/// Environment variable that passes the store's path to the child.
 const STORE: &str = "PEERCHANNEL_KILL_TEST_STORE";
 
-/// Five times what one call may take.
+/// Test timeout: five times the call timeout.
 const HANG: Duration = Duration::from_secs(25);
 
-/// A few seconds; a variable asks for more.
+/// Default number of kills, which takes a few seconds. `PEERCHANNEL_KILLS` overrides it.
 const KILLS: u32 = 12;
 
 const CLIENTS: u8 = 6;
 
-/// Each client registers in so many, one after the other and again.
+/// Number of meshes that each client cycles through.
 const MESHES: u8 = 40;
 
 /// Does nothing unless the parent test gave it a store.
@@ -40,7 +40,7 @@ async fn a_child_serves() {
     let identity = Identity::from_seed(&[0xd1; 32]);
     let server = Server::start(&identity, config, DurableStore::open(path).unwrap()).await.unwrap();
     println!("serving {}@{}", server.node_id(), server.local_address());
-    // Until the parent kills this process, or is gone itself.
+    // Serve until the parent kills this process or exits.
     let _ = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await;
 }
 
@@ -64,7 +64,7 @@ fn client(seed: u8, uri: &str) -> (ServiceResolver, NodeId) {
     (ServiceResolver::new(identity, addresses), node)
 }
 
-/// An address that holds a number.
+/// Encodes a number as an address.
 fn numbered(number: u32) -> SocketAddr {
     (Ipv6Addr::from_bits(0x2001_0db8 << 96 | u128::from(number)), 4000).into()
 }
@@ -74,14 +74,14 @@ fn number_of(address: &SocketAddr) -> u32 {
     ip.to_bits() as u32
 }
 
-/// Registers without a pause until nobody answers, and tells of each acknowledgement.
+/// Registers continuously until a call fails, and reports each acknowledgement.
 async fn load(
     resolver: ServiceResolver,
     node: NodeId,
     first: u32,
     told: mpsc::Sender<(MeshKey, NodeId, u32)>,
 ) {
-    // Numbers only grow, so that an older state than acknowledged is noticed.
+    // Numbers only increase, so that a rollback of acknowledged state is detected.
     for number in first.. {
         let mesh = MeshKey::from_bytes([(number % u32::from(MESHES)) as u8; 32]);
         let registration = Registration { mesh, node, addresses: vec![numbered(number)] };
@@ -113,8 +113,8 @@ async fn what_was_acknowledged_survives_sigkill() {
             clients.spawn(load(resolver, node, next, told.clone()));
         }
         drop(told);
-        // On a busy machine a directory may not answer for a while: the clock of the first round
-        // starts when everybody was answered, that of the others with the first answer.
+        // A loaded machine may delay replies, so start the kill timer only after every client has a reply in
+        // the first round, and after the first reply in later rounds.
         let mut heard = BTreeSet::new();
         let mut note = |(mesh, node, number)| {
             acknowledged.insert((mesh, node), number);
@@ -133,7 +133,7 @@ async fn what_was_acknowledged_survives_sigkill() {
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        // They would try again until their time is up; who was not answered by now will not be.
+        // Stop the clients, which would otherwise retry until they time out.
         clients.shutdown().await;
         while let Some(report) = reports.recv().await {
             note(report);

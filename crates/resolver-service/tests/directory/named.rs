@@ -1,4 +1,4 @@
-//! Directories that are known by the name in their certificate.
+//! Tests of directories that are authenticated by the name in their certificate.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 const MESH: MeshKey = MeshKey::from_bytes([0x11; 32]);
 
-/// An authority.
+/// A test CA.
 struct Authority {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
@@ -36,7 +36,7 @@ impl Authority {
         (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
     }
 
-    /// A node of a mesh with this authority that knows a directory by a name.
+    /// Creates a client that trusts this CA and expects the directory to be called `name`.
     fn member(&self, name: &str, directory: SocketAddr) -> (ServiceResolver, Registration) {
         let identity = Identity::generate();
         let node = identity.node_id();
@@ -89,7 +89,7 @@ async fn a_directory_is_known_by_the_name_in_its_certificate() {
     assert!(unknown.contains("not issued by a CA of this mesh"), "{unknown}");
     assert_eq!(server.metrics().registers, 0, "nothing was asked of any of these");
 
-    // A renewed one counts for the next connection; the wrong key changes nothing.
+    // A renewed certificate applies to the next connection. A mismatched key changes nothing.
     let (certificate, key) = ours.issue("directory.plant");
     let name = server.certify(certificate.as_bytes(), key.as_bytes()).unwrap();
     assert_eq!(name.as_str(), "directory.plant");
@@ -100,7 +100,7 @@ async fn a_directory_is_known_by_the_name_in_its_certificate() {
     let (bob, _) = member();
     assert_eq!(bob.resolve(MESH, 5).await.unwrap()[0].node, Some(registration.node));
 
-    // By its key it is known as before.
+    // Pinning the node key still works.
     let uri = format!("service:{}@{at}", server.node_id());
     let ResolverUri::Service(addresses) = uri.parse().unwrap() else { panic!("{uri}") };
     let cleo = ServiceResolver::new(Identity::generate(), addresses);

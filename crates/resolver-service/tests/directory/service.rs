@@ -37,7 +37,7 @@ async fn serve(config: ServerConfig, store: impl Store) -> Server {
     Server::start(&directory_identity(), config, store).await.unwrap()
 }
 
-/// A node that knows the directory, as a user would name it.
+/// A client that is configured with the directory's URI.
 struct Node {
     resolver: Arc<ServiceResolver>,
     registration: Registration,
@@ -71,19 +71,17 @@ impl Node {
     }
 }
 
-/// How much longer than stated a thing may take before a test gives it up as hung: what
-/// happens is tested here, how fast is measured elsewhere, on a machine with nothing else to
-/// do.
+/// Multiplier on stated durations before a test counts as hung. These tests check behavior; speed is measured
+/// separately, on an idle machine.
 const HANG_FACTOR: u32 = 5;
 
-/// How long a call may take: five seconds, and a moment to notice.
+/// The five-second call timeout, plus a margin.
 const CALL: Duration = Duration::from_secs(6);
 
-/// How long it may take until another address of a directory answers in the place of one that
-/// vanished.
+/// Maximum time to fail over from a dead directory address to another.
 const FAIL_OVER: Duration = Duration::from_secs(2);
 
-/// What a future comes to, unless it hangs.
+/// Awaits `future`, and panics if it takes longer than `stated` times `HANG_FACTOR`.
 async fn within<T>(stated: Duration, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(stated * HANG_FACTOR, future).await.expect("it hangs")
 }
@@ -141,7 +139,7 @@ async fn registrations_and_clients_survive_a_restart_on_a_durable_store() {
     let (ann, bob) = (client(1, &uri), client(2, &uri));
     ann.register().await.unwrap();
     bob.register().await.unwrap();
-    // As a crash would: no drain, no goodbye. The store's file is free when its thread ended.
+    // Simulate a crash, without draining or closing. The store's file is unlocked once its thread has exited.
     drop(server);
     let mut store = None;
     eventually("the file is free", async || {
@@ -167,7 +165,7 @@ async fn registrations_and_clients_survive_a_restart_on_a_durable_store() {
     .await;
     let server = server.unwrap();
     assert_eq!(server.metrics().registrations, 2);
-    // The same resolver objects go on, and the registrations are the same.
+    // The existing resolvers keep working, and their registrations are intact.
     assert_eq!(bob.others().await, [ann.registration.node]);
     assert!(ann.resolver.refresh(&ann.registration).await.is_ok());
     let carol = client(3, &uri);
@@ -178,7 +176,7 @@ async fn registrations_and_clients_survive_a_restart_on_a_durable_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forgetful_directory_is_told_again() {
     let mut config = config();
-    // Refreshed every two seconds or so: the machine may stand still for as long again.
+    // Refreshes happen about every two seconds, which tolerates a machine stall of the same length.
     config.registry.lifetime = Duration::from_secs(5);
     let port = ReservedPort::new();
     config.listen = port.address();
@@ -202,10 +200,10 @@ async fn a_forgetful_directory_is_told_again() {
         bob.resolver.resolve(MESH, 5).await.is_ok_and(|found| found.len() == 1)
     })
     .await;
-    // Outlives its lease, by refreshing.
+    // Refreshing keeps the registration alive beyond one lease.
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(bob.others().await, [ann.registration.node]);
-    // Another address is told by itself.
+    // A changed address is registered automatically.
     let moved: Vec<SocketAddr> = vec!["127.0.0.1:9999".parse().unwrap()];
     announced.send(Announcement { addresses: moved.clone(), wakes: 0 }).unwrap();
     eventually("the new address", async || {
@@ -250,7 +248,7 @@ async fn quotas_are_typed_errors() {
     server.shutdown().await;
 }
 
-/// A peer that speaks QUIC and this protocol's ALPN, and then does as it likes.
+/// Opens a raw QUIC connection with the resolver ALPN, on which a test can send anything.
 async fn raw(server: &Server) -> (Endpoint, Connection) {
     let mut config = EndpointConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();
@@ -281,7 +279,7 @@ async fn what_a_client_does_wrong_closes_that_client_only() {
     assert_eq!(server.metrics().violations, 4);
     assert!(ann.resolver.refresh(&ann.registration).await.is_ok());
 
-    // The same without a fault, so that the test tests what it says.
+    // As a control, the same steps succeed with a valid request.
     let (_endpoint, connection) = raw(&server).await;
     let mut stream = connection.open_control().await.unwrap();
     stream.set_frame_limit(1024);
@@ -327,7 +325,7 @@ async fn a_directory_with_another_key_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_address_is_passed_over() {
     let server = serve(config(), MemoryStore).await;
-    // Taken, but never answered: a socket that nobody reads.
+    // A bound socket that never answers.
     let dead = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let uri = format!(
         "service:{}@{},no-such-host.invalid:1,{}",
@@ -336,18 +334,18 @@ async fn a_dead_address_is_passed_over() {
         server.local_address()
     );
     let ann = client(1, &uri);
-    // Well within one call, which takes at most five seconds and fails after that.
+    // Must succeed within one call, which times out after five seconds.
     within(CALL, ann.register()).await.unwrap();
     server.shutdown().await;
 }
 
-/// A way to a directory that takes its time: what it passes on arrives this much later.
+/// One-way delay that the UDP proxy adds.
 const WAY: Duration = Duration::from_millis(250);
 
-/// Passes datagrams on in both directions, in order, between one client and a directory.
+/// Proxies datagrams between one client and a directory, delayed and in order.
 async fn relay(place: UdpSocket, directory: SocketAddr) {
     let out = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    // What was sent before there was a way is lost.
+    // Discard datagrams sent before the proxy started.
     let mut bytes = [0; 2048];
     while place.try_recv_from(&mut bytes).is_ok() {}
     let (mut bytes_back, mut client) = ([0; 2048], None);
@@ -391,8 +389,8 @@ async fn a_directory_that_hangs_costs_a_time_out_and_nothing_more() {
             connections.push(connection);
         }
     });
-    // The other directory is far away, and there is no way to it until the first call is over:
-    // that one has to meet the directory that hangs.
+    // The working directory is distant and unreachable until the first call has ended, so that call must hit
+    // the hung one.
     let server = serve(self::config(), MemoryStore).await;
     let place = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (key, far) = (server.node_id(), place.local_addr().unwrap());
@@ -408,10 +406,10 @@ async fn a_directory_that_hangs_costs_a_time_out_and_nothing_more() {
     server.shutdown().await;
 }
 
-/// What a directory that lies does with a question: its number and itself.
+/// A faulty directory's handler, which maps a request number and request to a raw reply.
 type Lie = fn(u64, ResolverRequest) -> Option<Bytes>;
 
-/// Answers the first question of every client with a lie; `None` closes the connection.
+/// Starts a directory that answers requests with `lie`. `None` closes the connection.
 fn lying(lie: Lie) -> (Endpoint, tokio::task::JoinHandle<()>) {
     let mut config = EndpointConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();
@@ -456,7 +454,7 @@ async fn a_directory_that_lies_is_told_apart_and_another_is_asked() {
             _ => matches!(error, ResolverError::Misbehaved { .. }),
         };
         assert!(expected, "{what}: {error}");
-        // Where there is another one, nobody notices.
+        // With a second, working directory, the call succeeds.
         let ann = client(1, &format!("service:{key}@{place},{}", honest.local_address()));
         let found = within(CALL, ann.resolver.resolve(MESH, 9)).await.unwrap();
         assert_eq!(found.len(), 1, "{what}");
@@ -478,7 +476,7 @@ async fn a_directory_that_vanishes_is_replaced_by_another_within_two_seconds() {
     let mut config = config();
     config.listen = other;
     let second = serve(config, MemoryStore).await;
-    // As if its machine had lost its power: no goodbye arrives.
+    // Simulate a power loss: the client receives no close frame.
     way.abort();
     let vanished = Instant::now();
     within(FAIL_OVER, ann.register()).await.unwrap();
@@ -531,7 +529,7 @@ async fn a_shaping_directory_forbids_referrals() {
     server.shutdown().await;
 }
 
-/// Takes its time, fails the first commits, then keeps nothing.
+/// A slow store that fails its first commits and persists nothing.
 #[derive(Debug)]
 struct Flaky {
     takes: Duration,
@@ -583,7 +581,7 @@ async fn who_leaves_before_the_directory_answers_is_not_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_waits_for_requests_not_for_idle_clients() {
     let mut config = config();
-    // A drain that waited for an idle client would hang, not be cut short.
+    // With this timeout, a drain that waited for an idle client would hang the test.
     config.drain_timeout = Duration::from_hours(1);
     let server = serve(config, MemoryStore).await;
     let nodes: Vec<Node> = (1..=8).map(|seed| client(seed, &uri_of(&server))).collect();

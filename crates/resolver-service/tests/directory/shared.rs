@@ -15,10 +15,10 @@ use rand::{RngExt as _, SeedableRng as _};
 
 const MESH: MeshKey = MeshKey::from_bytes([0x33; 32]);
 
-/// How much longer than stated a thing may take before a test gives it up as hung.
+/// Multiplier on stated durations before a test counts as hung.
 const HANG_FACTOR: u32 = 5;
 
-/// How long a call of the client may take.
+/// The client's call timeout.
 const CALL: Duration = Duration::from_secs(5);
 
 fn config() -> ServerConfig {
@@ -37,13 +37,13 @@ async fn serve(postgres: &Postgres, config: ServerConfig) -> Server {
     try_serve(PostgresStore::new(&postgres.url()).unwrap(), config).await.unwrap()
 }
 
-/// A client that knows these instances, in this order.
+/// Creates a client configured with these instances, in this order.
 fn client(seed: u8, servers: &[&Server]) -> (ServiceResolver, Registration) {
     let addresses: Vec<SocketAddr> = servers.iter().map(|server| server.local_address()).collect();
     client_at(seed, servers[0], &addresses)
 }
 
-/// A client that expects this server's identity at these addresses.
+/// Creates a client that expects this server's identity at these addresses.
 fn client_at(seed: u8, server: &Server, addresses: &[SocketAddr]) -> (ServiceResolver, Registration) {
     let places: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     let uri = format!("service:{}@{}", server.node_id(), places.join(","));
@@ -80,7 +80,7 @@ async fn eventually(what: &str, stated: Duration, mut holds: impl AsyncFnMut() -
     }
 }
 
-/// One that asks what it likes, and sees what is answered.
+/// A low-level client that sends arbitrary requests and returns the raw replies.
 struct Raw {
     stream: ControlStream,
     _endpoint: Endpoint,
@@ -114,7 +114,7 @@ macro_rules! postgres_or_skip {
     };
 }
 
-/// Says that a test cannot run here, also to `cargo xtask test`.
+/// Reports a skipped test on stdout and to `cargo xtask test`.
 fn skip(test: &str, reason: &str) {
     println!("SKIPPED {test}: {reason}");
     let Some(file) = std::env::var_os("PEERCHANNEL_SKIPS") else { return };
@@ -125,7 +125,7 @@ fn skip(test: &str, reason: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_one_instance_acknowledged_all_know() {
     let postgres = postgres_or_skip!("what_one_instance_acknowledged_all_know");
-    // Both find an empty database, and both make the tables.
+    // Both instances find an empty database and race to create the tables.
     let (one, two) = tokio::join!(serve(&postgres, config()), serve(&postgres, config()));
     let (ann, mut registration) = client(1, &[&one, &two]);
     let (bob, of_bob) = client(2, &[&two]);
@@ -135,7 +135,7 @@ async fn what_one_instance_acknowledged_all_know() {
     assert_eq!((found[0].node, &found[0].addresses), (Some(registration.node), &registration.addresses));
     let _ = bob.register(&of_bob).await.unwrap();
 
-    // The same registration at the other instance, although this one is gone.
+    // The registration is still valid at the other instance after the first has shut down.
     one.shutdown().await;
     assert!(ann.refresh(&registration).await.is_ok(), "known by its name");
     registration.addresses = at(99);
@@ -143,7 +143,7 @@ async fn what_one_instance_acknowledged_all_know() {
     assert_eq!(bob.resolve(MESH, 5).await.unwrap()[0].addresses, registration.addresses);
     assert_eq!(ann.resolve(MESH, 5).await.unwrap()[0].node, Some(of_bob.node), "not itself");
 
-    // Whoever knows the name of a registration cannot touch it: it belongs to a key.
+    // Knowing a registration id is not enough to modify it: it belongs to a node key.
     let three = serve(&postgres, config()).await;
     let name = postgres.sql(
         "SELECT encode(registration, 'hex') FROM peerchannel.registration ORDER BY addresses DESC LIMIT 1",
@@ -181,7 +181,7 @@ async fn a_database_judges_as_the_registry_does() {
     for seed in 1..=6 {
         clients.push((Raw::new(seed, &model).await, Raw::new(seed, &shared).await));
     }
-    // What the two call the last registration of a client in a mesh.
+    // The latest registration id per mesh and client, in the model and in the database.
     let mut names = HashMap::<(u8, usize), (RegistrationId, RegistrationId)>::new();
     let (mut refused, mut registered) = (0, 0);
     for step in 0..1500 {
@@ -217,7 +217,7 @@ async fn a_database_judges_as_the_registry_does() {
             }
             (ResolverReply::Resolved(mut expected), ResolverReply::Resolved(mut found)) => {
                 assert_eq!(expected.len(), found.len(), "{context}");
-                // Where there are more than were asked for, both choose as they like.
+                // If there are more nodes than requested, the two samples may differ.
                 if nodes_max == 10 {
                     expected.sort_by_key(|node| node.node());
                     found.sort_by_key(|node| node.node());
@@ -297,7 +297,7 @@ async fn a_database_that_crashes_is_a_typed_answer_and_comes_back_with_everythin
     println!("the directory was back {:?} after its database", back.elapsed());
     eventually("changes, too", Duration::from_secs(10), async || ann.refresh(&registration).await.is_ok())
         .await;
-    // Somebody emptied it: the tables are made again, and clients register again.
+    // After the schema is dropped, the tables are recreated and clients register again.
     postgres.sql("DROP SCHEMA peerchannel CASCADE");
     eventually("made anew", Duration::from_secs(10), async || ann.register(&registration).await.is_ok())
         .await;
@@ -332,7 +332,7 @@ async fn an_instance_that_cannot_reach_its_database_is_passed_over() {
     well.shutdown().await;
 }
 
-/// A certificate and its key for 127.0.0.1, as PEM.
+/// Generates a PEM certificate and key for 127.0.0.1.
 fn certificate() -> (String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate =
