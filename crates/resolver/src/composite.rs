@@ -1,4 +1,4 @@
-//! Several resolvers as one.
+//! The composite resolver, which combines several resolvers.
 
 mod late;
 
@@ -13,29 +13,30 @@ use crate::composite::late::Late;
 use crate::ended::without_result;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 
-/// How long one part may take. Longer than a directory's own time-out of 5 s, so that its
-/// reason is seen; short enough for a person who waits for a join.
+/// Timeout for one inner resolver. Longer than the directory client's 5 s timeout, so that its error is
+/// reported, and short enough for an interactive join.
 const PART_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// How long the others are waited for once one part has found somebody: the answers of a LAN
-/// and of a directory on another continent both fit.
+/// How long to wait for the remaining resolvers after one has found a node. Covers both a LAN and a directory
+/// on another continent.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// How soon a part that found nobody is asked again while others have not answered: twice as long
-/// each time. Nodes that start together are known a moment later.
+/// Initial delay before retrying a resolver that found no nodes while others are still pending. Doubles each
+/// time. Nodes that start together become visible a moment later.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// How soon a part that could not register is tried again while others could: the lease is
-/// said to be so short that half of it is the 30 s after which an isolated node tries again.
+/// Lease reported when only some resolvers could register. The refresh at half the lease retries the others
+/// after 30 s, the retry interval of an isolated node.
 const RETRY_LEASE: Duration = Duration::from_secs(60);
 
-/// Asks several resolvers at once and merges what they say.
+/// Queries several resolvers concurrently and merges their results.
 ///
-/// A part that fails or hangs disturbs nobody: it costs a log line, and its share of a
-/// registration is tried again with the next refresh. Only if *all* parts fail is that an
-/// error, the first part's. Nodes with a known id that several parts name are merged. Where they name
-/// more than was asked for, all have the same share: one that names a thousand hides nobody. What a
-/// part says more than 300 ms after another one found somebody is part of the next answer.
+/// A resolver that fails or hangs does not affect the others: the failure is logged, and its registration is
+/// retried at the next refresh. A call fails only if *all* resolvers fail, with the first resolver's error.
+///
+/// Results with the same node id are merged. If there are more results than requested, each resolver gets an
+/// equal share, so one that returns a thousand nodes cannot crowd out the others. Results that arrive more
+/// than 300 ms after the first nodes were found are included in the next answer.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -56,24 +57,24 @@ pub struct CompositeResolver {
     late: Arc<Late>,
 }
 
-/// Which part it was, and what it said.
+/// The index of an inner resolver and its result.
 type Answer<T> = (usize, Result<T, ResolverError>);
 
 impl CompositeResolver {
-    /// Joins these resolvers. Without any, nobody is ever found.
+    /// Combines these resolvers. With none, no nodes are ever found.
     #[must_use]
     pub fn new(parts: impl IntoIterator<Item = Arc<dyn Resolver>>) -> Self {
         Self { parts: parts.into_iter().collect(), late: Arc::default() }
     }
 
-    /// What it is made of, for `doctor`.
+    /// Returns the inner resolvers, for `doctor`.
     #[must_use]
     pub fn parts(&self) -> &[Arc<dyn Resolver>] {
         &self.parts
     }
 
-    /// Runs one call on every part at once, each within its time. The set aborts what still
-    /// runs when it is dropped.
+    /// Runs a call on every resolver concurrently, each with a timeout. Dropping the set aborts the
+    /// unfinished calls.
     fn ask<T: Send + 'static>(
         &self,
         call: impl Fn(Arc<dyn Resolver>) -> BoxFuture<'static, Result<T, ResolverError>>,
@@ -87,18 +88,18 @@ impl CompositeResolver {
 
     async fn resolve_all(&self, mesh: MeshKey, max: usize) -> Result<Vec<Found>, ResolverError> {
         let mut calls = self.ask(|part| Box::pin(async move { part.resolve(mesh, max).await }));
-        // What each of them said; what came late has a share of its own.
+        // One result list per resolver. Late results from earlier calls count as one more list.
         let mut found: Vec<Vec<Found>> =
             Vec::from_iter(Some(self.late.take(mesh)).filter(|late| !late.is_empty()));
         let (mut answered, mut failures) = (!found.is_empty(), Failures::default());
         let mut deadline = answered.then(|| Instant::now() + LINGER);
-        // Parts whose first answer is missing: once there are none, it is over.
+        // Number of resolvers that have not answered once yet. The call ends at zero.
         let mut missing = self.parts.len();
         let mut pauses = vec![None; self.parts.len()];
         while missing > 0 {
             let next = match deadline {
                 None => calls.join_next().await,
-                // A slow part must not delay a join.
+                // A slow resolver must not delay a join.
                 Some(deadline) => timeout_at(deadline, calls.join_next()).await.unwrap_or(None),
             };
             match next {
@@ -115,7 +116,7 @@ impl CompositeResolver {
                     };
                     missing -= usize::from(pause.is_none());
                     if found.is_empty() {
-                        // One that hangs must not keep another from being asked again.
+                        // A hung resolver must not prevent the others from being retried.
                         let (part, wait) = (part.clone(), pause.map_or(AGAIN, |before: Duration| before * 2));
                         *pause = Some(wait);
                         calls.spawn(async move {
@@ -141,7 +142,7 @@ impl CompositeResolver {
         if answered { Ok(shared(found, max)) } else { failures.or(Vec::new()) }
     }
 
-    /// Registers with every part; the lease is the shortest.
+    /// Registers with every resolver and returns the shortest lease.
     async fn announce(
         &self,
         call: impl Fn(Arc<dyn Resolver>) -> BoxFuture<'static, Result<Lease, ResolverError>>,
@@ -163,7 +164,7 @@ impl CompositeResolver {
     }
 }
 
-/// The answer of a part, or that it took too long.
+/// Awaits one resolver's answer with a timeout.
 async fn in_time<T>(
     index: usize,
     what: String,
@@ -191,7 +192,7 @@ impl Resolver for CompositeResolver {
         }))
     }
 
-    /// Refreshes with every part, and registers with those that do not know the registration.
+    /// Refreshes with every resolver, and registers again with those that have lost the registration.
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         let registration = Arc::new(registration.clone());
         Box::pin(self.announce(move |part| {
@@ -213,7 +214,7 @@ impl Resolver for CompositeResolver {
         }))
     }
 
-    /// Unregisters with every part; fails only if all fail.
+    /// Unregisters from every resolver. Fails only if all fail.
     fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
         let registration = Arc::new(registration.clone());
         let all = self.announce(move |part| {
@@ -223,18 +224,18 @@ impl Resolver for CompositeResolver {
         Box::pin(async move { all.await.map(|_| ()) })
     }
 
-    /// Only if every part allows it.
+    /// Returns `true` only if every inner resolver allows referrals.
     fn can_share_referrals(&self) -> bool {
         self.parts.iter().all(|part| part.can_share_referrals())
     }
 
-    /// If any part does.
+    /// Returns `true` if any inner resolver gives partial answers.
     fn answers_in_parts(&self) -> bool {
         self.parts.iter().any(|part| part.answers_in_parts())
     }
 }
 
-/// The errors of parts: logged, and the first part's kept.
+/// Logs the errors of inner resolvers and retains the one with the lowest index.
 #[derive(Default)]
 struct Failures {
     first: Option<(usize, ResolverError)>,
@@ -249,7 +250,7 @@ impl Failures {
         }
     }
 
-    /// An error that says more about this process than about a part: any other comes first.
+    /// Records a local error with the lowest priority, so that any resolver's error is reported instead.
     fn add_last(&mut self, error: ResolverError) {
         self.first.get_or_insert((usize::MAX, error));
     }
@@ -267,7 +268,7 @@ fn shorter(a: Lease, b: Lease) -> Lease {
     }
 }
 
-/// At most `max` of what several said: one of each in turn.
+/// Takes up to `max` results from the lists, round-robin.
 fn shared(said: Vec<Vec<Found>>, max: usize) -> Vec<Found> {
     let mut said: Vec<_> = said.into_iter().map(|found| sample(found, max).into_iter()).collect();
     let mut found = Vec::new();
@@ -282,7 +283,7 @@ fn shared(said: Vec<Vec<Found>>, max: usize) -> Vec<Found> {
     found
 }
 
-/// Adds `more` to `found`: one entry per node id, one per address list without an id.
+/// Adds `more` to `found`, deduplicating by node id, or by address list if there is no id.
 fn merge(found: &mut Vec<Found>, more: Vec<Found>) {
     for other in more {
         let same = found.iter_mut().find(|one| match (one.node, other.node) {
@@ -332,7 +333,7 @@ mod tests {
         Registration { mesh: MESH, node: NodeId::from_bytes([7; 32]), addresses: vec![at(7)] }
     }
 
-    /// Does what its fields say and writes down what it was asked.
+    /// A mock resolver that is configured by its fields and records its calls.
     #[derive(Debug, Default)]
     struct Scripted {
         found: Vec<Found>,

@@ -1,9 +1,9 @@
-//! The DHT resolver: nodes anywhere find each other with no server of their own.
+//! The DHT resolver: Internet-wide discovery without a server of one's own.
 //!
-//! It has the place that PNRP had in the original, on a network that exists: the BitTorrent
-//! Mainline DHT, some millions of nodes (BEP 5), which keep small signed items for everybody
-//! (BEP 44). The nodes of a mesh write where they are into a few **slots** that only those can
-//! find who know the mesh and its password; see `dht/slot.rs`. docs/protocol.md section 6.4.
+//! It replaces the original Peer Channel's PNRP with the BitTorrent Mainline DHT (BEP 5), whose millions of
+//! nodes store small signed items for any client (BEP 44). The nodes of a mesh write their addresses into a
+//! few **slots**, which can be located only with the mesh key and its password. See `dht/slot.rs` and
+//! docs/protocol.md section 6.4.
 
 mod network;
 mod observe;
@@ -31,55 +31,56 @@ use crate::host::HostPort;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 use crate::service::worth_registering;
 
-/// How long a search may take. It goes on after that, and the next one profits.
+/// Timeout for a search. The lookup continues in the background and speeds up the next search.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
-/// How long more nodes are waited for once somebody was found: the answers of several slots
-/// come from all over the world.
+/// How long to wait for more results after the first node is found, since replicas of different slots answer
+/// from all over the world.
 const MORE_TIME: Duration = Duration::from_millis(500);
 
-/// How long the versions of a slot are waited for before it is written.
+/// Timeout for reading a slot's versions before writing it.
 const READ_TIME: Duration = Duration::from_secs(4);
 
-/// Most versions of a slot that are read: of the twenty nodes that keep it each has one.
+/// Maximum number of versions read per slot. Each of its twenty replicas returns one.
 const VERSIONS_MAX: usize = 32;
 
-/// How often a slot is written in one call if others write it at the same time.
+/// Maximum write attempts per call when other nodes write the same slot concurrently.
 const ATTEMPTS_MAX: u8 = 4;
 
-/// Pause before the next attempt, in ms, so that those who met once do not meet again.
+/// Range of the random delay between attempts, in ms, so that conflicting writers do not collide again.
 const ATTEMPT_PAUSE_MS: std::ops::Range<u64> = 50..500;
 
-/// Addresses of a node in a slot: with more, fewer nodes have room.
+/// Maximum addresses per node in a slot. More would leave space for fewer nodes.
 const ADDRESSES_MAX: usize = 4;
 
-/// Nodes of the DHT that are asked for a public address: enough to notice one that is wrong.
+/// Number of DHT nodes asked for the public address: enough to detect one wrong answer.
 const OBSERVERS_MAX: usize = 3;
 
-/// The lease after writing: half a minute later it is looked whether somebody who wrote at the
-/// same time left this node out.
+/// Lease after a write. The refresh half a minute later checks whether a concurrent write dropped this node's
+/// entry.
 const YOUNG_LEASE: Duration = Duration::from_secs(60);
 
-/// The lease of an entry that is where it should be. Half of it bounds how long newcomers can displace a
+/// Lease once the entry is confirmed in its slot. Half of it bounds how long newcomers can displace a
 /// long-lived node.
 const SETTLED_LEASE: Duration = Duration::from_secs(6 * 60);
 
-/// Slots that a leaving node clears: the current one, and the one before midnight or a new password.
+/// Number of slots that a leaving node clears: the current one, and the one used before midnight or a
+/// password change.
 const PLACEMENTS_MAX: usize = 2;
 
-/// Finds nodes through the BitTorrent DHT and announces ours.
+/// Finds and announces nodes through the BitTorrent DHT.
 ///
-/// Nodes of a mesh with a password need its [secret](Self::with_secret); those of one without are
-/// found, and can be replaced, by whoever guesses the name. Nothing happens on the network
-/// before the first call, and a minute after the last one this machine has left the DHT.
+/// A mesh with a password needs its [secret](Self::with_secret). For a mesh without one, any party that
+/// guesses the name can read and overwrite the entries. There is no network traffic before the first call,
+/// and the resolver leaves the DHT a minute after the last call.
 ///
-/// A node removes its entry when it leaves. Otherwise the entry is forgotten after two hours, or
-/// earlier if newer ones need its room.
+/// A node removes its entry when it leaves. Otherwise the entry expires after two hours, or is evicted
+/// earlier by newer ones.
 ///
 /// # Limits
-/// Some thirty nodes of a mesh can be found at a time; the others are not needed for it, since
-/// whoever is linked to one member learns of all. IPv4 is needed to reach the DHT; what is found
-/// may have any address. One thread and one UDP port while it is used.
+/// About thirty nodes of a mesh are discoverable at a time. That is enough, because a node that links to one
+/// member learns of all others. Reaching the DHT requires IPv4, but the addresses found may be of either
+/// family. Uses one thread and one UDP port while active.
 ///
 /// ```no_run
 /// use peerchannel_resolver::{DhtResolver, MeshKey, Resolver};
@@ -96,7 +97,7 @@ const PLACEMENTS_MAX: usize = 2;
 pub struct DhtResolver {
     network: Network,
     secret: Option<watch::Receiver<ResolverSecret>>,
-    /// Whom this process registered: not found by itself.
+    /// This process's own registrations, which are excluded from search results.
     registered: Mutex<BTreeMap<(MeshKey, NodeId), Registered>>,
     /// The nodes that answered [`observe`](Self::observe) last.
     observers: Mutex<Vec<SocketAddr>>,
@@ -104,9 +105,9 @@ pub struct DhtResolver {
 
 #[derive(Default)]
 struct Registered {
-    /// Where its entry may be, the latest first.
+    /// Slots that may hold the node's entry, most recent first.
     placements: Vec<Placement>,
-    /// How many registrations in a row found its entry missing.
+    /// Number of consecutive registrations that found the entry missing.
     missing: u32,
 }
 
@@ -115,19 +116,20 @@ struct Placement {
     replicas: Vec<SocketAddrV4>,
 }
 
-/// What one lookup found of a slot.
+/// The result of one slot lookup.
 struct Reading {
     entries: Vec<DhtEntry>,
     /// The highest sequence number.
     latest: Option<i64>,
-    /// All replicas that have the item have the same version.
+    /// Whether all replicas that hold the item have the same version.
     is_unanimous: bool,
-    /// Empty if the lookup did not finish in time.
+    /// Addresses of the slot's replicas. Empty if the lookup timed out.
     replicas: Vec<SocketAddrV4>,
 }
 
 impl DhtResolver {
-    /// Enters the DHT by these nodes of it, or, without any, by well-known public ones.
+    /// Creates a resolver that bootstraps from these DHT nodes, or from well-known public ones if none are
+    /// given.
     #[must_use]
     pub fn new(bootstrap: impl IntoIterator<Item = HostPort>) -> Self {
         Self {
@@ -138,7 +140,7 @@ impl DhtResolver {
         }
     }
 
-    /// For meshes with a password: only who knows it finds, reads and writes their entries.
+    /// Sets the secret of a mesh with a password, which is needed to find, read and write its entries.
     /// Default: none, as for open meshes.
     #[must_use]
     pub fn with_secret(self, secret: ResolverSecret) -> Self {
@@ -146,17 +148,17 @@ impl DhtResolver {
         self.with_changing_secret(watch::Sender::new(secret).subscribe())
     }
 
-    /// The same where the password may change: the latest secret is used. What was registered under
-    /// an earlier one ends by itself. Default: none.
+    /// Sets a secret that changes with the mesh's password. The latest value is used, and entries written
+    /// under an earlier one expire. Default: none.
     #[must_use]
     pub fn with_changing_secret(mut self, secret: watch::Receiver<ResolverSecret>) -> Self {
         self.secret = Some(secret);
         self
     }
 
-    /// Asks up to three nodes of the DHT at which address they see `endpoint`, and returns their answers.
-    /// The same nodes are asked while they answer, so repeated calls keep a NAT mapping alive. Empty if
-    /// none answers. Cancel safe.
+    /// Asks up to three DHT nodes for the address at which they observe `endpoint`, and returns their
+    /// answers, if any. The same nodes are reused while they respond, so repeated calls keep a NAT mapping
+    /// alive. Cancel safe.
     pub async fn observe(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
         let observers = || self.observers.lock().unwrap_or_else(PoisonError::into_inner);
         let mut nodes = observers().clone();
@@ -221,14 +223,14 @@ impl DhtResolver {
         let now_min = minutes(now_s);
         let mut entries = slot::merged(versions.into_iter().flat_map(slot::current), now_min);
         entries.retain(is_other);
-        // Who is probably gone is worth a try if there is nobody else: a clock may be wrong.
+        // Use stale entries only if there are no fresh ones. They may just come from a wrong clock.
         let fresh = entries.iter().take_while(|entry| slot::age(entry, now_min) < FRESH_MIN).count();
         if fresh > 0 {
             entries.truncate(fresh);
         }
         let found = |entry: DhtEntry| Found {
             node: Some(entry.node.node()),
-            // Others may have written more, in the place of what other resolvers say of the node.
+            // Another writer may list more addresses, which would crowd out those from other resolvers.
             addresses: entry.node.addresses().iter().take(ADDRESSES_MAX).copied().collect(),
         };
         // The latest writers are the most likely to be alive; the random half spreads the load.
@@ -238,7 +240,7 @@ impl DhtResolver {
         Ok(youngest)
     }
 
-    /// Sees to it that the node is in a slot, and that the slot's replicas agree.
+    /// Ensures that the node is listed in a slot, and that the slot's replicas agree.
     async fn announce(&self, registration: &Registration) -> Result<Lease, ResolverError> {
         let key = (registration.mesh, registration.node);
         self.registered().entry(key).or_default();
@@ -255,7 +257,7 @@ impl DhtResolver {
                 lost = lost.saturating_add(1);
                 continue;
             };
-            // Before the write, which may land although this call is dropped.
+            // Record the slot before writing, since the write may succeed even if this future is dropped.
             self.registered().entry(key).or_default().place(slot, &reading.replicas);
             let is_settled = presence == Presence::Current && reading.is_unanimous;
             if is_settled || self.write(&caller, item, &reading).await? {
@@ -276,7 +278,8 @@ impl DhtResolver {
         }
         let mut outcome = Ok(());
         for Placement { slot, replicas } in placements {
-            // A write waits for the end of a lookup, and so for every silent node on its way.
+            // A write waits for its lookup, and so for every unresponsive node on the path. Try the known
+            // replicas first.
             if !replicas.is_empty()
                 && let Ok(caller) = Caller::hasty(replicas).await
                 && self.remove(&caller, &slot, registration.node).await == Ok(true)
@@ -289,7 +292,7 @@ impl DhtResolver {
         outcome
     }
 
-    /// Removes a node from a slot. `false` if no replica returned the slot.
+    /// Removes a node from a slot. Returns `false` if no replica returned the slot.
     async fn remove(&self, caller: &Caller, slot: &Slot, node: NodeId) -> Result<bool, ResolverError> {
         for _ in 0..ATTEMPTS_MAX {
             let reading = self.read(caller, slot).await?;
@@ -330,7 +333,7 @@ impl DhtResolver {
         })
     }
 
-    /// Writes the successor of what was read. `false` if somebody else wrote meanwhile.
+    /// Writes the next version of a slot. Returns `false` if another node wrote it concurrently.
     async fn write(&self, caller: &Caller, item: MutableItem, read: &Reading) -> Result<bool, ResolverError> {
         // A replica that missed a write would refuse every `cas` from then on (BEP 44).
         let (caller, cas) = (caller.clone(), read.is_unanimous.then(|| read.latest.unwrap_or(0)));
@@ -346,8 +349,8 @@ impl DhtResolver {
         }
     }
 
-    /// Runs a call in a task of its own, which ends with this future: a panic in the DHT's crate is
-    /// an answer, and the next call starts another node.
+    /// Runs a call in its own task, which is aborted with this future. A panic in `mainline` becomes an
+    /// error, and the next call starts a new DHT node.
     async fn apart<T: Send + 'static>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
@@ -392,7 +395,7 @@ impl Resolver for DhtResolver {
         Box::pin(self.announce(registration))
     }
 
-    /// The same as registering: what is in the slot decides.
+    /// Registers again, which writes only if the slot's contents require it.
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         Box::pin(self.announce(registration))
     }
@@ -417,8 +420,9 @@ impl Registered {
         self.placements.truncate(PLACEMENTS_MAX);
     }
 
-    /// The lease after a registration that found the entry in this state. It doubles while the entry
-    /// keeps going missing: in a mesh that is larger than its slots, nodes displace each other.
+    /// Returns the lease after a registration that found the entry in state `presence`. The lease doubles
+    /// while the entry keeps going missing, because nodes displace each other in a mesh that is larger than
+    /// its slots.
     fn lease_after(&mut self, presence: Presence) -> Lease {
         let missing = std::mem::take(&mut self.missing);
         Lease::of(match presence {
@@ -433,13 +437,13 @@ impl Registered {
 }
 
 impl Reading {
-    /// The next version of the slot; `None` if strangers have used up its sequence numbers.
+    /// Builds the next version of the slot. Returns `None` if an attacker has exhausted its sequence numbers.
     fn successor(&self, slot: &Slot, content: &DhtSlot) -> Option<MutableItem> {
         slot.seal(content, slot::next_sequence(self.latest)?)
     }
 }
 
-/// The entry of a node, with the addresses that mean something where the DHT is.
+/// Builds a node's entry, with only the addresses that are reachable from the DHT's network.
 fn entry(registration: &Registration, caller: &Caller, written_min: u32) -> Result<DhtEntry, ResolverError> {
     let addresses = worth_registering(&registration.addresses, caller.entrance);
     NodeAddress::new(registration.node, addresses.into_iter().take(ADDRESSES_MAX))

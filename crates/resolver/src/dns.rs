@@ -1,13 +1,11 @@
-//! The DNS resolver: nodes that somebody listed in a zone, or that an orchestrator lists.
+//! The DNS resolver: finds nodes listed in a zone by an administrator or an orchestrator.
 //!
-//! For infrastructure that stays where it is, and for clusters whose DNS follows their
-//! instances (the headless services of Kubernetes). SRV records (RFC 2782) name hosts and
-//! ports; TXT records name nodes with their ids, in the words of the announcements on the
-//! local network: `v=1`, `n=` the node's id, `a=` its addresses. The look-ups are done by
-//! `hickory-resolver`, since the system's own functions know addresses only.
+//! It suits fixed infrastructure, and clusters whose DNS tracks their instances (Kubernetes headless
+//! services). SRV records (RFC 2782) give hosts and ports. TXT records give nodes with their ids, in the
+//! format of LAN announcements: `v=1`, `n=` the node id, `a=` its addresses. Lookups use `hickory-resolver`,
+//! since the system resolver only returns addresses.
 //!
-//! The servers are those the system is set up with at the time of the question, so that a
-//! machine that changed its network asks the new ones.
+//! The system's name server configuration is read for each query, so that network changes take effect.
 
 mod query;
 mod servers;
@@ -25,26 +23,26 @@ use crate::dns_name::DnsName;
 use crate::host::system::LATE_KEPT;
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError};
 
-/// How long a caller waits: as long as for a host name. The query continues for the next caller.
+/// Timeout for a call, equal to that of a host name lookup. The query continues for the next caller.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a caller waits for more once a node is known, so that an unanswered record type or host
 /// does not hold up the others.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Most queries that may outlast their callers. A node's lookups overlap by fewer.
+/// Maximum queries that may outlive their callers. More than a node's lookups ever overlap.
 const DETACHED_MAX: usize = 8;
 
-/// Finds the nodes that the DNS lists under a name; the same for every mesh. Announces nothing.
+/// Finds the nodes listed under a DNS name, regardless of the mesh. Announces nothing.
 ///
-/// An answer is used until its TTL has passed, an hour at most; that there is none is not
-/// remembered, nor an answer with a host whose address could not be had. Of more hosts than are asked for, those of the least priority number are
-/// taken. A name without records is an error: a slip is more likely than an empty mesh.
+/// An answer is cached for its TTL, at most an hour. Negative answers are not cached, nor are answers in
+/// which a host did not resolve. If there are more hosts than requested, the lowest priority values win. A
+/// name without records is an error, since a typo is more likely than an empty mesh.
 ///
-/// The system's name servers are asked in order, and a name is missing only if none of them has it.
+/// The system's name servers are queried in order, and a name is missing only if none of them has it.
 ///
-/// DNS answers are not authenticated. Who answers at an address must pass admission; a node
-/// that a TXT record names by its id must have that key, too.
+/// DNS answers are not authenticated. The peer at a returned address must pass admission, and must also prove
+/// the node id if a TXT record gives one.
 ///
 /// # Limits
 /// 32 hosts of 16 addresses each; 5 s for a call. A later answer serves the next call.
@@ -75,13 +73,13 @@ struct State {
 }
 
 impl DnsResolver {
-    /// Looks up this name. Nothing happens on the network before the first call.
+    /// Creates a resolver for `name`. There is no network traffic before the first call.
     #[must_use]
     pub const fn new(name: DnsName) -> Self {
         Self { name, state: Mutex::new(None) }
     }
 
-    /// The remembered answer, or else the first of a new query's and an earlier one's.
+    /// Returns the cached answer, or else the first answer from a new query or one still running.
     async fn nodes(&self, max: usize) -> Result<Vec<Found>, ResolverError> {
         let latest = self.with_state(|state| state.latest.clone());
         let listed = tokio::select! {
@@ -147,7 +145,7 @@ async fn remembered(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
     }
 }
 
-/// At most `max` of what is listed: by priority, and by chance where that is the same.
+/// Selects at most `max` nodes by priority, breaking ties randomly.
 fn chosen(mut listed: Vec<Listed>, max: usize) -> Vec<Found> {
     listed.sort_by_cached_key(|listed| (listed.priority, rand::random::<u32>()));
     listed.into_iter().take(max).map(|listed| listed.place).collect()

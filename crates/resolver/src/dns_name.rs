@@ -1,4 +1,4 @@
-//! What to look up in the DNS, as people write it: `NAME[:PORT][@SERVER]`.
+//! The `NAME[:PORT][@SERVER]` syntax of the DNS resolver.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -12,10 +12,10 @@ use crate::host::is_host_name;
 /// The port of name servers (RFC 1035 section 4.2).
 const SERVER_PORT: u16 = 53;
 
-/// The service that a mesh's records are about (RFC 2782), as on the local network.
+/// The SRV service and protocol labels (RFC 2782), as used for mDNS.
 const SERVICE: &str = "_peerchannel._udp";
 
-/// A name under which the DNS lists nodes, and which server to ask.
+/// A DNS name that lists nodes, with an optional port and name server.
 ///
 /// ```
 /// use peerchannel_resolver::DnsName;
@@ -36,45 +36,44 @@ pub struct DnsName {
 }
 
 impl DnsName {
-    /// The name, in lower case. One without a dot at its end may be completed by the machine's
-    /// search list.
+    /// Returns the name in lower case. Without a trailing dot, the system's search list may apply.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The port of all nodes, whose addresses are those of the name itself; without one,
-    /// records of the [service](Self::service) tell ports, too.
+    /// Returns the port shared by all nodes, in which case the name's own addresses are used. Without a port,
+    /// hosts and ports come from the [service](Self::service) records.
     #[must_use]
     pub const fn port(&self) -> Option<u16> {
         self.port
     }
 
-    /// The name server to ask; without one, those that the system is set up with.
+    /// Returns the name server to query, or `None` for the system's servers.
     #[must_use]
     pub const fn server(&self) -> Option<SocketAddr> {
         self.server
     }
 
-    /// The owner of the SRV and TXT records. A name that begins with an underscore names a
-    /// service already, as `_gossip._udp.nodes.default.svc.cluster.local`.
+    /// Returns the owner name of the SRV and TXT records. A name that begins with an underscore is already a
+    /// service name, such as `_gossip._udp.nodes.default.svc.cluster.local`.
     #[must_use]
     pub fn service(&self) -> String {
         if self.name.starts_with('_') { self.name.clone() } else { format!("{SERVICE}.{}", self.name) }
     }
 }
 
-/// A text that does not say what to look up.
+/// An error from parsing a `DnsName`.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ParseDnsNameError {
-    /// Not a name.
+    /// The name is invalid.
     #[error("{0:?} is not a DNS name: write dns:NAME, dns:NAME:PORT or dns:NAME@SERVER")]
     Name(String),
-    /// Not a port.
+    /// The port is invalid.
     #[error("{0:?} is not a port: use a number from 1 to 65535")]
     Port(String),
-    /// Not the address of a name server.
+    /// The name server address is invalid.
     #[error("{0:?} after the @ is not a name server: give its IP address, and a port if that is not 53")]
     Server(String),
 }

@@ -1,15 +1,14 @@
-//! Tasks that ended without a result.
+//! Handling of tasks that ended without a result.
 //!
-//! There are two reasons, and only one is a fault: the task panicked, or its runtime is being
-//! shut down while somebody still waits for it. The second is how a program ends whose main
-//! function returns early, and nothing to alarm anybody about.
+//! Either the task panicked, which is a bug, or its runtime shut down while a caller was still waiting. The
+//! latter is normal when `main` returns early, and is not logged as an error.
 
 use tokio::task::JoinError;
 
 use crate::resolver::ResolverError;
 
-/// What to answer for a task that ended without a result. A panic is logged as the error it
-/// is, since the answer cannot tell what went wrong.
+/// Converts a `JoinError` to a `ResolverError`. A panic is logged as an error, since the returned value has
+/// no details.
 pub(crate) fn without_result(what: &'static str, error: &JoinError) -> ResolverError {
     let reason = if error.is_panic() {
         tracing::error!(%error, what, "a task panicked");
@@ -33,7 +32,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Keeps what is logged as an error.
+    /// A subscriber that collects error-level log events.
     #[derive(Clone, Default)]
     struct Errors(Arc<Mutex<Vec<String>>>);
 
@@ -64,8 +63,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// What becomes of a future whose runtime ends while its tasks have not run, and what it
-    /// logs as errors.
+    /// Shuts down a future's runtime before its tasks have run. Returns the future's output and the errors
+    /// that it logged.
     pub(crate) fn outlive_the_runtime<T>(future: impl Future<Output = T>) -> (T, Vec<String>) {
         let errors = Errors::default();
         let ended = tracing::subscriber::with_default(errors.clone(), || {

@@ -1,4 +1,4 @@
-//! The static resolver: addresses that somebody wrote down.
+//! The static resolver: a configured list of addresses.
 
 use std::fmt::Write as _;
 
@@ -9,10 +9,10 @@ use crate::ended::without_result;
 use crate::host::HostPort;
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError, sample};
 
-/// Knows a fixed list of hosts; the same for every mesh. Announces nothing.
+/// Resolves to a fixed list of hosts, regardless of the mesh. Announces nothing.
 ///
-/// Host names are looked up at every call, all at once, so that a host that moved is found
-/// again; one that does not resolve does not disturb the others.
+/// Host names are looked up concurrently on every call, so that a host that moved is found again. A name that
+/// does not resolve does not affect the others.
 ///
 /// ```
 /// use peerchannel_resolver::{MeshKey, Resolver, StaticResolver};
@@ -31,14 +31,14 @@ pub struct StaticResolver {
 }
 
 impl StaticResolver {
-    /// Knows these hosts. None is possible: a node that only waits to be found has such a list.
+    /// Creates a resolver for these hosts. The list may be empty, for a node that only accepts connections.
     #[must_use]
     pub fn new(hosts: impl IntoIterator<Item = HostPort>) -> Self {
         Self { hosts: hosts.into_iter().collect() }
     }
 
     async fn lookup_all(&self, max: usize) -> Result<Vec<Found>, ResolverError> {
-        // At most as many tasks as the user wrote hosts; the set aborts them when dropped.
+        // One task per configured host. Dropping the set aborts them.
         let mut lookups = JoinSet::new();
         for host in self.hosts.iter().cloned() {
             lookups.spawn(async move { (host.lookup().await, host) });

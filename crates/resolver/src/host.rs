@@ -1,5 +1,4 @@
-//! A host and a port as people write them: `192.0.2.7:4000`, `[2001:db8::7]:4000`,
-//! `mesh.example.org:4000`.
+//! A host and port in text form: `192.0.2.7:4000`, `[2001:db8::7]:4000`, `mesh.example.org:4000`.
 
 pub(crate) mod system;
 
@@ -14,18 +13,18 @@ use thiserror::Error;
 /// Longest host name (RFC 1035 section 2.3.4).
 const HOST_NAME_MAX: usize = 253;
 
-/// Most addresses used of one host name: dual-stack hosts with a few interfaces, or a small
-/// cluster behind one name; more would be dialed one after the other anyway.
+/// Maximum addresses used per host name. Enough for a dual-stack host with a few interfaces, or a small
+/// cluster behind one name; more would be dialed sequentially anyway.
 pub(crate) const HOST_ADDRESSES_MAX: usize = 16;
 
-/// How long one look-up may take: two tries of a stub resolver with its usual 5 s would be
-/// too long for a join; one fits.
+/// Timeout for one lookup. Allows one try of a stub resolver with its usual 5 s; two would be too slow for a
+/// join.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A place to send datagrams to, by address or by name.
+/// An IP address or host name, with a port.
 ///
-/// A name is looked up each time it is needed, since its addresses may change. Only an answer that
-/// came too late for its caller is remembered, for a minute.
+/// A name is resolved on every use, since its addresses may change. Only an answer that arrived too late for
+/// its caller is cached, for a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort(Host);
 
@@ -36,7 +35,7 @@ enum Host {
 }
 
 impl HostPort {
-    /// The name or IP address, without brackets.
+    /// Returns the name or IP address, without brackets.
     #[must_use]
     pub fn host(&self) -> String {
         match &self.0 {
@@ -45,7 +44,7 @@ impl HostPort {
         }
     }
 
-    /// The port.
+    /// Returns the port.
     #[must_use]
     pub const fn port(&self) -> u16 {
         match &self.0 {
@@ -63,10 +62,10 @@ impl HostPort {
         }
     }
 
-    /// The addresses it stands for now; at most 16, at least one. Cancel safe.
+    /// Resolves the host to between 1 and 16 addresses. Cancel safe.
     ///
     /// # Errors
-    /// What the operating system's resolver said, for people; also if it took over 5 s.
+    /// A human-readable message if the system resolver fails or takes over 5 s.
     pub async fn lookup(&self) -> Result<Vec<SocketAddr>, String> {
         let (name, port) = match &self.0 {
             Host::Address(address) => return Ok(vec![*address]),
@@ -106,30 +105,30 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// A text that is no host and port.
+/// An error from parsing a `HostPort`.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ParseHostPortError {
     /// There is no port.
     #[error("{0:?} has no port: write HOST:PORT, and an IPv6 address as [ADDRESS]:PORT")]
     NoPort(String),
-    /// The port is no number from 1 to 65535.
+    /// The port is not a number from 1 to 65535.
     #[error("{port:?} in {text:?} is not a port: use a number from 1 to 65535")]
     BadPort {
         /// The whole text.
         text: String,
-        /// What stands after the last colon.
+        /// The text after the last colon.
         port: String,
     },
-    /// The host is neither an address nor a possible name.
+    /// The host is neither an IP address nor a valid host name.
     #[error("{host:?} in {text:?} is neither an IP address nor a host name")]
     BadHost {
         /// The whole text.
         text: String,
-        /// What stands before the last colon.
+        /// The text before the last colon.
         host: String,
     },
-    /// An address to which nothing can be sent.
+    /// The address is not a dialable unicast address.
     #[error("{0} is not a unicast address")]
     NotDialable(SocketAddr),
 }
@@ -161,8 +160,8 @@ impl FromStr for HostPort {
     }
 }
 
-/// Letters, digits, hyphens and underscores in labels; not all digits, which would be a
-/// mistyped address.
+/// Returns whether `host` consists of labels of letters, digits, hyphens and underscores. An all-numeric name
+/// is rejected as a mistyped address.
 pub(crate) fn is_host_name(host: &str) -> bool {
     let labels = host.strip_suffix('.').unwrap_or(host);
     host.len() <= HOST_NAME_MAX

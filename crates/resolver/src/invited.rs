@@ -1,4 +1,4 @@
-//! The ticket resolver: the nodes that an invitation names.
+//! The ticket resolver: returns the nodes listed in an invitation.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,24 +6,24 @@ use peerchannel_wire::{MeshKey, Ticket};
 
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError, sample};
 
-/// Knows the nodes of a [`Ticket`]. Announces nothing.
+/// Resolves to the nodes of a [`Ticket`]. Announces nothing.
 ///
-/// It is for the mesh the ticket names and does not check that: the mesh key depends on the
-/// kind of credential, which a ticket does not hold. The caller also verified the ticket's
-/// signature. A ticket that has expired by this machine's clock resolves to an error.
+/// The caller must verify the ticket's signature and use the resolver only for the ticket's mesh. The
+/// resolver cannot check the mesh, because the mesh key depends on the credential kind, which a ticket does
+/// not contain. Resolving fails if the ticket has expired by the local clock.
 #[derive(Debug, Clone)]
 pub struct TicketResolver {
     ticket: Ticket,
 }
 
 impl TicketResolver {
-    /// Knows the nodes of a ticket whose signature was verified.
+    /// Creates a resolver from a ticket whose signature has been verified.
     #[must_use]
     pub const fn new(ticket: Ticket) -> Self {
         Self { ticket }
     }
 
-    /// The ticket.
+    /// Returns the ticket.
     #[must_use]
     pub const fn ticket(&self) -> &Ticket {
         &self.ticket

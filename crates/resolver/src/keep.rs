@@ -1,4 +1,4 @@
-//! The loop around a [`Registrar`]: real time, a real resolver, one owner.
+//! The async driver that runs a [`Registrar`] against a real clock and resolver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,32 +10,31 @@ use tokio::time::{sleep_until, timeout};
 use crate::registrar::{Registrar, RegistrarStep};
 use crate::resolver::{BoxFuture, Lease, Registration, Resolver, ResolverError};
 
-/// How long one call may take: above a composite resolver's limit of 6 s, so that its
-/// reasons are seen.
+/// Timeout for one resolver call. Above the composite resolver's 6 s, so that its errors are reported.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long taking the registration back may take: a node leaves within 2 s.
+/// Timeout for unregistering, so that a node can leave within 2 s.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// What a node tells its registrations from time to time.
+/// The node state that its registrations track.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Announcement {
-    /// Where the node can be dialed now.
+    /// The node's current dialable addresses.
     pub addresses: Vec<SocketAddr>,
-    /// Counted up when the machine woke up or the network changed: leases may have ended
-    /// unnoticed, so that every registration is refreshed at once.
+    /// Incremented when the machine resumes from sleep or the network changes. Leases may have expired
+    /// unnoticed, so each increment triggers an immediate refresh.
     pub wakes: u64,
 }
 
-/// Keeps a node registered for as long as the sender of `announced` lives, then takes the
-/// registration back (within 1.5 s) and returns.
+/// Keeps a node registered until the sender of `announced` is dropped, then unregisters it (within 1.5 s) and
+/// returns.
 ///
-/// Each change of the addresses is told to the resolver; those in `registration` count until
-/// the first change. With each change of `wakes` what is scheduled is due at once. `report`
-/// hears the outcome of every step, for events and logs.
+/// The addresses in `registration` apply initially, and each change is sent to the resolver. A change of
+/// `wakes` runs the scheduled step immediately. `report` is called with the outcome of every step, for events
+/// and logs.
 ///
 /// # Cancellation
-/// Dropping the future stops everything at once; the registration then ends with its lease.
+/// Dropping the future stops immediately; the registration then expires with its lease.
 pub async fn keep_registered(
     resolver: Arc<dyn Resolver>,
     registration: Registration,
@@ -45,7 +44,7 @@ pub async fn keep_registered(
     let mut registrar = Registrar::new(registration, rand::random(), now());
     // At most one call at a time. It owns its copies, so that addresses may change meanwhile.
     let mut running: Option<(RegistrarStep, BoxFuture<'static, Result<Lease, ResolverError>>)> = None;
-    // Whether anything was ever asked: then there may be something to take back.
+    // Whether any call was started, in which case there may be a registration to remove.
     let mut asked = false;
     let mut wakes = announced.borrow().wakes;
     loop {
@@ -115,7 +114,7 @@ fn call(
     })
 }
 
-/// Tokio's clock, which tests can stop.
+/// Returns the time from tokio's clock, which tests can pause.
 fn now() -> std::time::Instant {
     tokio::time::Instant::now().into_std()
 }
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
     use crate::resolver::Found;
 
-    /// Writes down what it is asked, and hangs in the second call.
+    /// A mock resolver that records its calls and hangs on the second.
     #[derive(Debug, Default)]
     struct Recorder(Mutex<Vec<String>>);
 
@@ -189,7 +188,7 @@ mod tests {
         assert_eq!(*recorder.0.lock().unwrap(), ["register 1", "refresh 1", "refresh 1"]);
         sender.send(announce(2, 0)).unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // Woken up, nothing waits for half of the lease.
+        // A wake triggers a refresh without waiting for half of the lease.
         sender.send(announce(2, 1)).unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(sender);

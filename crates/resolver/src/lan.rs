@@ -1,13 +1,12 @@
-//! The LAN resolver: nodes of one local network find each other with nothing set up.
+//! The LAN resolver: zero-configuration discovery on the local network.
 //!
-//! Multicast DNS (RFC 6762) with DNS service discovery (RFC 6763), by the `mdns-sd` crate.
-//! Each registration is one instance of the service type `_peerchannel._udp.local.`, on IPv4
-//! and IPv6 and all interfaces at once (the original knew one link-local scope only). The
-//! mesh appears as a blinded tag, never by its name; the node by its id, since whoever is
-//! dialed must be known by its key.
+//! It uses multicast DNS (RFC 6762) with DNS service discovery (RFC 6763), through the `mdns-sd` crate. Each
+//! registration is one instance of the service type `_peerchannel._udp.local.`, on IPv4 and IPv6 and all
+//! interfaces (the original Peer Channel supported only one link-local scope). An announcement contains a
+//! blinded tag instead of the mesh name, and the node id, which the dialer needs for authentication.
 //!
-//! Anyone on the network can announce anything under any node's id. That is harmless: who
-//! does not hold the key fails in TLS. Nothing is asked of others than the local network.
+//! Any host on the network can announce any node id. That is harmless, because an impostor without the key
+//! fails the TLS handshake. No queries leave the local network.
 
 mod announced;
 mod browser;
@@ -36,18 +35,18 @@ const SERVICE_TYPE: &str = "_peerchannel._udp.local.";
 /// itself (measured over a veth pair: 0.9 s).
 const FIRST_ANSWER: Duration = Duration::from_millis(1500);
 
-/// How long after the last question a resolve that found somebody waits for more: the
-/// random delay of answers (RFC 6762 section 6), twice.
+/// How long after the last query to wait for more answers once a node is found: twice the random response
+/// delay (RFC 6762 section 6).
 const MORE_ANSWERS: Duration = Duration::from_millis(250);
 
-/// How long a goodbye may take: it is one packet, handed to the daemon's thread.
+/// Timeout for sending the mDNS goodbye, a single packet sent by the daemon's thread.
 const GOODBYE: Duration = Duration::from_millis(500);
 
-/// Most registrations of one resolver: meshes that one process takes part in, times a few
-/// identities. Each costs a name that is defended on the network.
+/// Maximum registrations per resolver: the meshes of one process, times a few identities. Each needs an mDNS
+/// name that is defended on the network.
 const REGISTRATIONS_MAX: usize = 256;
 
-/// How to use the local network.
+/// Options for mDNS discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LanOptions {
@@ -57,8 +56,9 @@ pub struct LanOptions {
     pub interfaces: Vec<String>,
     /// The UDP port. Default: 5353 (RFC 6762), shared with other responders of the machine.
     pub port: u16,
-    /// Where registered nodes listen. If it is set, each interface announces its own addresses with that
-    /// port, whatever a registration names. Default: `None`, and only the registration's are announced.
+    /// The address on which registered nodes listen. If set, each interface announces its own addresses with
+    /// that port, regardless of the registration. Default: `None`, which announces only the registration's
+    /// addresses.
     pub listening: Option<SocketAddr>,
 }
 
@@ -68,14 +68,14 @@ impl Default for LanOptions {
     }
 }
 
-/// Finds nodes on the local network by mDNS and announces ours.
+/// Finds and announces nodes on the local network by mDNS.
 ///
-/// Nothing happens on the network before the first call. Announcements are withdrawn by
+/// There is no network traffic before the first call. Announcements are withdrawn by
 /// [`unregister`](Resolver::unregister) and when the resolver is dropped.
 ///
 /// # Limits
-/// Remembers 1024 instances seen on the network (the oldest make room for new ones) and holds
-/// 256 registrations. One thread, and two tasks on the runtime of the first call.
+/// Caches 1024 discovered instances, evicting the oldest, and holds 256 registrations. Uses one thread, and
+/// two tasks on the runtime of the first call.
 ///
 /// ```no_run
 /// use peerchannel_resolver::{LanOptions, LanResolver, MeshKey, Resolver};
@@ -95,14 +95,14 @@ pub struct LanResolver {
     daemon: Mutex<Option<Daemon>>,
 }
 
-/// The thread of `mdns-sd` and what listens to it.
+/// The `mdns-sd` thread and the browser that consumes its events.
 struct Daemon {
     service: ServiceDaemon,
     browser: Arc<Browser>,
 }
 
 impl LanResolver {
-    /// A resolver that has not touched the network yet.
+    /// Creates a resolver. There is no network traffic before the first call.
     #[must_use]
     pub fn new(options: LanOptions) -> Self {
         Self { options, daemon: Mutex::new(None) }
@@ -149,7 +149,7 @@ impl LanResolver {
             Ok(daemon.browser.clone())
         })?;
         if timeout(FIRST_ANSWER, browser.wait_until(|| !browser.others(mesh).is_empty())).await.is_ok() {
-            // Young questions may have more answers on their way; old ones have not.
+            // If the last query is recent, more answers may still arrive.
             let more = browser.asked() + MORE_ANSWERS;
             let _ = timeout_at(more, browser.wait_until(|| browser.others(mesh).len() >= max)).await;
         }
@@ -167,7 +167,7 @@ impl LanResolver {
             announced.remove(&key);
             goodbye
         };
-        // Sent by the daemon's thread in any case; waited for so that a process may exit.
+        // The daemon's thread sends the goodbye regardless. Wait for it, since the process may exit next.
         let _ = timeout(GOODBYE, goodbye.recv_async()).await;
         Ok(())
     }
@@ -225,7 +225,7 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         self.browser.stop();
-        // Its thread withdraws what is announced, then ends.
+        // The daemon's thread withdraws all announcements, then exits.
         if let Err(error) = self.service.shutdown() {
             tracing::debug!(%error, "the mDNS thread could not be told to end");
         }

@@ -1,11 +1,11 @@
-//! Finding the first addresses of a Peer Channel mesh, and letting others find ours.
+//! Peer discovery for Peer Channel: finds the first addresses of a mesh and announces this node's.
 //!
-//! A mesh has no server, yet a node that wants to join must first hear of one other node.
-//! Everything that can tell it is a [`Resolver`]. Choose by who runs what:
+//! A mesh has no server, so a joining node must first learn the address of one member. A [`Resolver`] is any
+//! source of such addresses. Choose one by deployment:
 //!
 //! | Resolver | For | Needs |
 //! |---|---|---|
-//! | [`StaticResolver`] | a few hosts that stay where they are | their addresses |
+//! | [`StaticResolver`] | a few hosts with fixed addresses | their addresses |
 //! | [`TicketResolver`] | an invitation by mail or chat | the ticket |
 //! | [`LanResolver`] | machines of one local network, nothing to set up | multicast |
 //! | `DnsResolver` (feature `dns`) | fixed hosts, headless services | records in the DNS |
@@ -13,13 +13,12 @@
 //! | [`ServiceResolver`] | nodes anywhere, by a directory of your own | a directory service |
 //! | [`CompositeResolver`] | several of these at once | |
 //!
-//! What people type on a command line, `static:192.0.2.7:4000` and the like, is read by
-//! [`parse_resolver_uri`]. To write a resolver of your own, see [`Resolver`].
+//! [`parse_resolver_uri`] parses the command-line form, such as `static:192.0.2.7:4000`. To write a resolver
+//! of your own, see [`Resolver`].
 //!
-//! A resolver that announces needs somebody to keep the announcement alive: that is
-//! [`keep_registered`], a loop around the [`Registrar`], which decides without a clock or a
-//! socket when to refresh and when to try again. Nothing a resolver does, not even a hundred
-//! time-outs in a row, disables it.
+//! Registrations must be refreshed. [`keep_registered`] does that by driving a [`Registrar`], the sans-IO
+//! state machine that schedules refreshes and retries. No error disables a resolver, not even a hundred
+//! consecutive timeouts.
 //!
 //! ```
 //! use std::time::Duration;
@@ -40,9 +39,8 @@
 //! # }
 //! ```
 //!
-//! What a resolver returns is a rumour: who really answers at an address is established by
-//! TLS and admission, never by a resolver. The protocol rules are in docs/protocol.md
-//! section 6.
+//! Resolver results are untrusted: a peer's identity is established only by TLS and admission. The protocol
+//! rules are in docs/protocol.md section 6.
 
 mod composite;
 #[cfg(feature = "dht")]

@@ -1,9 +1,8 @@
-//! Keeping a registration alive: when to register, refresh and try again.
+//! Scheduling of registrations, refreshes and retries.
 //!
-//! The original refreshed at the very moment of expiry and gave up for good at the first
-//! time-out. Here a lease is refreshed before half of it has passed, failures are retried
-//! with growing, jittered pauses for as long as the registrar lives, and a directory that has
-//! forgotten us is simply told again.
+//! The original Peer Channel refreshed at the moment of expiry and gave up permanently after the first
+//! timeout. Here a lease is refreshed before half of it has passed, failures are retried indefinitely with
+//! jittered exponential backoff, and a registration that the directory has lost is made again.
 //!
 //! ```text
 //!              poll                 completed(Ok)
@@ -23,17 +22,17 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::resolver::{Lease, Registration, ResolverError};
 
-/// First pause after a failure; doubled with each further one.
+/// Initial backoff after a failure. Doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
-/// Longest pause after failures: half of the shortest usual lease (a guess), and rare enough
-/// not to load a directory that is coming back.
+/// Maximum backoff: half of the shortest typical lease (a guess), and long enough not to overload a
+/// recovering directory.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Shortest time between two refreshes, whatever lease a directory grants.
 const REFRESH_MIN: Duration = Duration::from_millis(400);
 
-/// What to ask of the resolver next.
+/// The resolver call to make next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegistrarStep {
     /// [`Resolver::register`](crate::Resolver::register).
@@ -44,13 +43,12 @@ pub enum RegistrarStep {
     Update,
 }
 
-/// Decides when a registration is made, refreshed and repeated. No IO, no clock: time is an
-/// argument, chance comes from a seed.
+/// A sans-IO state machine that schedules registrations, refreshes and retries. Time is an argument, and
+/// randomness comes from a seed.
 ///
-/// Ask [`poll`](Self::poll) what to do, do it with [`registration`](Self::registration),
-/// report it to [`completed`](Self::completed), and sleep until
-/// [`poll_timeout`](Self::poll_timeout). [`keep_registered`](crate::keep_registered) is that
-/// loop.
+/// Get the next step from [`poll`](Self::poll), execute it with [`registration`](Self::registration), pass
+/// the result to [`completed`](Self::completed), and sleep until [`poll_timeout`](Self::poll_timeout).
+/// [`keep_registered`](crate::keep_registered) implements that loop.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -76,13 +74,13 @@ pub struct Registrar {
     registration: Registration,
     rng: SmallRng,
     state: State,
-    /// The resolver has accepted the registration at least once since it last said NotFound.
+    /// Whether the resolver has accepted the registration since it last returned `NotFound`.
     registered: bool,
-    /// The addresses changed after the running step took them.
+    /// Whether the addresses changed after the running step started.
     stale: bool,
     /// Consecutive failures.
     failures: u32,
-    /// The last step failed because the resolver wants to be asked less often.
+    /// Whether the last step failed with an error that requires the maximum backoff.
     asked_to_wait: bool,
 }
 
@@ -95,7 +93,7 @@ enum State {
 }
 
 impl Registrar {
-    /// Begins at once if the registration has addresses, else when it gets some.
+    /// Creates a registrar. The first step is due immediately, or once the registration has addresses.
     #[must_use]
     pub fn new(registration: Registration, seed: u64, now: Instant) -> Self {
         let state = if registration.addresses.is_empty() {
@@ -107,7 +105,7 @@ impl Registrar {
         Self { registration, rng, state, registered: false, stale: false, failures: 0, asked_to_wait: false }
     }
 
-    /// What is to be registered now.
+    /// Returns the current registration.
     #[must_use]
     pub const fn registration(&self) -> &Registration {
         &self.registration
@@ -119,7 +117,7 @@ impl Registrar {
         self.registered
     }
 
-    /// The step to take now, if any; it runs until [`completed`](Self::completed).
+    /// Returns the step that is due, if any, and marks it as running until [`completed`](Self::completed).
     #[must_use]
     pub fn poll(&mut self, now: Instant) -> Option<RegistrarStep> {
         match self.state {
@@ -132,8 +130,8 @@ impl Registrar {
         }
     }
 
-    /// When [`poll`](Self::poll) will have something to do; `None` while a step runs and when
-    /// there is nothing to refresh.
+    /// Returns when [`poll`](Self::poll) has the next step, or `None` while a step is running or nothing
+    /// needs refreshing.
     #[must_use]
     pub const fn poll_timeout(&self) -> Option<Instant> {
         match self.state {
@@ -158,8 +156,8 @@ impl Registrar {
                     None => State::Idle,
                 };
             }
-            // Once at once, however long it was away before; a directory that forgets what it just
-            // accepted is backed off from.
+            // Register again immediately, regardless of earlier failures, but only once. If the directory
+            // loses the registration again right away, back off.
             Err(ResolverError::NotFound) if self.registered => {
                 self.registered = false;
                 self.failures = 1;
@@ -178,8 +176,8 @@ impl Registrar {
         }
     }
 
-    /// The node's addresses changed: the resolver is told at once. Without any (a pulled
-    /// cable) the registrar rests until there are some again.
+    /// Sets the node's addresses and schedules an immediate update. With no addresses, for example when
+    /// offline, the registrar idles until it gets some.
     pub fn set_addresses(&mut self, now: Instant, addresses: Vec<SocketAddr>) {
         if self.registration.addresses == addresses {
             return;
@@ -196,10 +194,10 @@ impl Registrar {
         }
     }
 
-    /// The network changed or the machine woke up: what is scheduled is due now, since the
-    /// lease may have ended unnoticed.
+    /// Makes the scheduled step due now. Call this after a network change or resume from sleep, since the
+    /// lease may have expired unnoticed.
     ///
-    /// A pause that the resolver asked for (a quota is used up, the request was bad) goes on.
+    /// Does not shorten the backoff after a quota or bad-request error.
     pub fn wake(&mut self, now: Instant) {
         if self.asked_to_wait {
             return;
@@ -212,7 +210,7 @@ impl Registrar {
 
     fn change(&mut self, now: Instant) {
         let step = if self.registered { RegistrarStep::Update } else { RegistrarStep::Register };
-        // After failures the pause that runs is kept: a change must not undo the back-off.
+        // After failures, retain the current delay: an address change must not reset the backoff.
         let at = match self.state {
             State::Due(_, at) if self.failures > 0 => at,
             State::Due(..) | State::Running(_) | State::Idle => now,
@@ -220,7 +218,8 @@ impl Registrar {
         self.state = State::Due(step, at);
     }
 
-    /// 1 s doubled with each failure up to 60 s, of which a random half to whole.
+    /// Returns the retry delay: 1 s, doubled per failure up to 60 s, times a random factor between one half
+    /// and one.
     fn pause(&mut self, error: &ResolverError) -> Duration {
         let full = match error {
             error if asks_to_wait(error) => BACKOFF_MAX,
@@ -230,7 +229,7 @@ impl Registrar {
     }
 }
 
-/// Whether asking again soon is what the resolver complains about.
+/// Returns whether the error calls for the maximum backoff, because an early retry would be refused too.
 const fn asks_to_wait(error: &ResolverError) -> bool {
     matches!(error, ResolverError::Quota { .. } | ResolverError::BadRequest { .. })
 }
@@ -412,7 +411,7 @@ mod tests {
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Register));
         registrar.completed(now, &Err(ResolverError::Quota { what: "it".into(), reason: "full".into() }));
         assert!(registrar.poll_timeout().unwrap() - now >= BACKOFF_MAX / 2);
-        // Not even by a network that changes all the time.
+        // Network changes do not shorten the backoff either.
         registrar.wake(now);
         assert!(registrar.poll_timeout().unwrap() - now >= BACKOFF_MAX / 2);
     }

@@ -1,9 +1,9 @@
-//! The [`Resolver`] trait and the values that pass through it.
+//! The [`Resolver`] trait and its argument, result and error types.
 //!
-//! A resolver finds addresses and announces ours. It never dials, never judges who is useful
-//! and never retries: the [`Registrar`](crate::Registrar) and the mesh decide when to ask
-//! again. The calls are those of Peer Channel's resolver contract (register, refresh, update,
-//! unregister, resolve); what differs is that none of them can disable a resolver for good.
+//! A resolver finds addresses and announces this node's. It never dials, ranks peers or retries: the
+//! [`Registrar`](crate::Registrar) and the mesh decide when to call again. The methods match Peer Channel's
+//! resolver contract (register, refresh, update, unregister, resolve), except that no failure disables a
+//! resolver permanently.
 
 use std::fmt;
 use std::future::Future;
@@ -14,24 +14,22 @@ use std::time::Duration;
 use peerchannel_wire::{MeshKey, NodeId};
 use thiserror::Error;
 
-/// A future on the heap: what makes [`Resolver`] usable as `dyn Resolver`.
+/// A boxed future, which lets [`Resolver`] be used as `dyn Resolver`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Finds the first addresses of a mesh, and lets others find ours.
+/// Finds the first addresses of a mesh, and announces this node's.
 ///
-/// One resolver may serve several meshes and outlives them, so every call names the mesh, by
-/// a [`MeshKey`] from which the mesh's name cannot be told.
+/// One resolver may serve several meshes and outlives them, so every call identifies the mesh by a
+/// [`MeshKey`], which does not reveal the mesh's name.
 ///
 /// # Rules for callers
-/// * Every call may be dropped at any time: nothing is lost but the call.
-/// * Limit the time of every call; a resolver may take as long as its network does.
-/// * What comes back is a rumour. Who answers at an address proves who it is by TLS and
-///   admission, never by having been resolved.
+/// * Every call is cancel safe.
+/// * Apply a timeout to every call; a resolver may take as long as its network does.
+/// * Results are untrusted. A peer proves its identity by TLS and admission, never by having been resolved.
 ///
 /// # Writing one
-/// Only [`resolve`](Self::resolve) and [`describe`](Self::describe) are required. A resolver
-/// that merely knows addresses stops there. This one reads them from a file that somebody
-/// else maintains, one per line:
+/// Only [`resolve`](Self::resolve) and [`describe`](Self::describe) are required, which is enough for a
+/// read-only resolver. This one reads addresses from an externally maintained file, one per line:
 ///
 /// ```
 /// use std::path::PathBuf;
@@ -69,37 +67,37 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// # }
 /// ```
 ///
-/// A resolver that also *announces* implements [`register`](Self::register),
-/// [`refresh`](Self::refresh), [`update`](Self::update) and [`unregister`](Self::unregister).
-/// A registration is named by its mesh and its node. Answer [`ResolverError::NotFound`] to the
-/// refresh of one you do not hold, and the caller registers again. Hold no lock across an
-/// `.await`, keep nothing half-done when a future is dropped there, and bound what you store
-/// of others' data.
+/// A resolver that also *announces* implements [`register`](Self::register), [`refresh`](Self::refresh),
+/// [`update`](Self::update) and [`unregister`](Self::unregister). A registration is identified by its mesh
+/// and node. Return [`ResolverError::NotFound`] when asked to refresh an unknown one, and the caller
+/// registers again. Hold no lock across an `.await`, stay consistent if a future is dropped there, and bound
+/// any remote data that you store.
 pub trait Resolver: fmt::Debug + Send + Sync + 'static {
-    /// Other nodes of `mesh`: at most `max` of them, in no particular order, chosen at random
-    /// where more are known. Empty means that nobody was found, which is no error.
+    /// Returns at most `max` other nodes of `mesh`, in no particular order, sampled randomly if more are
+    /// known. Finding no nodes is not an error.
     ///
     /// # Errors
-    /// [`ResolverError`], by blame.
+    /// [`ResolverError`], classified by cause.
     fn resolve(&self, mesh: MeshKey, max: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>>;
 
-    /// What this resolver asks and where, for logs and people: `LAN (mDNS)`,
-    /// `directory at 192.0.2.7:4000`. No secrets.
+    /// Returns a human-readable description for logs, such as `LAN (mDNS)` or `directory at 192.0.2.7:4000`.
+    /// Must contain no secrets.
     fn describe(&self) -> String;
 
-    /// Announces a node. Registering again replaces. The default announces nothing.
+    /// Announces a node, replacing any earlier registration. The default announces nothing.
     ///
     /// # Errors
-    /// [`ResolverError`], by blame.
+    /// [`ResolverError`], classified by cause.
     fn register<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         let _ = registration;
         Box::pin(std::future::ready(Ok(Lease::PERMANENT)))
     }
 
-    /// Keeps a registration alive; its addresses are what they were.
+    /// Renews a registration's lease without changing its addresses.
     ///
     /// # Errors
-    /// [`ResolverError::NotFound`] if it is gone: register again. Else by blame.
+    /// [`ResolverError::NotFound`] if the registration is gone, in which case the caller registers again.
+    /// Other errors are classified by cause.
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         let _ = registration;
         Box::pin(std::future::ready(Ok(Lease::PERMANENT)))
@@ -108,168 +106,166 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
     /// Replaces the addresses of a registration; registers if it is gone.
     ///
     /// # Errors
-    /// [`ResolverError`], by blame.
+    /// [`ResolverError`], classified by cause.
     fn update<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         self.register(registration)
     }
 
-    /// Takes a registration back, as when leaving. One that is gone already is no error.
+    /// Removes a registration, for example when leaving. Succeeds if it is already gone.
     ///
     /// # Errors
-    /// [`ResolverError`], by blame; the registration then ends with its lease.
+    /// [`ResolverError`], classified by cause. The registration then expires with its lease.
     fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
         let _ = registration;
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Whether nodes found here may tell each other about third ones. A directory that shapes
-    /// the mesh itself says no. Does not ask the network: the last thing known.
+    /// Returns whether nodes found through this resolver may send each other referrals. A directory that
+    /// controls the mesh topology forbids it. Returns the last known value without network access.
     fn can_share_referrals(&self) -> bool {
         true
     }
 
-    /// Whether the first answer often lacks nodes that the next one names, as where each node answers
-    /// for itself. Nodes that join at the same moment then ask again before they take each other for
-    /// the whole mesh. Default: no.
+    /// Returns whether a first answer is often incomplete, for example because each node responds for itself.
+    /// Nodes that join simultaneously then resolve again before assuming that they are the whole mesh.
+    /// Default: `false`.
     fn answers_in_parts(&self) -> bool {
         false
     }
 }
 
-/// What a node announces: where it can be dialed for one mesh.
+/// A node's dialable addresses in one mesh, as announced to a resolver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
     /// The mesh.
     pub mesh: MeshKey,
-    /// The node: the identity of whoever registers.
+    /// The id of the registering node.
     pub node: NodeId,
-    /// Where it can be dialed, best first; resolvers use the first 16 that are usable.
+    /// The node's addresses, best first. Resolvers use the first 16 usable ones.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// How long a registration stays without being refreshed.
+/// How long a registration remains valid without a refresh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use = "a registration ends with its lease"]
 pub struct Lease {
-    /// From now on; `None` if there is nothing to refresh.
+    /// The remaining lifetime, or `None` if no refresh is needed.
     pub lifetime: Option<Duration>,
 }
 
 impl Lease {
-    /// Nothing to refresh.
+    /// A lease that never needs refreshing.
     pub const PERMANENT: Self = Self { lifetime: None };
 
-    /// Ends after `lifetime`.
+    /// Creates a lease that expires after `lifetime`.
     pub const fn of(lifetime: Duration) -> Self {
         Self { lifetime: Some(lifetime) }
     }
 }
 
-/// A place to dial.
+/// A peer that a resolver found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// The node that is said to be there; unknown for addresses that a person wrote down.
+    /// The peer's claimed node id. `None` for manually configured addresses.
     pub node: Option<NodeId>,
-    /// Where, best first; never empty.
+    /// The peer's addresses, best first. Never empty.
     pub addresses: Vec<SocketAddr>,
 }
 
 impl Found {
-    /// Somebody at an address.
+    /// Creates a result with one address and no node id.
     #[must_use]
     pub fn at(address: SocketAddr) -> Self {
         Self { node: None, addresses: vec![address] }
     }
 }
 
-/// Why a resolver could not do what was asked, by blame.
+/// An error from a resolver call, classified by cause.
 ///
-/// None of these ends a resolver's life: the next call starts afresh.
+/// No error disables the resolver: the next call starts afresh.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ResolverError {
-    /// The network or the other side was too slow. Whether a registration arrived is not
-    /// known; registering again does no harm.
+    /// The call timed out. A registration may or may not have arrived; registering again is safe.
     #[error("{what} did not answer within {} s", after.as_secs_f32())]
     TimedOut {
-        /// Who was asked.
+        /// The resolver or server that was queried.
         what: String,
-        /// How long it was waited for.
+        /// The timeout that elapsed.
         after: Duration,
     },
-    /// The network, or nobody is there: a name that does not resolve, a closed port.
+    /// The server could not be reached, for example because its name does not resolve or its port is closed.
     #[error("cannot reach {what}: {reason}")]
     Unreachable {
-        /// Who was asked.
+        /// The resolver or server that was queried.
         what: String,
-        /// What happened.
+        /// The underlying error.
         reason: String,
     },
-    /// The directory at the given address is not the one that was named by its key. Nothing
-    /// was asked of it.
+    /// The directory at the given address does not have the expected node key. No request was sent to it.
     #[error("{what} failed authentication: its node key is not {expected}; ask its operator")]
     WrongDirectory {
-        /// Who was asked.
+        /// The directory that was dialed.
         what: String,
-        /// The key it should have had.
+        /// The expected node key.
         expected: NodeId,
     },
-    /// The directory at the given address did not prove that it has the name that was given. Nothing
-    /// was asked of it.
+    /// The directory at the given address did not prove the expected name. No request was sent to it.
     #[error("{what} failed to authenticate as {expected:?}: {reason}")]
     Unproven {
-        /// Who was asked.
+        /// The directory that was dialed.
         what: String,
-        /// The name it should have had.
+        /// The expected name.
         expected: String,
-        /// What is wrong with what it showed.
+        /// Why the proof failed.
         reason: String,
     },
-    /// The directory says no: too many registrations, or too many requests. Ask less often.
+    /// The directory refused the request because of a registration quota or rate limit. Retry less often.
     #[error("{what} refused the request: {reason}")]
     Quota {
-        /// Who was asked.
+        /// The directory that refused the request.
         what: String,
-        /// What it says.
+        /// The reason that the directory gave.
         reason: String,
     },
-    /// The directory cannot do it at the moment: it shuts down, or its store fails.
+    /// The directory is temporarily unavailable, for example because it is shutting down or its store has
+    /// failed.
     #[error("{what} is temporarily unavailable: {reason}")]
     Unavailable {
-        /// Who was asked.
+        /// The resolver or server that was queried.
         what: String,
-        /// What it says.
+        /// The reported reason.
         reason: String,
     },
     /// The registration is gone: register again.
     #[error("the registration is unknown: register again")]
     NotFound,
-    /// The other side broke the protocol. The connection to it was closed.
+    /// The server violated the protocol, and the connection was closed.
     #[error("{what} broke the protocol: {reason}")]
     Misbehaved {
-        /// Who was asked.
+        /// The server that violated the protocol.
         what: String,
-        /// What it did.
+        /// A description of the violation.
         reason: String,
     },
-    /// The caller: what was asked makes no sense, as registering without a usable address.
+    /// The request is invalid, for example a registration without a usable address.
     #[error("invalid request: {reason}")]
     BadRequest {
-        /// What is wrong with it.
+        /// Why the request is invalid.
         reason: String,
     },
-    /// A ticket that has ended. Ask the inviter for a new one.
+    /// The ticket has expired. Ask the inviter for a new one.
     #[error("the ticket has expired by this machine's clock: ask for a new one, or set the clock")]
     TicketExpired,
-    /// This machine: no network, a missing permission, a socket that cannot be opened.
+    /// A local failure, such as no network, a missing permission or a socket that cannot be opened.
     #[error("local failure: {reason}")]
     Machine {
-        /// What is missing.
+        /// A description of the failure.
         reason: String,
     },
 }
 
-/// At most `max` of `found`, chosen at random.
+/// Returns a random sample of at most `max` entries.
 pub(crate) fn sample(mut found: Vec<Found>, max: usize) -> Vec<Found> {
     use rand::seq::SliceRandom as _;
     if found.len() > max {

@@ -1,9 +1,9 @@
 //! The directory service's client: `service:[NODEKEY@]HOST:PORT[,…]`.
 //!
-//! One task owns the connection and sends one request after the other, so that dropping a
-//! call never leaves half a request on the wire. The connection is kept while it is used. A
-//! directory that is down, slow or restarted costs the calls of that time, never the
-//! resolver (in the original one time-out ended it for good).
+//! One task owns the connection and sends requests sequentially, so that dropping a call never leaves half a
+//! request on the wire. The connection stays open while in use. A directory that is down, slow or restarted
+//! only fails the calls made meanwhile (in the original Peer Channel, one timeout disabled the resolver
+//! permanently).
 
 mod client;
 mod connect;
@@ -25,57 +25,56 @@ use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverE
 use crate::service::client::Job;
 use crate::uri::ServiceAddress;
 
-/// How long one call may take, all tries and addresses included.
+/// Timeout for one call, including all retries and addresses.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Most calls that wait for the task; further ones wait for a place, within their time.
+/// Capacity of the task's call queue. Further calls wait for a slot until they time out.
 const WAITING_MAX: usize = 64;
 
-/// Finds nodes through a directory service and registers ours there.
+/// Finds and registers nodes through a directory service.
 ///
-/// With a [proof](crate::DirectoryProof) the directory is authenticated: another one at its address is
-/// refused before anything is asked. Without one whoever answers is believed, and a warning says
-/// so once. Of several addresses the one that worked last is tried first, the others follow
-/// within fractions of a second.
+/// With a [proof](crate::DirectoryProof) the directory is authenticated, and an impostor at its address is
+/// rejected before any request is sent. Without one, any server is trusted and a warning is logged once. With
+/// several addresses, the last working one is tried first and the others follow within fractions of a second.
 ///
-/// The node registers under its own identity, which no other node can touch. Addresses that
-/// mean nothing to others (link-local ones, and loopback ones unless the directory is on this
-/// machine) are not registered.
+/// The node registers under its own identity, so no other node can modify its registration. Addresses that
+/// other hosts cannot use are not registered: link-local ones, and loopback ones unless the directory is on
+/// this machine.
 ///
-/// Each call takes at most 5 s. The task and the connection end with the resolver.
+/// Each call takes at most 5 s. Dropping the resolver ends its task and connection.
 #[derive(Debug)]
 pub struct ServiceResolver {
     setup: Arc<Setup>,
-    /// To the task; replaced if the task's runtime is gone.
+    /// The queue to the client task. Replaced if the task's runtime has shut down.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
     /// One entry per mesh and node of this process.
     registrations: Mutex<BTreeMap<(MeshKey, NodeId), Known>>,
 }
 
-/// What is known of a registration of ours.
+/// The local state of one of this process's registrations.
 #[derive(Debug, Clone, Copy)]
 enum Known {
-    /// The directory was asked for it and has not answered, so that its name is unknown.
+    /// The request was sent but not answered, so the registration id is unknown.
     Asked,
-    /// By this name.
+    /// The directory has assigned this registration id.
     Named(RegistrationId),
 }
 
-/// What the task needs, too.
+/// State shared with the client task.
 #[derive(Debug)]
 struct Setup {
     identity: Identity,
     addresses: Vec<ServiceAddress>,
-    /// Who judges the certificates of directories.
+    /// Supplies the CAs that verify directory certificates.
     certification: Option<Certification>,
-    /// As the directory said last.
+    /// Whether the directory's latest settings allow referrals.
     can_share_referrals: AtomicBool,
     proven_key: watch::Sender<Option<NodeId>>,
 }
 
 impl ServiceResolver {
-    /// Uses the directory at these addresses under a node's identity. Nothing happens on the
-    /// network before the first call.
+    /// Creates a client for the directory at these addresses, with a node's identity. There is no network
+    /// traffic before the first call.
     #[must_use]
     pub fn new(identity: Identity, addresses: impl IntoIterator<Item = ServiceAddress>) -> Self {
         let addresses: Vec<ServiceAddress> = addresses.into_iter().collect();
@@ -96,19 +95,19 @@ impl ServiceResolver {
         Self { setup: Arc::new(setup), jobs: Mutex::default(), registrations: Mutex::default() }
     }
 
-    /// Has directories that are known by [name](crate::DirectoryProof::Name) judged by the authorities of
-    /// a mesh, as they are at that time. Without it none of them is believed.
+    /// Verifies directories that are identified by [name](crate::DirectoryProof::Name) against a mesh's
+    /// current CAs. Without this, all such directories are rejected.
     #[must_use]
     pub fn with_certification(mut self, certification: Certification) -> Self {
-        // Nobody else has it yet: the task begins with the first call.
+        // The `Arc` is still unique, because the task starts with the first call.
         if let Some(setup) = Arc::get_mut(&mut self.setup) {
             setup.certification = Some(certification);
         }
         self
     }
 
-    /// The node key of the directory that last proved its [name](crate::DirectoryProof::Name). Other
-    /// connections to the service can be authenticated by it.
+    /// Returns a receiver for the node key of the directory that last proved its
+    /// [name](crate::DirectoryProof::Name). The key can authenticate other connections to the service.
     #[must_use]
     pub fn proven_key(&self) -> watch::Receiver<Option<NodeId>> {
         self.setup.proven_key.subscribe()
@@ -120,7 +119,7 @@ impl ServiceResolver {
         let jobs = self.jobs()?;
         let timed_out = || ResolverError::TimedOut { what: self.describe(), after: REQUEST_TIMEOUT };
         let asked = async {
-            // The task gives up at the deadline too, and may be the first to notice it.
+            // The task has the same deadline, and may reach it first.
             let ended = || match Instant::now() < deadline {
                 true => ResolverError::Machine { reason: "the runtime is shutting down".to_owned() },
                 false => ResolverError::TimedOut { what: self.describe(), after: REQUEST_TIMEOUT },
@@ -128,7 +127,7 @@ impl ServiceResolver {
             jobs.send(Job { request, deadline, reply }).await.map_err(|_| ended())?;
             match answer.await {
                 Ok(answer) => answer,
-                // The task gives a call up at the same moment, and may be the first to notice.
+                // The task timed out the call first and dropped the reply sender.
                 Err(_) if Instant::now() >= deadline => Err(timed_out()),
                 Err(_) => Err(ended()),
             }
@@ -140,7 +139,7 @@ impl ServiceResolver {
         }
     }
 
-    /// The task's queue; starts the task if there is none.
+    /// Returns the task's queue, starting the task if needed.
     fn jobs(&self) -> Result<mpsc::Sender<Job>, ResolverError> {
         let mut jobs = lock(&self.jobs);
         if let Some(jobs) = jobs.as_ref().filter(|jobs| !jobs.is_closed()) {
@@ -149,7 +148,7 @@ impl ServiceResolver {
         let runtime = tokio::runtime::Handle::try_current()
             .map_err(|_| ResolverError::Machine { reason: "no tokio runtime is running".to_owned() })?;
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        // One task per resolver: it ends when the last sender is gone, ours.
+        // One task per resolver. It ends when the resolver drops the last sender.
         runtime.spawn(client::run(self.setup.clone(), receiver));
         *jobs = Some(sender.clone());
         Ok(sender)
@@ -192,7 +191,7 @@ impl ServiceResolver {
 
     async fn withdraw(&self, registration: &Registration) -> Result<(), ResolverError> {
         let key = (registration.mesh, registration.node);
-        // The caller gave up a call that the directory may have carried out: asked again, it says the name.
+        // A cancelled register call may have succeeded. Register again to learn the id.
         let known = lock(&self.registrations).get(&key).copied();
         if matches!(known, Some(Known::Asked)) {
             let _lease = self.announce(registration).await?;
@@ -210,14 +209,15 @@ impl ServiceResolver {
             ResolverReply::Resolved(nodes) => {
                 let found =
                     nodes.iter().map(|n| Found { node: Some(n.node()), addresses: n.addresses().to_vec() });
-                // A directory may send more than was asked for; nobody need take it.
+                // A directory may return more nodes than requested.
                 Ok(sample(found.collect(), max))
             }
             other => Err(self.unexpected(&other)),
         }
     }
 
-    /// The directory knows a client by its node key alone, so it can only speak for itself.
+    /// Checks that the registration is for this node, since the directory identifies clients only by their
+    /// node key.
     fn check(&self, registration: &Registration) -> Result<(), ResolverError> {
         let ours = self.setup.identity.node_id();
         if registration.node == ours {
@@ -279,19 +279,19 @@ impl Resolver for ServiceResolver {
     }
 }
 
-/// Only registered addresses that mean something where the directory is.
+/// Filters `addresses` to those that are usable from the directory's network.
 pub(crate) fn worth_registering(addresses: &[SocketAddr], directory: SocketAddr) -> Vec<SocketAddr> {
     let here = directory.ip().to_canonical().is_loopback();
     let useful = |address: &&SocketAddr| match address.ip().to_canonical() {
         ip if ip.is_loopback() => here,
         std::net::IpAddr::V4(ip) => !ip.is_link_local(),
-        // Their scope does not travel.
+        // The scope id is only meaningful on this host.
         std::net::IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     };
     addresses.iter().filter(useful).copied().collect()
 }
 
-/// A poisoned lock guards maps and handles here, which no panic leaves half-changed.
+/// Locks a mutex and ignores poisoning, since no panic leaves these maps and handles inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -323,7 +323,7 @@ mod tests {
         let resolver = ServiceResolver::new(Identity::from_seed(&[1; 32]), addresses);
         let mut call = resolver.resolve(MeshKey::from_bytes([1; 32]), 1);
         assert!(std::future::poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await.is_pending());
-        // The task gives the call up before its caller looks again, as on a busy machine.
+        // The task times out the call before the caller polls again, as on a busy machine.
         tokio::time::sleep(REQUEST_TIMEOUT + Duration::from_secs(1)).await;
         let error = call.await.unwrap_err();
         assert!(matches!(error, ResolverError::TimedOut { .. }), "{error}");

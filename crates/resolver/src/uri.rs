@@ -1,4 +1,4 @@
-//! Resolvers as people write them: `lan`, `static:…`, `ticket:…`, `dns:…`, `dht:…`, `service:…`, `none`.
+//! Resolver URIs: `lan`, `static:…`, `ticket:…`, `dns:…`, `dht:…`, `service:…`, `none`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,16 +9,17 @@ use thiserror::Error;
 use crate::dns_name::{DnsName, ParseDnsNameError};
 use crate::host::{HostPort, ParseHostPortError};
 
-/// Most addresses in one `static:`, `dht:` or `service:`: more belong into a directory or a name.
+/// Maximum addresses in one `static:`, `dht:` or `service:` URI. Longer lists belong in a directory or a DNS
+/// name.
 const ADDRESSES_MAX: usize = 64;
 
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
                      dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none";
 
-/// So many digits are meant to be a node key, even if some are missing or were mistyped.
+/// Minimum length of text that counts as a mistyped node key rather than a certificate name.
 const KEY_DIGITS_MIN: usize = 32;
 
-/// As many of them.
+/// Maximum non-hex characters in text that still counts as a mistyped node key.
 const STRANGE_DIGITS_MAX: usize = 3;
 
 /// Which resolver to use, as given on a command line or in a configuration file.
@@ -39,36 +40,35 @@ const STRANGE_DIGITS_MAX: usize = 3;
 pub enum ResolverUri {
     /// The local network, by mDNS.
     Lan,
-    /// Addresses written down: 1 to 64.
+    /// A fixed list of 1 to 64 addresses.
     Static(Vec<HostPort>),
     /// An invitation.
     Ticket(Box<Ticket>),
-    /// A name of the DNS that lists nodes.
+    /// A DNS name that lists nodes.
     Dns(DnsName),
-    /// The BitTorrent DHT, entered through these nodes of it: up to 64; without any, through
-    /// the public ones.
+    /// The BitTorrent DHT, with up to 64 bootstrap nodes. An empty list selects the public ones.
     Dht(Vec<HostPort>),
-    /// A directory, at one or several places: 1 to 64.
+    /// A directory service, at 1 to 64 addresses.
     Service(Vec<ServiceAddress>),
-    /// Nobody is looked for, and nothing announced: for a first node whose address others know.
+    /// No discovery and no announcements. For a first node whose address the others know.
     None,
 }
 
-/// Where a directory is, and how it shows that it is the one that is meant.
+/// A directory's address, and how to authenticate it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceAddress {
-    /// Where.
+    /// The directory's host and port.
     pub host: HostPort,
-    /// What it is known by; without it, whoever answers there is believed to be the directory.
+    /// The identity that the directory must prove. With `None`, any server at the address is trusted.
     pub proof: Option<DirectoryProof>,
 }
 
-/// What tells a directory from whoever else answers at its address.
+/// The identity by which a directory is authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DirectoryProof {
-    /// Its node key.
+    /// The directory's node key.
     Key(NodeId),
-    /// The name in its certificate, by one of the authorities of a mesh.
+    /// The name in the directory's certificate, which one of the mesh's CAs must have issued.
     Name(MemberName),
 }
 
@@ -93,49 +93,49 @@ impl fmt::Display for DirectoryProof {
     }
 }
 
-/// A text that names no resolver of this version.
+/// An error from parsing a resolver URI.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ParseResolverUriError {
-    /// No such form.
+    /// The scheme is unknown.
     #[error("{0:?} is not a resolver: use one of {FORMS}")]
     Unknown(String),
     /// `lan` and `none` take nothing after them.
     #[error("the resolver {resolver:?} takes no arguments, found {found:?}")]
     Argument {
-        /// Which of the two.
+        /// The scheme: `lan` or `none`.
         resolver: &'static str,
-        /// What came after it.
+        /// The unexpected argument.
         found: String,
     },
-    /// Nothing after the colon.
+    /// No address follows the scheme.
     #[error("the resolver {0:?} needs at least one address: write {0}:HOST:PORT")]
     NoAddress(&'static str),
     /// Too many addresses.
     #[error("a resolver takes at most 64 addresses, found {0}: use a host name that stands for many")]
     TooManyAddresses(usize),
-    /// One of the addresses.
+    /// An address is invalid.
     #[error("bad address: {0}")]
     Address(#[from] ParseHostPortError),
-    /// What to look up in the DNS.
+    /// The DNS name is invalid.
     #[error(transparent)]
     Dns(#[from] ParseDnsNameError),
-    /// The part before the `@`.
+    /// The text before the `@` is neither a node key nor a certificate name.
     #[error("{0:?} before the @ is neither a node key of 64 hex digits nor a certificate name")]
     Proof(String),
-    /// The ticket.
+    /// The ticket is invalid.
     #[error("bad ticket: {0}")]
     Ticket(#[from] ParseTicketError),
 }
 
-/// Parses `lan`, `static:ADDR[,ADDR]`, `ticket:T`, `dns:NAME[:PORT][@SERVER]`,
-/// `dht[:ADDR,…]`, `service:[NODEKEY@]ADDR[,…]` or `none`. A ticket needs no `ticket:`.
+/// Parses `lan`, `static:ADDR[,ADDR]`, `ticket:T`, `dns:NAME[:PORT][@SERVER]`, `dht[:ADDR,…]`,
+/// `service:[NODEKEY@]ADDR[,…]` or `none`. The `ticket:` prefix is optional.
 ///
-/// In `service:`, a node key holds for its address and those after it, up to the next key. In its place
-/// there may be the name of the directory's [certificate](DirectoryProof::Name).
+/// In `service:`, a node key applies to its address and all following ones, up to the next key. The name in
+/// the directory's [certificate](DirectoryProof::Name) may be given instead of a key.
 ///
 /// # Errors
-/// [`ParseResolverUriError`] names what is wrong and which forms there are.
+/// [`ParseResolverUriError`] describes the problem and the valid forms.
 pub fn parse_resolver_uri(text: &str) -> Result<ResolverUri, ParseResolverUriError> {
     let text = text.trim();
     let (scheme, rest) = text.split_once(':').unwrap_or((text, ""));
@@ -174,7 +174,7 @@ fn parse_service(rest: &str) -> Result<Vec<ServiceAddress>, ParseResolverUriErro
     let mut proof = None;
     let mut addresses = Vec::new();
     for item in items("service", rest)? {
-        // A name may have one, a host never does.
+        // Split at the last `@`: a certificate name may contain one, but a host cannot.
         let host = match item.rsplit_once('@') {
             Some((text, host)) => {
                 proof = Some(DirectoryProof::parse(text)?);

@@ -1,7 +1,7 @@
-//! What parts of a composite resolver say after nobody waits for it any more.
+//! Results that arrive after a composite resolve call has returned.
 //!
-//! A part that is fast and wrong, as an address written down whose node is gone, must not keep a
-//! slower one from being heard: its answer is there for the next question.
+//! A fast resolver with stale results, such as a static address whose node is gone, must not mask a slower
+//! one. The slower result is cached for the next call.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,16 +13,16 @@ use tokio::time::Instant;
 use crate::composite::Answer;
 use crate::resolver::{Found, sample};
 
-/// How long a late answer is worth something: an isolated node asks again at least this often.
+/// How long a late result is cached. An isolated node resolves at least this often.
 const KEPT: Duration = Duration::from_secs(60);
 
-/// Most nodes kept, the latest.
+/// Maximum number of cached nodes. The oldest are evicted.
 const NODES_MAX: usize = 64;
 
-/// Most of one answer: whoever names many leaves room for what others say.
+/// Maximum nodes cached from one answer, so that one resolver cannot evict the results of all others.
 const OF_ONE_MAX: usize = NODES_MAX / 4;
 
-/// Late answers, and the tasks that wait for them. These end when it is dropped.
+/// Cached late results, and the tasks that await them. Dropping it aborts the tasks.
 #[derive(Debug, Default)]
 pub(super) struct Late {
     found: Mutex<Vec<(Instant, MeshKey, Found)>>,
@@ -30,7 +30,7 @@ pub(super) struct Late {
 }
 
 impl Late {
-    /// Hears out the calls that are left. Each of them has its time.
+    /// Awaits the remaining calls in the background and caches their results. Each call has its own timeout.
     pub(super) fn hear_out(self: &Arc<Self>, mesh: MeshKey, mut calls: JoinSet<Answer<Vec<Found>>>) {
         let late = Arc::downgrade(self);
         let mut waiting = lock(&self.waiting);
@@ -51,7 +51,7 @@ impl Late {
         found.drain(..surplus);
     }
 
-    /// What was said late of a mesh, and lately.
+    /// Removes and returns the unexpired late results for a mesh.
     pub(super) fn take(&self, mesh: MeshKey) -> Vec<Found> {
         let mut found = lock(&self.found);
         found.retain(|(at, ..)| at.elapsed() < KEPT);

@@ -1,9 +1,8 @@
-//! This process's node of the DHT: started when it is needed, gone when it is not.
+//! This process's DHT node, which is started on demand and stopped when idle.
 //!
-//! `mainline` runs it on a thread of its own, which wakes up twenty times a second and keeps in
-//! touch with the network whether there are calls or not. A mesh asks the DHT every few minutes,
-//! so the node ends a minute after the last call and leaves the addresses of those it knew for
-//! the next one.
+//! `mainline` runs the node on its own thread, which wakes twenty times a second and generates traffic even
+//! without calls. A mesh queries the DHT only every few minutes, so the node stops a minute after the last
+//! call and saves its known peers to bootstrap the next one.
 
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -23,8 +22,7 @@ use crate::ended::without_result;
 use crate::host::HostPort;
 use crate::resolver::ResolverError;
 
-/// Through whom the public DHT is entered: operated by BitTorrent, Transmission, libtorrent and
-/// pkarr for everybody.
+/// Public bootstrap nodes, operated by BitTorrent, Transmission, libtorrent and pkarr.
 const PUBLIC: [&str; 4] = [
     "router.bittorrent.com:6881",
     "dht.transmissionbt.com:6881",
@@ -32,25 +30,25 @@ const PUBLIC: [&str; 4] = [
     "relay.pkarr.org:6881",
 ];
 
-/// The node ends when nobody called for so long: calls that belong together are closer.
+/// Idle time after which the DHT node stops. Related calls follow each other faster than this.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// How long a node of the DHT is waited for. Many of those it knows are gone, and each search
-/// ends with some of them; of the twenty that keep an item a few slow ones may be missed.
+/// Timeout for a request to a DHT node. Many known nodes are dead, and every lookup ends by waiting for some
+/// of them. Missing a few slow replicas out of twenty is acceptable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same while leaving, when the write must be sent within 1.5 s although its lookup waits for
-/// silent nodes.
+/// Request timeout while leaving, when the write must be sent within 1.5 s although its lookup waits for
+/// unresponsive nodes.
 const HASTY_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What this node keeps for the DHT, should it be in use for so long that others come to rely on
-/// it (a quarter of an hour): some hundred KiB instead of the usual tens of MiB.
+/// Maximum items stored for other DHT users, which applies once the node has run long enough to become a
+/// server (a quarter of an hour). Takes a few hundred KiB instead of the usual tens of MiB.
 const SERVED_MAX: usize = 100;
 
-/// Most nodes remembered for the next start: a bucket of the DHT's tables, twice.
+/// Maximum nodes saved for the next bootstrap: two routing table buckets.
 const REMEMBERED_MAX: usize = 40;
 
-/// The way into the DHT.
+/// Manages the on-demand DHT node and its bootstrap hosts.
 #[derive(Debug)]
 pub(super) struct Network {
     bootstrap: Vec<HostPort>,
@@ -60,7 +58,7 @@ pub(super) struct Network {
 #[derive(Debug, Default)]
 struct State {
     node: Option<Running>,
-    /// Nodes that the last one knew.
+    /// Peers of the previous DHT node, used to bootstrap the next.
     remembered: Vec<SocketAddrV4>,
 }
 
@@ -68,20 +66,20 @@ struct State {
 struct Running {
     caller: Caller,
     used: Instant,
-    /// Ends the node when it is idle.
+    /// The task that stops the node when it is idle.
     watching: AbortHandle,
 }
 
-/// The node, for one call.
+/// A handle to the running DHT node, for one call.
 #[derive(Debug, Clone)]
 pub(super) struct Caller {
     dht: AsyncDht,
-    /// A node of the DHT: on this machine only if all of it is.
+    /// A bootstrap address. It is loopback only if all bootstrap addresses are.
     pub(super) entrance: SocketAddr,
 }
 
 impl Network {
-    /// Entered by these; without any, by the public nodes.
+    /// Creates a network that bootstraps from these hosts, or from the public nodes if there are none.
     pub(super) fn new(bootstrap: Vec<HostPort>) -> Self {
         Self { bootstrap, state: Arc::default() }
     }
@@ -94,9 +92,9 @@ impl Network {
         format!("DHT entered by {}", nodes.join(", "))
     }
 
-    /// The node, started if there is none.
+    /// Returns a handle to the DHT node, starting it if needed.
     pub(super) async fn call(&self) -> Result<Caller, ResolverError> {
-        // Whoever comes meanwhile waits for the same start.
+        // Concurrent callers wait on the lock for the same startup.
         let mut state = self.state.lock().await;
         if let Some(running) = &mut state.node
             && !running.watching.is_finished()
@@ -115,13 +113,12 @@ impl Network {
         Ok(caller)
     }
 
-    /// Ends a node that did not do as it should: the next call starts another, which enters the
-    /// DHT as the first one did.
+    /// Stops a failed DHT node. The next call starts a new one from the original bootstrap hosts.
     pub(super) async fn restart(&self) {
         *self.state.lock().await = State::default();
     }
 
-    /// Looks up the hosts by which the DHT is entered.
+    /// Resolves the bootstrap hosts to IPv4 addresses.
     async fn entrances(&self) -> Result<Vec<SocketAddrV4>, ResolverError> {
         let hosts = if self.bootstrap.is_empty() {
             PUBLIC.iter().filter_map(|host| host.parse().ok()).collect()
@@ -166,18 +163,18 @@ impl Drop for Network {
 }
 
 impl Caller {
-    /// A separate node that begins at these replicas of an item and soon gives up on silent nodes. It
-    /// ends with its last clone.
+    /// Starts a separate DHT node with a short request timeout that bootstraps from an item's replicas. It
+    /// stops when its last clone is dropped.
     pub(super) async fn hasty(replicas: Vec<SocketAddrV4>) -> Result<Self, ResolverError> {
         start(replicas, HASTY_NODE_TIMEOUT).await
     }
 
-    /// The versions of an item that the DHT has, as they come.
+    /// Returns a stream of the item's versions as replicas answer.
     pub(super) fn read(&self, key: &[u8; 32]) -> Versions {
         Versions(self.dht.get_mutable(key, None, None))
     }
 
-    /// The nodes that store an item. Shares the lookup of a running [`read`](Self::read).
+    /// Returns the nodes that store an item. Shares the lookup of a running [`read`](Self::read).
     pub(super) async fn replicas(&self, key: &[u8; 32]) -> Vec<SocketAddrV4> {
         let closest = self.dht.get_closest_nodes(MutableItem::target_from_key(key, None)).await;
         closest.iter().take(REMEMBERED_MAX).map(Node::address).collect()
@@ -192,7 +189,7 @@ impl Caller {
         }
     }
 
-    /// Nodes of the DHT that have answered, then the one by which it was entered.
+    /// Returns the DHT nodes that have answered, followed by the bootstrap node.
     pub(super) async fn nodes(&self) -> Vec<SocketAddr> {
         let known = self.dht.to_bootstrap().await;
         let others = known.iter().filter_map(|node| node.parse().ok()).filter(|node| *node != self.entrance);
@@ -208,12 +205,12 @@ impl Caller {
 /// Why an item could not be written.
 #[derive(Debug)]
 pub(super) enum WriteError {
-    /// Somebody else wrote meanwhile: read again.
+    /// Another node wrote concurrently, so the item must be read again.
     Overtaken(ConcurrencyError),
     Failed(String),
 }
 
-/// The versions of one item, until the search for it is over.
+/// A stream of an item's versions, which ends with the lookup.
 pub(super) struct Versions(GetStream<MutableItem>);
 
 impl Versions {
@@ -222,7 +219,7 @@ impl Versions {
     }
 }
 
-/// Takes some milliseconds, in which its thread starts.
+/// Starts a DHT node. Spawning its thread takes a few milliseconds.
 async fn start(entrances: Vec<SocketAddrV4>, request_timeout: Duration) -> Result<Caller, ResolverError> {
     let entrance = entrances.iter().min_by_key(|address| address.ip().is_loopback()).copied();
     let entrance = entrance.unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));

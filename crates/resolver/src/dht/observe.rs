@@ -16,7 +16,7 @@ const RESPONSE_PREFIX: &[u8] = b"d2:ip6:";
 const ATTEMPTS: usize = 3;
 const WAIT: Duration = Duration::from_millis(500);
 
-/// Pings the nodes from `endpoint`. Returns those that answered, each with the address that it sees.
+/// Pings the nodes from `endpoint`. Returns each node that answered, with the address that it observed.
 pub(super) async fn observe(endpoint: &Endpoint, nodes: &[SocketAddr]) -> Vec<(SocketAddr, SocketAddr)> {
     let mut responses = endpoint.intercept(RESPONSE_PREFIX);
     let transaction: [u8; 4] = rand::random();

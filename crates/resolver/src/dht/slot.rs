@@ -1,10 +1,9 @@
-//! The slots of a mesh in the DHT: where they are, and who can read and write them.
+//! A mesh's slots in the DHT: their keys, encryption and contents.
 //!
-//! A slot is a mutable item (BEP 44): found by a public key, written by whoever has the private
-//! one. Both, and the key of its encryption, are derived from what members know: the mesh and,
-//! where it has one, its password. Others see a key and 992 random bytes. Every day (UTC) all of
-//! them change, so that nobody follows a mesh for longer, or keeps its slots by having written
-//! a number that nobody can exceed.
+//! A slot is a mutable item (BEP 44), addressed by a public key and written with the private key. The key
+//! pair and the encryption key are derived from the mesh key and its password, if any. Outsiders see only a
+//! key and 992 random bytes. All keys rotate daily (UTC), which limits how long an attacker can track a mesh,
+//! or block its slots with a maximal sequence number.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -17,20 +16,20 @@ use peerchannel_security::ResolverSecret;
 use peerchannel_wire::{DhtEntry, DhtSlot, MeshKey, NodeId};
 use zeroize::Zeroizing;
 
-/// Slots of a mesh on one day: they lie in different parts of the DHT, so that whoever holds
-/// one has not the others. Each costs every search some fifty packets.
+/// Number of slots per mesh and day. They lie in different parts of the DHT, so controlling one gives no
+/// control over the others. Each adds about fifty packets to a search.
 const SLOTS: u8 = 3;
 
-/// Bytes of every item: the DHT takes 1000, its own length prefix included (BEP 44).
+/// Size of every item in bytes. The DHT allows 1000, including its length prefix (BEP 44).
 const ITEM_LENGTH: usize = 992;
 
 const NONCE_LENGTH: usize = 24;
 const TAG_LENGTH: usize = 16;
 
-/// What is left for the content.
+/// Bytes available for the plaintext.
 const CONTENT_LENGTH: usize = ITEM_LENGTH - NONCE_LENGTH - TAG_LENGTH;
 
-/// No honest mesh counts that far in a day.
+/// Maximum sequence number. An honest mesh never reaches it within a day.
 const SEQUENCE_MAX: i64 = 1 << 32;
 
 const SECONDS_OF_DAY: u64 = 86_400;
@@ -56,12 +55,12 @@ impl Slot {
         }
     }
 
-    /// What it is found by.
+    /// Returns the public key that addresses the slot.
     pub(super) fn key(&self) -> [u8; 32] {
         self.signer.verifying_key().to_bytes()
     }
 
-    /// The content as an item of the DHT.
+    /// Encrypts and signs the content as a DHT item.
     pub(super) fn seal(&self, content: &DhtSlot, sequence: i64) -> Option<MutableItem> {
         let nonce: [u8; NONCE_LENGTH] = rand::random();
         let sealed = self.cipher.encrypt(&XNonce::from(nonce), &content.encode(CONTENT_LENGTH)[..]).ok()?;
@@ -69,7 +68,7 @@ impl Slot {
         Some(MutableItem::new(self.signer.clone(), &value, sequence, None))
     }
 
-    /// The content of an item that a member wrote; `None` of anything else.
+    /// Decrypts an item. Returns `None` unless a member wrote it.
     pub(super) fn open(&self, item: &MutableItem) -> Option<DhtSlot> {
         let (nonce, sealed) = item.value().split_first_chunk::<NONCE_LENGTH>()?;
         let content = self.cipher.decrypt(&XNonce::from(*nonce), sealed).ok()?;
@@ -77,7 +76,7 @@ impl Slot {
     }
 }
 
-/// All that a member needs to know to compute the slots of its mesh.
+/// Derives the root key from which a mesh's slots are computed.
 pub(super) fn root(mesh: MeshKey, secret: Option<&ResolverSecret>) -> Zeroizing<[u8; 32]> {
     let mut hasher = Hasher::new_derive_key(ROOT);
     hasher.update(mesh.as_bytes());
@@ -87,15 +86,15 @@ pub(super) fn root(mesh: MeshKey, secret: Option<&ResolverSecret>) -> Zeroizing<
     Zeroizing::new(hasher.finalize().into())
 }
 
-/// The slot that a node writes to at `now_s` (seconds since 1970 UTC): another one if so many
-/// are `lost` to strangers.
+/// Returns the slot that a node writes to at `now_s` (seconds since 1970 UTC). `lost` is the number of slots
+/// to skip because an attacker has blocked them.
 pub(super) fn slot_of(root: &[u8; 32], node: &NodeId, now_s: u64, lost: u8) -> Slot {
     let index = node.as_bytes()[0].wrapping_add(lost) % SLOTS;
     Slot::new(root, now_s / SECONDS_OF_DAY, index)
 }
 
-/// The slots to search: today's, and those of the day whose border is nearer, since members
-/// move within half an hour, and clocks are wrong by hours.
+/// Returns the slots to search: today's and those of the nearer adjacent day. Members take up to half an hour
+/// to move to a new day's slots, and clocks can be hours off.
 pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
     let today = now_s / SECONDS_OF_DAY;
     let is_morning = now_s % SECONDS_OF_DAY < SECONDS_OF_DAY / 2;
@@ -104,26 +103,25 @@ pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
     slots.map(|(day, index)| Slot::new(root, day, index)).collect()
 }
 
-/// How a slot lists a node.
+/// The state of a node's entry in a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     Current,
-    /// With other addresses, or due to be written anew.
+    /// Listed with different addresses, or due for a rewrite.
     Outdated,
     /// Never written, lost to a concurrent write, or displaced.
     Missing,
 }
 
-/// After how many minutes a node writes its entry anew. Nodes of the DHT forget what nobody
-/// wrote for two hours (BEP 44): three attempts fit.
+/// Age in minutes at which a node rewrites its entry. DHT nodes expire items after two hours (BEP 44), which
+/// allows three attempts.
 const REWRITE_MIN: u32 = 30;
 
-/// After how many minutes without being written anew an entry counts as that of a node that is
-/// gone: as long as the DHT would keep it.
+/// Age in minutes at which an entry's node is presumed gone. Equal to the DHT's item lifetime.
 pub(super) const FRESH_MIN: u32 = 120;
 
-/// After how many minutes an entry is not passed on any more. Long, so that a node whose clock
-/// is wrong does not remove all others.
+/// Age in minutes at which writers drop an entry. Long, so that a node with a wrong clock does not remove all
+/// others.
 const DROPPED_MIN: u32 = 24 * 60;
 
 pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
@@ -134,18 +132,18 @@ pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
     }
 }
 
-/// The slot with `me` first. Sealing drops the oldest entries if it is full: a writer is known to be
-/// alive, and the others are not.
+/// Returns the slot content with `me` first. If the slot is full, sealing drops the oldest entries, since
+/// only the writer is known to be alive.
 pub(super) fn with_entry(mut others: Vec<DhtEntry>, me: DhtEntry) -> DhtSlot {
     others.retain(|entry| entry.node.node() != me.node.node() && age(entry, me.written_min) < DROPPED_MIN);
     DhtSlot { entries: std::iter::once(me).chain(others).collect() }
 }
 
-/// The versions that count, newest first, of what the replicas returned with their sequence numbers.
+/// Filters the versions that replicas returned, and yields the valid ones, newest first.
 ///
-/// Versions older than the most common one come from replicas that missed a write, and would bring
-/// withdrawn entries back. The highest number alone must not decide: one replica may have kept a
-/// version from before the others expired theirs and the count began again.
+/// Versions older than the most common one come from replicas that missed a write, and would resurrect
+/// withdrawn entries. The highest sequence number alone must not decide, because one replica may have
+/// retained a version from before the others expired theirs and numbering restarted.
 pub(super) fn current(mut versions: Vec<(i64, DhtSlot)>) -> impl Iterator<Item = DhtSlot> {
     versions.sort_by_key(|(sequence, _)| Reverse(*sequence));
     let groups = versions.chunk_by(|one, other| one.0 == other.0);
@@ -153,7 +151,7 @@ pub(super) fn current(mut versions: Vec<(i64, DhtSlot)>) -> impl Iterator<Item =
     versions.into_iter().filter(move |(sequence, _)| *sequence >= common).map(|(_, content)| content)
 }
 
-/// The entries of several versions or slots: the latest of each node, the youngest first.
+/// Merges several versions or slots into the latest entry per node, newest first.
 pub(super) fn merged(versions: impl IntoIterator<Item = DhtSlot>, now_min: u32) -> Vec<DhtEntry> {
     let entries = versions.into_iter().flat_map(|version| version.entries.into_iter().enumerate());
     let mut entries: Vec<(usize, DhtEntry)> = entries.collect();
@@ -165,13 +163,14 @@ pub(super) fn merged(versions: impl IntoIterator<Item = DhtSlot>, now_min: u32) 
     entries.into_iter().map(|(_, entry)| entry).collect()
 }
 
-/// How far an entry's time is from now: a clock that runs ahead makes nobody younger.
+/// Returns the absolute distance in minutes between an entry's timestamp and now, so that a future timestamp
+/// does not count as fresh.
 pub(super) const fn age(entry: &DhtEntry, now_min: u32) -> u32 {
     entry.written_min.abs_diff(now_min)
 }
 
-/// The number of the next version after these; `None` if somebody counted so far that no other
-/// can follow, which is how strangers keep a slot of an open mesh.
+/// Returns the next sequence number, or `None` if it is out of range. An attacker can block a slot of an open
+/// mesh by exhausting the range.
 pub(super) fn next_sequence(latest: Option<i64>) -> Option<i64> {
     let next = latest.unwrap_or(0).checked_add(1)?;
     (1..=SEQUENCE_MAX).contains(&next).then_some(next)
@@ -186,7 +185,7 @@ mod tests {
     const NOW_MIN: u32 = 29_900_000;
     const NOON_S: u64 = 20_000 * SECONDS_OF_DAY + SECONDS_OF_DAY / 2;
 
-    /// An entry of this age in minutes.
+    /// Builds an entry that is `age` minutes old.
     fn entry(node: u8, age: u32) -> DhtEntry {
         let address = ([192, 0, 2, node], 4000).into();
         let node = NodeAddress::new(NodeId::from_bytes([node; 32]), [address]).unwrap();
@@ -204,7 +203,7 @@ mod tests {
         let item = slot.seal(&content, 1).unwrap();
         assert_eq!(item.value().len(), ITEM_LENGTH);
         assert_eq!((slot.open(&item), *item.key()), (Some(content), slot.key()));
-        // Neither the mesh key nor the node id can be seen: here both are ones.
+        // The ciphertext reveals neither the mesh key nor the node id, which are both all ones here.
         assert!(!item.value().windows(8).any(|window| window == [1; 8]));
         let secret = ResolverSecret::from_bytes([7; 32]);
         let closed = root(MeshKey::from_bytes([1; 32]), Some(&secret));
@@ -255,7 +254,7 @@ mod tests {
         let mut moved = entry(1, 1);
         moved.node = NodeAddress::new(me.node.node(), [([192, 0, 2, 99], 1).into()]).unwrap();
         assert_eq!(presence(std::slice::from_ref(&moved), &me), Presence::Outdated);
-        // Who is long gone is not passed on; who may be there with a wrong clock is.
+        // A very old entry is dropped. One that may just have a wrong clock is retained.
         let old = vec![moved, entry(2, FRESH_MIN + 60), entry(3, DROPPED_MIN)];
         assert_eq!(with_entry(old, me.clone()).entries, [me, entry(2, FRESH_MIN + 60)]);
     }

@@ -22,19 +22,18 @@ use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
 use crate::resolver::{Found, ResolverError};
 
-/// Most hosts whose addresses are looked up, and most TXT records read: twice what a node asks
-/// for at a time, since some may be down.
+/// Maximum SRV hosts resolved, and maximum TXT records read. Twice the number that a node requests, since
+/// some may be down.
 const HOSTS_MAX: usize = 32;
 
-/// Longest time an answer is used, whatever its TTL: a slip in a zone should not keep a mesh
-/// from a host that moved for longer.
+/// Upper bound on an answer's TTL, so that a misconfigured zone cannot hide a moved host for longer.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// Some forwarders drop AAAA queries (RFC 4074 section 4.1). After this time the A records are asked
-/// for alone, and this long after their arrival they are used.
+/// Delay before querying A records alone, and again before using them without AAAA records. Some forwarders
+/// drop AAAA queries (RFC 4074 section 4.1).
 const AAAA_WAIT: Duration = Duration::from_millis(750);
 
-/// What a caller gets if it stops waiting now.
+/// The partial result so far, which a caller gets if it stops waiting.
 pub(super) type Progress = Option<Result<Vec<Listed>, ResolverError>>;
 
 pub(super) struct Query {
@@ -44,20 +43,20 @@ pub(super) struct Query {
     servers: Arc<Servers>,
     answer: Mutex<Answer>,
     progress: watch::Sender<Progress>,
-    /// The resolver's answer for later callers.
+    /// The resolver's cached answer, for later callers.
     latest: watch::Sender<Option<Answer>>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     pub(super) listed: Vec<Listed>,
-    /// When its shortest TTL has passed.
+    /// When the shortest TTL among the records expires.
     pub(super) until: Instant,
     /// When it gained a node that no caller has seen.
     pub(super) late: Option<Instant>,
 }
 
-/// A place with its priority: of small numbers first (RFC 2782).
+/// A node with its SRV priority. Lower values are preferred (RFC 2782).
 #[derive(Debug, Clone)]
 pub(super) struct Listed {
     pub(super) priority: u16,
@@ -78,7 +77,7 @@ impl Query {
         Ok(Self { name, what, servers: Arc::new(servers), answer: Mutex::new(answer), progress, latest })
     }
 
-    /// Reports the outcome as its last progress, and stores a complete answer for its TTL.
+    /// Runs the query, reports the final result, and caches a complete answer for its TTL.
     pub(super) async fn run(self) {
         let outcome = match self.name.port() {
             Some(port) => self.find_addresses(port).await,
@@ -103,7 +102,7 @@ impl Query {
         }
     }
 
-    /// Many nodes behind one name: each address is one.
+    /// Resolves the name's A and AAAA records, treating each address as one node.
     async fn find_addresses(&self, port: u16) -> Result<(), NetError> {
         let query = |dns| addresses(dns, self.name.name().to_owned());
         let (ips, until) = self.servers.ask(query, || self.note_denial()).await?;
@@ -112,7 +111,7 @@ impl Query {
         Ok(())
     }
 
-    /// The hosts of SRV records, with their addresses.
+    /// Looks up the SRV records and resolves their hosts.
     async fn find_hosts(&self) -> Result<(), NetError> {
         let query = |dns: TokioResolver| {
             let service = self.name.service();
@@ -146,7 +145,8 @@ impl Query {
                 }
                 Ok((Err(error), host)) => {
                     tracing::debug!(host = %host.target, %error, "a host of an SRV record has no address");
-                    // It may have one at the next question: the TTL of others says nothing of that.
+                    // Do not cache the answer: this host may resolve next time, regardless of the other
+                    // records' TTL.
                     self.add(Instant::now(), []);
                 }
                 Err(error) => drop(without_result("look-up", &error)),
@@ -155,7 +155,7 @@ impl Query {
         Ok(())
     }
 
-    /// The nodes of TXT records.
+    /// Looks up the nodes listed in TXT records.
     async fn find_nodes(&self) -> Result<(), NetError> {
         let query = |dns: TokioResolver| {
             let service = self.name.service();
@@ -172,8 +172,8 @@ impl Query {
         Ok(())
     }
 
-    /// Adds what records say, and reports it in place of an earlier denial. If the caller has left, the
-    /// next one gets it.
+    /// Adds nodes to the answer and reports it, replacing any earlier negative result. If the caller has
+    /// gone, caches the answer for the next one.
     fn add(&self, until: Instant, listed: impl IntoIterator<Item = Listed>) {
         let mut answer = self.answer();
         let before = answer.listed.len();
@@ -218,7 +218,7 @@ impl Listed {
     }
 }
 
-/// The addresses of a host, 16 at most, and until when they hold.
+/// Resolves a host to at most 16 addresses, and returns them with their expiry.
 async fn addresses(dns: TokioResolver, host: String) -> Result<(Vec<IpAddr>, Instant), NetError> {
     let ipv4_alone = async {
         sleep(AAAA_WAIT).await;
@@ -239,13 +239,13 @@ fn data(lookup: &Lookup) -> impl Iterator<Item = &RData> {
     lookup.answers().iter().map(|record| &record.data)
 }
 
-/// The node that the strings of a TXT record name, if they make sense.
+/// Parses the strings of a TXT record. Returns `None` if they do not describe a valid node.
 fn node_of<'a>(strings: impl Iterator<Item = &'a str>) -> Option<Found> {
     let (mut is_ours, mut node, mut addresses) = (false, None, Vec::<SocketAddr>::new());
     for (key, value) in strings.filter_map(|string| string.split_once('=')) {
         match key {
             "v" if value == "1" => is_ours = true,
-            // A record of somebody who must be known by a key that makes no sense is of no use.
+            // An invalid node id makes the whole record unusable.
             "n" => node = Some(value.parse().ok()?),
             "a" => {
                 addresses.extend(value.split(',').filter_map(|text| text.trim().parse::<SocketAddr>().ok()));

@@ -1,7 +1,7 @@
-//! Which name server is asked when, and whose answer counts.
+//! Name server selection and failover.
 //!
-//! With split DNS only one of the system's servers knows a private name. hickory's own pool races
-//! its servers and believes the first NXDOMAIN, so each server gets a resolver of its own here.
+//! With split DNS only one of the system's servers knows a private name. hickory's pool races its servers and
+//! accepts the first NXDOMAIN, so each server gets its own resolver here.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +17,15 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::ended::without_result;
 
-/// How long a server is asked alone. Its answer still counts afterwards, if it comes first.
+/// Delay before the next server is queried too. The earlier server's answer is still used if it arrives
+/// first.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// The least time for one exchange, within which hickory sends the query three times: glibc's default.
+/// Minimum timeout for one exchange, within which hickory sends the query three times. This is glibc's
+/// default.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long one server may take for a name, search list included: two exchanges and some slack.
+/// Timeout for one server to resolve a name, including the search list: two exchanges plus a margin.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The name servers in the order of their configuration.
@@ -31,12 +33,12 @@ pub(super) struct Servers(Vec<Server>);
 
 struct Server {
     resolver: TokioResolver,
-    /// It has used up a head start, and gets no other.
+    /// Whether the server has exceeded its head start once, and so gets no further one.
     is_slow: AtomicBool,
 }
 
 impl Servers {
-    /// The given server, or those that the system has now.
+    /// Creates resolvers for the given server, or else for the system's current name servers.
     pub(super) fn new(only: Option<SocketAddr>) -> Result<Self, NetError> {
         let (mut config, mut options) = match only {
             None => read_system_conf()?,
@@ -60,9 +62,9 @@ impl Servers {
         servers.collect::<Result<_, _>>().map(Self)
     }
 
-    /// The first answer that has records. The next server is asked when the one before has none, fails
-    /// or has had its head start. `denied` is called when one has none and others may still answer.
-    /// Cancel safe.
+    /// Returns the first answer that has records. The next server is queried when the previous one has no
+    /// records, fails or exceeds its head start. `denied` is called on a negative answer while other servers
+    /// may still answer. Cancel safe.
     pub(super) async fn ask<T, F>(
         &self,
         query: impl Fn(TokioResolver) -> F,
@@ -101,7 +103,7 @@ impl Servers {
                     if is_denial(&error) && (asked < self.0.len() || !running.is_empty()) {
                         denied();
                     }
-                    // A denial tells the user more than another server's failure.
+                    // A negative answer is more informative than another server's failure.
                     failure = failure.filter(is_denial).or(Some(error));
                 }
                 Some(Err(error)) => return Err(without_result("look-up", &error).to_string().into()),
@@ -111,7 +113,7 @@ impl Servers {
     }
 }
 
-/// Whether a server said that there are no such records.
+/// Returns whether the error is a negative answer (NXDOMAIN or no records).
 pub(super) fn is_denial(error: &NetError) -> bool {
     error.is_no_records_found() || error.is_nx_domain()
 }

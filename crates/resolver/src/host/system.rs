@@ -12,19 +12,20 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 
-/// A quicker answer is never kept: asking again is cheap, and the host may move.
+/// Minimum lookup time for a late answer to be cached. Faster lookups are cheap to repeat, and the host may
+/// move.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// How long a late answer is used: the longest pause between a node's attempts.
+/// How long a late answer is cached. Equal to the longest interval between a node's resolve attempts.
 pub(crate) const LATE_KEPT: Duration = Duration::from_secs(60);
 
 /// The time and addresses of late answers, by name and port. Only configured names get here.
 type Late = BTreeMap<(String, u16), (Instant, Vec<SocketAddr>)>;
 
-/// Global, like the resolver that it stands in for.
+/// The cache of late answers. Global, like the system resolver.
 static LATE: LazyLock<watch::Sender<Late>> = LazyLock::new(watch::Sender::default);
 
-/// The addresses of a host. If the future is dropped, the lookup continues for the next caller.
+/// Resolves a host. If the future is dropped, the lookup continues for the next caller.
 pub(super) async fn lookup(name: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let host = (name.to_owned(), port);
     let late = async {

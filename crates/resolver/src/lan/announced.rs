@@ -8,9 +8,9 @@ use peerchannel_wire::{RelayAddress, is_dialable};
 /// The addresses of one announcement.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Announced {
-    /// They share one port and become A and AAAA records. Each is sent only on its own network.
+    /// Addresses that share one port and become A and AAAA records. Each is sent only on its own network.
     pub(super) records: Vec<SocketAddr>,
-    /// They go into the TXT record, which is the same on every network.
+    /// Addresses for the TXT record, which is the same on every network.
     pub(super) further: Vec<SocketAddr>,
 }
 

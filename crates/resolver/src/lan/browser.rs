@@ -1,9 +1,8 @@
-//! The bridge from the mDNS thread to tokio: one task keeps the cache up to date, another
-//! repeats our announcements where a network interface came up.
+//! The bridge from the mDNS thread to tokio. One task updates the cache, and another repeats this process's
+//! announcements when a network interface comes up.
 //!
-//! The thread's events come through its own bounded channels (1000 events). If a task falls
-//! behind that far, the daemon ends the subscription; the task then subscribes anew, and the
-//! daemon repeats what it knows.
+//! The thread delivers events through bounded channels (1000 events). If a channel overflows, the daemon ends
+//! the subscription. The task then resubscribes, and the daemon replays its cache.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,17 +20,17 @@ use crate::lan::record::{self, Tag};
 use crate::lan::{SERVICE_TYPE, machine};
 use crate::resolver::{Found, ResolverError};
 
-/// Pause before subscribing anew after a subscription ended.
+/// Delay before resubscribing after a subscription has ended.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Shortest time between two questions of ours: RFC 6762 section 5.2 wants a second, and
-/// answers take at most half of one.
+/// Minimum interval between queries. RFC 6762 section 5.2 requires one second, and answers take at most half
+/// a second.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// What we announce, by mesh and node.
+/// This process's announcements, by mesh and node.
 pub(super) type Announced = BTreeMap<(MeshKey, NodeId), ServiceInfo>;
 
-/// Follows what the local network says.
+/// Tracks the announcements on the local network.
 #[derive(Debug, Default)]
 pub(super) struct Browser {
     shared: Arc<Shared>,
@@ -48,14 +47,15 @@ struct Shared {
 
 #[derive(Debug)]
 struct Tasks {
-    /// When the network was last asked.
+    /// When the last query was sent.
     asked: Instant,
     browsing: AbortHandle,
     watching: AbortHandle,
 }
 
 impl Browser {
-    /// Starts the tasks on the current runtime, also if the runtime they ran on is gone.
+    /// Starts the tasks on the current runtime if they are not running, for example because their runtime has
+    /// shut down.
     pub(super) fn ensure_running(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
         let mut tasks = lock(&self.tasks);
         if tasks.as_ref().is_some_and(|t| !t.browsing.is_finished() && !t.watching.is_finished()) {
@@ -71,8 +71,8 @@ impl Browser {
         Ok(())
     }
 
-    /// Asks the network once more if the last question is old: a cable may have been plugged
-    /// in since, or an answer lost, and the daemon's own questions soon become rare.
+    /// Sends a new query unless the last one is recent. An interface may have come up or an answer been lost,
+    /// and the daemon's own queries back off quickly.
     pub(super) fn ask_again(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
         if let Some(tasks) = &mut *lock(&self.tasks)
             && tasks.asked.elapsed() >= ASK_AGAIN
@@ -84,7 +84,8 @@ impl Browser {
         Ok(())
     }
 
-    /// Called by futures only, so on a runtime; checked, because nothing enforces it.
+    /// Spawns the browsing task. All callers are futures, but nothing enforces a runtime, so its absence is
+    /// an error.
     fn browse(&self, service: &ServiceDaemon) -> Result<AbortHandle, ResolverError> {
         let runtime = tokio::runtime::Handle::try_current()
             .map_err(|_| ResolverError::Machine { reason: "no tokio runtime is running".to_owned() })?;
@@ -92,22 +93,23 @@ impl Browser {
         Ok(runtime.spawn(follow(service.clone(), events, self.shared.clone())).abort_handle())
     }
 
-    /// When the network was last asked.
+    /// Returns when the last query was sent.
     pub(super) fn asked(&self) -> Instant {
         lock(&self.tasks).as_ref().map_or_else(Instant::now, |tasks| tasks.asked)
     }
 
-    /// What we announce: repeated on interfaces that come up. Not to be held over an await.
+    /// Locks this process's announcements, which are repeated on new interfaces. Do not hold the guard across
+    /// an await.
     pub(super) fn announced(&self) -> MutexGuard<'_, Announced> {
         lock(&self.shared.announced)
     }
 
-    /// We are about to announce these addresses.
+    /// Records addresses that this process is about to announce.
     pub(super) fn note_own(&self, addresses: &[std::net::SocketAddr]) {
         lock(&self.shared.own).add(addresses);
     }
 
-    /// The nodes of one mesh that were heard of, without ours.
+    /// Returns the discovered nodes of a mesh, excluding this process's own.
     pub(super) fn others(&self, mesh: MeshKey) -> Vec<Found> {
         let mut found = lock(&self.shared.cache).found(Tag::of(mesh));
         let announced = self.announced();
@@ -115,10 +117,10 @@ impl Browser {
         found
     }
 
-    /// Returns as soon as `condition` holds; it is looked at after each change.
+    /// Waits until `condition` holds, checking it after each cache change.
     pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
         loop {
-            // Enabled before looking, so that no change falls in between.
+            // Register before checking, so that no notification is missed.
             let mut changed = std::pin::pin!(self.shared.changed.notified());
             changed.as_mut().enable();
             if condition() {
@@ -149,7 +151,7 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-/// A poisoned lock guards maps and handles here, which no panic leaves half-changed.
+/// Locks a mutex and ignores poisoning, since no panic leaves these maps and handles inconsistent.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -188,8 +190,8 @@ async fn follow(service: ServiceDaemon, mut events: mdns_sd::Receiver<ServiceEve
     }
 }
 
-/// Repeats our announcements when an address comes up. The daemon does so by itself only for
-/// services that announce every address of the machine; ours announce what they are told.
+/// Repeats this process's announcements when an address comes up. The daemon does that itself only for
+/// services that announce all local addresses, whereas these use an explicit list.
 async fn reannounce(service: ServiceDaemon, shared: Arc<Shared>) {
     loop {
         match service.monitor() {
@@ -198,8 +200,8 @@ async fn reannounce(service: ServiceDaemon, shared: Arc<Shared>) {
                     match event {
                         DaemonEvent::IpAdd(address) => {
                             tracing::debug!(%address, "announcing on a new address");
-                            // Under the lock, so that nothing is announced that was just
-                            // withdrawn; handing an order to the thread does not block.
+                            // Hold the lock, so that a just-withdrawn service is not announced again. Sending
+                            // a command to the thread does not block.
                             for announcement in lock(&shared.announced).values() {
                                 if let Err(error) = service.register(announcement.clone()) {
                                     tracing::debug!(%error, "an announcement could not be repeated");

@@ -1,4 +1,4 @@
-//! Who was heard on the local network, by instance name. Bounded.
+//! A bounded cache of discovered mDNS instances, by name.
 
 use std::hash::RandomState;
 
@@ -7,9 +7,8 @@ use lru::LruCache;
 use crate::lan::record::Tag;
 use crate::resolver::Found;
 
-/// Most instances remembered: a large LAN party four times over. Anyone on the network can
-/// announce names without end; the oldest make room, so that the newcomers of an honest
-/// network are always seen.
+/// Maximum cached instances: four times a large LAN party. Any host can announce unlimited names, so the
+/// oldest are evicted and newcomers are always seen.
 pub(super) const INSTANCES_MAX: usize = 1024;
 
 /// Instances by name, evicted in order of arrival.
@@ -38,12 +37,12 @@ impl Cache {
         self.instances.put(name.to_owned(), (tag, found));
     }
 
-    /// An instance said goodbye or was not heard for its time to live.
+    /// Removes an instance after its goodbye or TTL expiry.
     pub(super) fn remove(&mut self, name: &str) {
         self.instances.pop(name);
     }
 
-    /// The instances of one mesh, ordered by name.
+    /// Returns the instances of one mesh, ordered by name.
     pub(super) fn found(&self, tag: Tag) -> Vec<Found> {
         let mut instances: Vec<_> = self.instances.iter().filter(|(_, (other, _))| *other == tag).collect();
         instances.sort_unstable_by_key(|(name, _)| *name);

@@ -1,11 +1,12 @@
-//! Tells this process's announcements from those of a clone, which have the same instance name.
+//! Distinguishes this process's announcements from those of a clone, which have the same instance name.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::resolver::Found;
 
-/// Addresses remembered. Earlier ones count too, as caches keep them after a network change (a guess).
+/// Maximum addresses retained (a guess). Includes earlier ones, which mDNS caches still hold after a network
+/// change.
 const REMEMBERED_MAX: usize = 1024;
 
 /// The addresses that this process has announced, without their IPv6 scopes.
@@ -21,8 +22,8 @@ impl OwnAddresses {
         self.0.truncate(REMEMBERED_MAX);
     }
 
-    /// The addresses under one of our names that are not ours. They carry no node id, since a node does
-    /// not dial its own.
+    /// Returns the addresses announced under one of this process's names that it did not announce itself. The
+    /// result has no node id, since a node does not dial its own id.
     pub(super) fn foreign(&self, found: &Found) -> Option<Found> {
         let mut addresses = found.addresses.clone();
         addresses.retain(|address| !self.0.contains(&(address.ip(), address.port())));

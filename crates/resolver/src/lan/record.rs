@@ -1,8 +1,8 @@
-//! What an announcement says: a registration as a DNS-SD instance, and back.
+//! Conversion between a registration and a DNS-SD instance.
 //!
-//! `<instance>._peerchannel._udp.local.` with SRV, A and AAAA records for the addresses that
-//! share the first one's port, and a TXT record: `v=1`, `m=` tag of the mesh, `n=` node id,
-//! `a=` further addresses with other ports.
+//! An instance is `<instance>._peerchannel._udp.local.` with SRV, A and AAAA records for the addresses that
+//! share the first one's port, and a TXT record: `v=1`, `m=` mesh tag, `n=` node id, `a=` further addresses
+//! with other ports.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
@@ -19,8 +19,8 @@ const VERSION: &str = "1";
 /// Longest `a=` value: one TXT string has 255 bytes (RFC 6763 section 6.1), key included.
 const ADDRESSES_TEXT_MAX: usize = 250;
 
-/// A mesh as the local network sees it: derived from the mesh key, so that an observer can
-/// match neither a name nor what a directory elsewhere has stored.
+/// A blinded mesh identifier for mDNS. It is derived from the mesh key, so that an observer can correlate it
+/// with neither a mesh name nor a directory's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tag([u8; 16]);
 
@@ -40,7 +40,7 @@ impl Tag {
     }
 }
 
-/// The announcement of a registration.
+/// Builds the DNS-SD instance for a registration.
 pub(super) fn service_of(
     registration: &Registration,
     addresses: &Announced,
@@ -63,12 +63,12 @@ pub(super) fn service_of(
     let mut service =
         ServiceInfo::new(SERVICE_TYPE, &instance, &host, ips.as_slice(), port, properties.as_slice())
             .map_err(|error| ResolverError::BadRequest { reason: format!("mDNS: {error}") })?;
-    // The name is a hash over key and mesh: nobody else has it, so nobody need be asked.
+    // The name is a hash of node id and mesh, and therefore unique, so probing is unnecessary.
     service.set_requires_probe(false);
     Ok(service)
 }
 
-/// A name of its own for each node in each mesh, from which neither can be told.
+/// Derives an instance name that is unique per node and mesh, and reveals neither.
 fn instance_of(registration: &Registration) -> String {
     let mut hasher = blake3::Hasher::new_derive_key("peerchannel/1 lan instance");
     hasher.update(registration.mesh.as_bytes()).update(registration.node.as_bytes());
@@ -90,7 +90,7 @@ fn further_addresses(addresses: &[SocketAddr]) -> String {
     text
 }
 
-/// What somebody on the network announced, if it makes sense.
+/// Parses a received announcement. Returns `None` if it is invalid.
 pub(super) fn parse(service: &ResolvedService) -> Option<(Tag, Found)> {
     if service.get_property_val_str("v") != Some(VERSION) {
         return None;
@@ -112,7 +112,7 @@ pub(super) fn parse(service: &ResolvedService) -> Option<(Tag, Found)> {
     (!addresses.is_empty()).then_some((tag, Found { node: Some(node), addresses }))
 }
 
-/// An address of another host; a link-local one gets the interface it was heard on.
+/// Builds a socket address. A link-local address gets the scope of the interface that received it.
 fn socket_of(ip: &ScopedIp, port: u16) -> SocketAddr {
     match ip {
         ScopedIp::V6(v6) if v6.addr().is_unicast_link_local() => {

@@ -1,5 +1,5 @@
-//! The task that talks to the directory: one request after the other, on a connection that
-//! is opened when needed and closed when idle.
+//! The directory client task. Sends requests sequentially on a connection that is opened on demand and closed
+//! when idle.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,35 +15,35 @@ use crate::resolver::ResolverError;
 use crate::service::connect::{Connector, Directory};
 use crate::service::{REQUEST_TIMEOUT, Setup, worth_registering};
 
-/// A connection nobody asked anything of for this long is closed: keeping it alive costs
-/// packets, opening one again costs one round trip.
+/// Idle time after which the connection is closed. Keep-alives cost packets, whereas reconnecting costs one
+/// round trip.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// How long a reply may take on a connection that was idle before: it may be dead, and there
-/// must be time left for a new one. Longer than an fsync on a busy disk.
+/// Reply timeout on a reused connection, which may be dead. Leaves time to reconnect, and is longer than an
+/// fsync on a busy disk.
 const STALE_REPLY: Duration = Duration::from_secs(2);
 
-/// The same where the directory has other addresses: with the handshake there, a fail-over is
-/// done within 2 s.
+/// Reply timeout on a reused connection if the directory has other addresses. Including the new handshake,
+/// failover completes within 2 s.
 const STALE_REPLY_OF_SEVERAL: Duration = Duration::from_secs(1);
 
-/// How long the first reply on a new connection may take where there are other addresses. The
-/// handshake has just shown that somebody is there, who may wait for a database.
+/// Timeout for the first reply on a new connection if the directory has other addresses. The handshake has
+/// shown that the server is alive, but it may be waiting for a database.
 const FIRST_REPLY_OF_SEVERAL: Duration = Duration::from_secs(3);
 
-/// The number of the question for the settings that begins each connection.
+/// Request number of the settings request that starts each connection.
 const SETTINGS: u64 = 0;
 
-/// One call.
+/// A queued call.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) request: ResolverRequest,
-    /// After this nobody waits for the reply.
+    /// When the caller stops waiting for the reply.
     pub(super) deadline: Instant,
     pub(super) reply: oneshot::Sender<Result<ResolverReply, ResolverError>>,
 }
 
-/// Works until the resolver is gone.
+/// Handles calls until the resolver is dropped.
 pub(super) async fn run(setup: Arc<Setup>, mut jobs: mpsc::Receiver<Job>) {
     let mut client =
         Client { connector: Connector::new(setup.clone()), setup, open: None, next: SETTINGS + 1 };
@@ -53,21 +53,21 @@ pub(super) async fn run(setup: Arc<Setup>, mut jobs: mpsc::Receiver<Job>) {
             Ok(None) => break,
             Err(_) => {
                 client.close(CloseReason::Unused);
-                // Without a connection there is nothing to close: wait for work alone.
+                // With no connection to close, wait for the next job without a timeout.
                 match jobs.recv().await {
                     Some(job) => job,
                     None => break,
                 }
             }
         };
-        // A caller who no longer waits costs nothing more.
+        // Skip calls that were cancelled.
         if job.reply.is_closed() {
             continue;
         }
         let answer = timeout_at(job.deadline, client.ask(job.request)).await;
         match answer {
             Ok(answer) => drop(job.reply.send(answer)),
-            // The caller has its time-out already. What state the stream is in, nobody knows.
+            // The caller has already timed out, and the stream's state is unknown.
             Err(_) => client.close(CloseReason::DeadlinePassed),
         }
     }
@@ -87,18 +87,18 @@ struct Open {
     stream: ControlStream,
 }
 
-/// Why there is no reply on this connection.
+/// Why a request got no reply on a connection.
 enum Failed {
-    /// The connection is over or silent: another one may do.
+    /// The connection closed or timed out. Another connection may succeed.
     Lost(String),
-    /// The request or the other side is at fault: trying again would not help.
+    /// The request is invalid or the server misbehaved. Retrying would not help.
     Final(ResolverError),
 }
 
 impl Client {
-    /// Asks on the open connection, and once more on a new one if that was lost. An address that
-    /// takes the question and fails, or says that it cannot do it at the moment, is passed over
-    /// once for another one. All requests may be repeated without harm.
+    /// Sends a request on the open connection, and retries on a new one if it was lost. If an address fails
+    /// after accepting the request, or is unavailable, fails over to another address once. All requests are
+    /// idempotent.
     async fn ask(&mut self, request: ResolverRequest) -> Result<ResolverReply, ResolverError> {
         let mut failed = None;
         if self.open.is_some() {
@@ -115,8 +115,7 @@ impl Client {
                 }
                 Err(_) => tracing::debug!("the directory's connection is silent"),
             }
-            // Its connection was idle since the last request, and may have ended by whatever is
-            // between: no reason to think worse of the directory.
+            // The connection was idle and a middlebox may have dropped it, so do not penalize the address.
             self.drop_connection(CloseReason::DeadlinePassed);
         }
         loop {
@@ -137,12 +136,12 @@ impl Client {
                     continue;
                 }
             }
-            // What a directory said tells more than that another one said nothing.
+            // An earlier reply is more informative than a later connection failure.
             return reply.or_else(|error| failed.unwrap_or(Err(error)));
         }
     }
 
-    /// Asks on a new connection, which stays open if it is good for more.
+    /// Sends a request on a new connection, which stays open unless it fails.
     async fn ask_anew(
         &mut self,
         directory: Directory,
@@ -163,7 +162,7 @@ impl Client {
             unreachable(reason)
         })?;
         self.open = Some(Open { directory, stream });
-        // The last one has all the time that the caller has.
+        // The last attempt gets all of the caller's remaining time.
         let patience = if is_last { REQUEST_TIMEOUT } else { FIRST_REPLY_OF_SEVERAL };
         let proved_and_asked = async {
             self.prove_name().await?;
@@ -187,8 +186,8 @@ impl Client {
         })
     }
 
-    /// Where the directory is known by its name, has it show the certificate for it. Nothing else is
-    /// asked before.
+    /// Verifies the certificate of a directory that is identified by name. Runs before any other request is
+    /// sent.
     async fn prove_name(&mut self) -> Result<(), Failed> {
         let Some(Open { directory, stream }) = &mut self.open else { return Ok(()) };
         let Some(expected) = directory.name.take() else { return Ok(()) };
@@ -227,7 +226,7 @@ impl Client {
         Ok(())
     }
 
-    /// One request and its reply on the open connection.
+    /// Sends one request on the open connection and awaits its reply.
     async fn exchange(&mut self, request: &ResolverRequest) -> Result<ResolverReply, Failed> {
         let Some(Open { directory, stream }) = &mut self.open else {
             return Err(Failed::Lost("not connected".to_owned()));
@@ -259,8 +258,7 @@ impl Client {
         }
     }
 
-    /// Closes the connection, if there is one; with another reason than `Unused`, other
-    /// addresses are preferred next time.
+    /// Closes the connection, if any. Unless the reason is `Unused`, other addresses are preferred next time.
     fn close(&mut self, reason: CloseReason) {
         if let Some(address) = self.drop_connection(reason)
             && reason != CloseReason::Unused
@@ -269,7 +267,7 @@ impl Client {
         }
     }
 
-    /// Closes the connection, if there is one, whose address this returns.
+    /// Closes the connection, if any, and returns its address.
     fn drop_connection(&mut self, reason: CloseReason) -> Option<SocketAddr> {
         let open = self.open.take()?;
         open.directory.connection.close(reason);
@@ -277,12 +275,12 @@ impl Client {
     }
 }
 
-/// Whether another address of the directory would say the same.
+/// Returns whether a reply is final, that is, another address of the directory would give the same one.
 const fn is_settled(reply: &ResolverReply) -> bool {
     !matches!(reply, ResolverReply::Refused(ResolverRefusal { kind: ResolverRefusalKind::Unavailable, .. }))
 }
 
-/// Whether a reply is of the kind that a request asks for.
+/// Returns whether the reply's type matches the request.
 const fn answers(request: &ResolverRequest, reply: &ResolverReply) -> bool {
     match request {
         _ if matches!(reply, ResolverReply::Refused(_)) => true,
@@ -296,7 +294,7 @@ const fn answers(request: &ResolverRequest, reply: &ResolverReply) -> bool {
     }
 }
 
-/// The request with the addresses that mean something where this directory is.
+/// Returns the request with only the addresses that are usable from this directory's network.
 fn prepared(request: &ResolverRequest, directory: &Directory) -> Result<ResolverRequest, Failed> {
     let mut request = request.clone();
     if let ResolverRequest::Register { addresses, .. } | ResolverRequest::Update { addresses, .. } =

@@ -1,4 +1,4 @@
-//! Reaching one of a directory's addresses.
+//! Connection setup and failover across a directory's addresses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,26 +16,25 @@ use crate::resolver::ResolverError;
 use crate::service::Setup;
 use crate::uri::{DirectoryProof, ServiceAddress};
 
-/// Head start of each address over the next: two tries fit well into the 2 s after which a
-/// fail-over should be done, and a directory on the same continent answers in half of it.
+/// Delay between dials to successive addresses. Two attempts fit well within the 2 s failover target, and a
+/// directory on the same continent answers in half this delay.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Head start of all others over the address whose directory answered and then failed. One
-/// that accepts connections and hangs would else win every race against one farther away and
-/// make every call fail. A handshake around the world fits, even if a packet of it is lost,
-/// which costs a second (RFC 9002 section 6.2.2); and of the 5 s of a call enough is left for
-/// this address, should it be the only one that works.
+/// Delay before dialing an address whose directory accepted a connection and then failed. Otherwise a nearby
+/// hung directory would win every race against a distant one and fail every call. Allows for a handshake
+/// around the world with one lost packet, which costs a second (RFC 9002 section 6.2.2), and leaves enough of
+/// a call's 5 s in case only this address works.
 const HEAD_START_OVER_BAD: Duration = Duration::from_secs(3);
 
-/// How long other host names are waited for once there is an address to dial. A later answer serves
-/// the next attempt.
+/// How long to wait for the remaining host name lookups once one address is known. A later answer serves the
+/// next attempt.
 const LOOKUP_LINGER: Duration = Duration::from_secs(2);
 
-/// How often a directory that says it is busy is dialed in one attempt. One network may have
-/// half of its handshakes at a time, so a crowd that starts together is served in turns.
+/// Maximum dials per attempt to a directory that reports being busy. One network may use only half of its
+/// handshake slots, so nodes that start together are served in turns.
 const BUSY_DIALS_MAX: u32 = 8;
 
-/// Pause before the next of them, in ms, drawn anew each time so that a crowd spreads.
+/// Range of the random delay between dials to a busy directory, in ms. The jitter spreads out clients.
 const BUSY_PAUSE_MS: std::ops::Range<u64> = 50..250;
 
 /// Most addresses dialed for one connection; several hosts with several addresses each.
@@ -44,35 +43,35 @@ const CANDIDATES_MAX: usize = HOST_ADDRESSES_MAX;
 /// Most hosts that are tried over a WebSocket, all at once.
 const WEBSOCKETS_MAX: usize = 4;
 
-/// Pause after a failure in which calls fail at once instead of dialing again: doubled with
-/// each failure from the first to the second. Short, since callers have pauses of their own,
-/// and a directory that comes back should be found.
+/// Initial and maximum exponential backoff after a failure, during which calls fail immediately without
+/// dialing. Short, since callers have their own backoff and a recovered directory should be found quickly.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
-/// A directory that is connected.
+/// A connection to a directory.
 pub(super) struct Directory {
     pub(super) connection: Connection,
-    /// Where it was dialed.
+    /// The dialed address.
     pub(super) address: SocketAddr,
-    /// It, for people.
+    /// A description for error messages.
     pub(super) what: String,
-    /// The name that it has yet to prove.
+    /// The name that the directory has yet to prove.
     pub(super) name: Option<MemberName>,
-    /// What carries the connection where UDP is blocked.
+    /// The WebSocket that carries the connection if UDP is blocked.
     _websocket: Option<WebSocketLink>,
 }
 
-/// Dials, with the address that worked last first.
+/// Dials a directory, starting with the last working address.
 pub(super) struct Connector {
     setup: Arc<Setup>,
     endpoint: Option<Endpoint>,
     last_good: Option<SocketAddr>,
-    /// Answered, then failed: tried last, the latest at the very end. At most [`CANDIDATES_MAX`].
+    /// Addresses that connected and then failed, oldest first. They are dialed last, in this order. At most
+    /// [`CANDIDATES_MAX`].
     bad: Vec<SocketAddr>,
-    /// How many addresses there were to dial last.
+    /// Number of candidate addresses in the last attempt.
     places: usize,
     failures: u32,
-    /// Until when not to dial, and the failure to report meanwhile.
+    /// The end of the current backoff, and the error to return until then.
     pause: Option<(Instant, ResolverError)>,
 }
 
@@ -91,7 +90,7 @@ impl Candidate {
         Directory { connection, address: self.address, what: self.what, name, _websocket: websocket }
     }
 
-    /// The only node that may answer, if it is known.
+    /// Returns the expected node id, if known.
     const fn node(&self) -> Option<NodeId> {
         match &self.proof {
             Some(DirectoryProof::Key(node)) => Some(*node),
@@ -129,18 +128,17 @@ impl Connector {
         }
     }
 
-    /// Whether the directory has other addresses than the one that is connected: several were
-    /// named, or its name stands for several.
+    /// Returns whether the directory has several addresses, either configured or resolved from its name.
     pub(super) const fn has_several(&self) -> bool {
         self.places > 1
     }
 
-    /// The directory at this address answered a request: what it did before is forgotten.
+    /// Clears an address's failure record after it has answered a request.
     pub(super) fn trust(&mut self, address: SocketAddr) {
         self.bad.retain(|bad| *bad != address);
     }
 
-    /// The directory at this address took a connection and then failed.
+    /// Records that an address accepted a connection and then failed.
     pub(super) fn distrust(&mut self, address: SocketAddr) {
         self.last_good = self.last_good.filter(|good| *good != address);
         self.bad.retain(|bad| *bad != address);
@@ -150,14 +148,13 @@ impl Connector {
         self.bad.push(address);
     }
 
-    /// Dials the addresses one after the other, each with a head start; the first that
-    /// answers wins and the others are dropped with the set.
+    /// Dials the addresses with staggered starts. The first connection wins, and the other dials are aborted.
     async fn race(&mut self, endpoint: &Endpoint) -> Result<Directory, ResolverError> {
         let candidates = self.candidates().await?;
         self.places = candidates.len();
         let mut candidates = candidates.into_iter().peekable();
         let started = Instant::now();
-        // Each due when the one before has had its head start, or when all before have failed.
+        // The next dial starts after the previous one's head start, or once all earlier dials have failed.
         let mut due = started;
         let mut dials = JoinSet::new();
         let mut worst: Option<ResolverError> = None;
@@ -197,7 +194,7 @@ impl Connector {
         Err(worst.unwrap_or(ResolverError::BadRequest { reason: "no directory address is given".to_owned() }))
     }
 
-    /// Looks up the hosts and orders what comes out; fails only if nothing does.
+    /// Resolves the hosts and sorts the addresses by preference. Fails only if none resolves.
     async fn candidates(&self) -> Result<Vec<Candidate>, ResolverError> {
         let mut lookups = JoinSet::new();
         for (index, service) in self.setup.addresses.iter().cloned().enumerate() {
@@ -232,7 +229,7 @@ impl Connector {
                 deadline.get_or_insert_with(|| Instant::now() + LOOKUP_LINGER);
             }
         }
-        // As they were written, but what worked last first and what failed last at the end.
+        // Configured order, but with the last working address first and the most recently failed one last.
         found.sort_by_key(|(index, candidate)| {
             let failed = self.bad.iter().position(|bad| *bad == candidate.address);
             (failed, Some(candidate.address) != self.last_good, *index)
@@ -245,14 +242,14 @@ impl Connector {
         }
     }
 
-    /// One UDP port for all connections, taken at the first.
+    /// Returns the endpoint shared by all connections, binding it on first use.
     fn endpoint(&mut self) -> Result<Endpoint, ResolverError> {
         if let Some(endpoint) = &self.endpoint {
             return Ok(endpoint.clone());
         }
         let mut config = EndpointConfig::default();
         config.alpn = RESOLVER_ALPN.to_vec();
-        // Nobody dials us here.
+        // This endpoint expects no incoming connections.
         config.handshakes_max = 1;
         config.control_streams_max = 1;
         config.data_lanes_max = 2;
@@ -265,7 +262,8 @@ impl Connector {
     }
 }
 
-/// Dials the hosts over WebSockets. They are not looked up here, since a proxy may be the only one that can.
+/// Dials the hosts over WebSockets. Names are not resolved here, since only a proxy may be able to resolve
+/// them.
 async fn race_websockets(endpoint: &Endpoint, services: &[ServiceAddress]) -> Option<Directory> {
     let mut dials = JoinSet::new();
     let remote = services.iter().filter(|service| !service.host.is_loopback());
@@ -305,8 +303,8 @@ fn blame(error: ConnectError, candidate: Candidate) -> ResolverError {
     }
 }
 
-/// Dials one address, again after a moment where the directory is busy. The caller's time
-/// limit bounds it; other addresses are dialed meanwhile.
+/// Dials one address, retrying after a short delay while the directory is busy. The caller's timeout bounds
+/// it, and other addresses are dialed concurrently.
 async fn dial(endpoint: &Endpoint, candidate: &Candidate) -> Result<Connection, ConnectError> {
     for _ in 1..BUSY_DIALS_MAX {
         match endpoint.connect(candidate.address, candidate.node()).await {
@@ -358,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_runtime_that_ends_during_a_connect_is_no_fault() {
-        // Ends during the look-up, the first thing that waits.
+        // The runtime shuts down during the name lookup, which is the first await.
         let mut connector = connector(&["127.0.0.1:1", "127.0.0.1:2"]);
         let (ended, errors) = outlive_the_runtime(connector.connect());
         assert!(matches!(ended, Err(ResolverError::Machine { .. })));

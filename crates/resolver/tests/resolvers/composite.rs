@@ -1,4 +1,4 @@
-//! Several resolvers as one, where one of them hangs.
+//! Tests of a composite resolver with a hung inner resolver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use peerchannel_resolver::{BoxFuture, CompositeResolver, Found, MeshKey, Resolver, ResolverError};
 use tokio::time::Instant;
 
-/// Knows somebody when it is asked for the third time.
+/// A resolver that finds a node only from the third call on.
 #[derive(Debug, Default)]
 struct Late(AtomicUsize);
 
@@ -44,7 +44,7 @@ async fn one_that_hangs_does_not_keep_another_from_being_asked_again() {
     assert_eq!(both.resolve(MeshKey::from_bytes([1; 32]), 9).await.unwrap().len(), 1);
     assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
 
-    // Alone it is asked once: the caller decides when to ask again.
+    // A single resolver is queried once, and retries are left to the caller.
     let late = Arc::new(Late::default());
     let alone = CompositeResolver::new([late.clone() as Arc<dyn Resolver>]);
     assert_eq!(alone.resolve(MeshKey::from_bytes([1; 32]), 9).await, Ok(vec![]));

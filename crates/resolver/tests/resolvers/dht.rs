@@ -14,15 +14,15 @@ use peerchannel_security::ResolverSecret;
 
 const MESH: MeshKey = MeshKey::from_bytes([1; 32]);
 
-/// Nodes of the DHT.
+/// Number of DHT nodes.
 const SIZE: usize = 20;
 
-/// A search that never ends is a failure.
+/// Timeout after which a search counts as hung.
 const HANG: Duration = Duration::from_secs(60);
 
 fn dht() -> (Testnet, Vec<HostPort>) {
     let testnet = Testnet::builder(SIZE).bind_address(Ipv4Addr::LOCALHOST).build().unwrap();
-    // Two of them are known to newcomers.
+    // Two of the nodes serve as bootstrap nodes.
     let entrances = testnet.bootstrap[..2].iter().map(|node| node.parse().unwrap()).collect();
     (testnet, entrances)
 }
@@ -40,7 +40,7 @@ fn found(node: u8) -> Found {
     Found { node: Some(NodeId::from_bytes([node; 32])), addresses: vec![at(node)] }
 }
 
-/// Waits until exactly these are found.
+/// Waits until exactly the `expected` nodes are found.
 async fn wait_found(resolver: &DhtResolver, expected: &[Found]) {
     let started = Instant::now();
     loop {
@@ -59,7 +59,7 @@ async fn who_registered_is_found_until_it_leaves() {
     let resolvers: Vec<DhtResolver> = (0..4).map(|_| DhtResolver::new(entrances.clone())).collect();
     assert_eq!(resolvers[0].resolve(MESH, 16).await, Ok(vec![]), "an empty mesh is no error");
 
-    // At the same time, and two of them into the same slot.
+    // Register concurrently. Two of the nodes share a slot.
     let registrations = [1, 2, 4].map(registration);
     let (one, two, four) = tokio::join!(
         resolvers[1].register(&registrations[0]),
@@ -69,7 +69,7 @@ async fn who_registered_is_found_until_it_leaves() {
     for lease in [one, two, four] {
         assert!(lease.unwrap().lifetime.is_some());
     }
-    // What one of them overwrote is there again after the first refresh.
+    // The first refresh restores entries lost to concurrent writes.
     for (resolver, registration) in resolvers[1..].iter().zip(&registrations) {
         let _ = resolver.refresh(registration).await.unwrap();
     }
@@ -79,7 +79,7 @@ async fn who_registered_is_found_until_it_leaves() {
 
     resolvers[2].unregister(&registrations[1]).await.unwrap();
     wait_found(&resolvers[0], &[found(1), found(4)]).await;
-    // Another mesh is another place.
+    // Another mesh uses different slots.
     assert_eq!(resolvers[0].resolve(MeshKey::from_bytes([2; 32]), 16).await, Ok(vec![]));
 }
 

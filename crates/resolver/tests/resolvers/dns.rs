@@ -1,4 +1,4 @@
-//! The DNS resolver against a name server on loopback, as odd as those of the world.
+//! Tests of the DNS resolver against a loopback name server with realistic quirks.
 
 #[cfg(target_os = "linux")]
 mod dnsmasq;
@@ -11,10 +11,10 @@ use peerchannel_resolver::{DnsResolver, Found, MeshKey, NodeId, Resolver, Resolv
 
 const MESH: MeshKey = MeshKey::from_bytes([1; 32]);
 
-/// Where the records of `mesh.test` are.
+/// Owner name of the SRV and TXT records of `mesh.test`.
 const SERVICE: &str = "_peerchannel._udp.mesh.test.";
 
-/// Longer than any TTL that is meant to last here.
+/// A TTL that never expires during a test.
 const LONG: u32 = 3600;
 
 fn resolver(server: &DnsServer, name: &str) -> DnsResolver {
@@ -52,7 +52,7 @@ async fn srv_and_txt_records_name_nodes() {
         of(Some(NodeId::from_bytes([2; 32])), &[at(4, 4004)]),
     ];
     assert_eq!(resolve(&resolver(&server, "mesh.test")).await.unwrap(), expected);
-    // A service under a name of its own.
+    // The service name can also be given explicitly.
     assert_eq!(resolve(&resolver(&server, "_peerchannel._udp.mesh.test")).await.unwrap(), expected);
 }
 
@@ -94,7 +94,7 @@ async fn a_name_that_does_not_exist_is_named_and_asked_for_again() {
     assert!(matches!(error, ResolverError::Unreachable { .. }), "{error}");
     let said = error.to_string();
     assert!(said.contains("_peerchannel._udp.mesh.test has no SRV and no TXT records"), "{said}");
-    // It exists, but has records of other kinds alone.
+    // The name exists, but has only other record types.
     server.serve([a(SERVICE, LONG, 1)]);
     assert_eq!(resolve(&resolver).await.unwrap_err(), error);
     server.serve([txt(SERVICE, LONG, &["v=1", "a=127.0.0.4:4004"])]);
@@ -131,7 +131,7 @@ async fn a_server_that_does_not_answer_is_asked_again() {
 #[tokio::test]
 async fn absurd_answers_are_bounded_and_what_makes_sense_in_them_is_used() {
     let server = DnsServer::start();
-    // Refused for good, a port that is none, a host that is nobody, a loop.
+    // Invalid SRV records: a root target, port zero, and a target that loops back to the service name.
     let mut zone = vec![
         srv(SERVICE, 0, 0, 4000, "."),
         srv(SERVICE, 0, 0, 0, "one.mesh.test."),

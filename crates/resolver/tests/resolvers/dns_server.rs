@@ -1,6 +1,6 @@
-//! A small authoritative name server on loopback, as odd as a test wants it.
+//! A small, configurable authoritative name server on loopback.
 //!
-//! Also part of the tests of the command, which include this file.
+//! The CLI tests also include this file.
 
 // Each test binary uses a part of this.
 #![allow(dead_code)]
@@ -16,10 +16,10 @@ use hickory_proto::op::{Message, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{A, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record};
 
-/// Longest answer in one datagram: what clients ask for (RFC 9715). Longer ones go by TCP.
+/// Maximum UDP response size, as clients request it (RFC 9715). Longer responses use TCP.
 const DATAGRAM_MAX: usize = 1232;
 
-/// How often the threads look whether the test is over.
+/// Interval at which the threads check whether the test has ended.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A name server whose zone may change while it runs.
@@ -40,7 +40,7 @@ struct State {
 impl DnsServer {
     /// Serves an empty zone: no name exists.
     pub(crate) fn start() -> Self {
-        // The port must be free for both; rarely it is not.
+        // Retry in the rare case that the port is free for UDP but not for TCP.
         let (socket, listener) = std::iter::repeat_with(|| {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
             let listener = TcpListener::bind(socket.local_addr().unwrap()).ok()?;
@@ -63,12 +63,12 @@ impl DnsServer {
         *self.state.zone.lock().unwrap() = zone.into_iter().collect();
     }
 
-    /// Answers nothing from here on, or again.
+    /// Sets whether the server ignores all queries.
     pub(crate) fn set_silent(&self, silent: bool) {
         self.state.silent.store(silent, Ordering::Relaxed);
     }
 
-    /// What it was asked since the last call, as `NAME TYPE`.
+    /// Returns the queries received since the last call, as `NAME TYPE`.
     pub(crate) fn take_questions(&self) -> Vec<String> {
         std::mem::take(&mut self.state.questions.lock().unwrap())
     }
@@ -107,7 +107,7 @@ impl State {
             };
             client.set_nonblocking(false).unwrap();
             client.set_read_timeout(Some(PAUSE)).unwrap();
-            // Each message has its length before it.
+            // Messages are length-prefixed.
             let mut length = [0; 2];
             while client.read_exact(&mut length).is_ok() {
                 let mut question = vec![0; usize::from(u16::from_be_bytes(length))];
@@ -146,17 +146,17 @@ fn name(text: &str) -> Name {
     Name::from_ascii(text).unwrap()
 }
 
-/// "The service `owner` is at `target`:`port`."
+/// Builds an SRV record that points `owner` to `target` and `port`.
 pub(crate) fn srv(owner: &str, ttl: u32, priority: u16, port: u16, target: &str) -> Record {
     Record::from_rdata(name(owner), ttl, RData::SRV(SRV::new(priority, 0, port, name(target))))
 }
 
-/// "`owner` has the address 127.0.0.`last`."
+/// Builds an A record for 127.0.0.`last`.
 pub(crate) fn a(owner: &str, ttl: u32, last: u8) -> Record {
     Record::from_rdata(name(owner), ttl, RData::A(A::new(127, 0, 0, last)))
 }
 
-/// "About `owner`: these strings."
+/// Builds a TXT record with these strings.
 pub(crate) fn txt(owner: &str, ttl: u32, strings: &[&str]) -> Record {
     let strings = TXT::try_new(strings.iter().map(|string| string.as_bytes())).unwrap();
     Record::from_rdata(name(owner), ttl, RData::TXT(strings))

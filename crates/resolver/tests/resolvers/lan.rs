@@ -18,8 +18,8 @@ fn on(interface: &str) -> LanResolver {
     LanResolver::new(options)
 }
 
-/// Five times what finding each other may take: mDNS asks at once and again after one, two,
-/// four seconds (RFC 6762 section 5.2).
+/// Test timeout: five times the expected discovery time. mDNS queries immediately, and again after one, two
+/// and four seconds (RFC 6762 section 5.2).
 const HANG: Duration = Duration::from_secs(50);
 
 /// Resolves until the condition holds.
@@ -40,7 +40,7 @@ async fn resolve_until(
     }
 }
 
-/// Says that a test cannot run here, also to `cargo xtask test`.
+/// Reports a skipped test on stdout and to `cargo xtask test`.
 fn skip(test: &str, reason: &str) {
     println!("SKIPPED {test}: {reason}");
     let Some(file) = std::env::var_os("PEERCHANNEL_SKIPS") else { return };
@@ -96,7 +96,7 @@ mod two_hosts {
 
     use super::*;
 
-    /// What the child process plays, set by the parent test.
+    /// Environment variable that sets the child process's role.
     const ROLE: &str = "PEERCHANNEL_LAN_TEST_ROLE";
 
     struct Namespaces {
@@ -104,7 +104,7 @@ mod two_hosts {
     }
 
     impl Namespaces {
-        /// `Err` says why this machine cannot.
+        /// Creates the namespaces. The error explains why this machine does not support them.
         fn create() -> Result<Self, String> {
             let unique = std::process::id();
             let this = Self { names: [format!("pcl{unique}a"), format!("pcl{unique}b")] };
@@ -174,11 +174,11 @@ mod two_hosts {
         announced.push(SocketAddr::from(([127, 0, 0, 1], 4000)));
         let _ = lan.register(&registration(me, &announced)).await.unwrap();
         let start = Instant::now();
-        // Both families; and loopback stays on its host.
+        // Expect both address families, but not the other host's loopback address.
         let wanted = Found { node: Some(NodeId::from_bytes([other; 32])), addresses: addresses(other) };
         resolve_until(&lan, |found| found.contains(&wanted)).await.unwrap();
         println!("found after {:?}", start.elapsed());
-        // Stay until the parent saw both, so that the other is answered too.
+        // Keep answering the other child's queries until the parent has seen both results.
         let _ = std::io::stdin().read_line(&mut String::new());
     }
 

@@ -19,7 +19,7 @@ use super::{MESH, at, found, registration};
 /// The interpreter that sees the distribution's `python3-libtorrent`.
 const PYTHON: &str = "/usr/bin/python3";
 
-/// Says that the current test is skipped, also to `cargo xtask test`.
+/// Reports the current test as skipped, on stdout and to `cargo xtask test`.
 fn skip(reason: &str) {
     let line = format!("{}: {reason}\n", std::thread::current().name().unwrap());
     print!("SKIPPED {line}");
@@ -35,7 +35,7 @@ struct Swarm {
 }
 
 impl Swarm {
-    /// `None` if the test is skipped.
+    /// Starts the nodes. Returns `None` if the test is skipped.
     fn start() -> Option<Self> {
         let probe = Command::new(PYTHON).args(["-c", "import libtorrent"]).output();
         if !probe.is_ok_and(|probe| probe.status.success()) {
@@ -55,7 +55,7 @@ impl Swarm {
         let output = BufReader::new(process.stdout.take().unwrap());
         let mut swarm = Self { process, output, nodes: Vec::new() };
         swarm.nodes = swarm.line().split_whitespace().map(|node| node.parse().unwrap()).collect();
-        // Without any, a resolver would enter the public DHT.
+        // Without bootstrap nodes, a resolver would join the public DHT.
         assert_eq!(swarm.nodes.len(), 16);
         swarm
     }
@@ -66,14 +66,14 @@ impl Swarm {
         line
     }
 
-    /// Exactly these nodes stop answering.
+    /// Makes exactly these nodes stop answering.
     fn silence(&mut self, nodes: impl IntoIterator<Item = usize>) {
         let nodes: Vec<String> = nodes.into_iter().map(|node| node.to_string()).collect();
         writeln!(self.process.stdin.as_ref().unwrap(), "{}", nodes.join(" ")).unwrap();
         assert_eq!(self.line(), "ok\n");
     }
 
-    /// A client that knows every node, so that each of them is a replica.
+    /// Creates a client that bootstraps from every node, so that all of them become replicas.
     fn client(&self) -> DhtResolver {
         DhtResolver::new(self.nodes.clone())
     }

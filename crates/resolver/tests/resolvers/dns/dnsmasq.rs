@@ -34,7 +34,7 @@ exec "$@""#;
 const PRIVATE: &[&str] =
     &["--srv-host=_peerchannel._udp.mesh.test,one.mesh.test,4000", "--host-record=one.mesh.test,127.0.0.11"];
 
-/// Says that the current test is skipped, also to `cargo xtask test`.
+/// Reports the current test as skipped, on stdout and to `cargo xtask test`.
 fn skip(reason: &str) {
     let line = format!("{}: {reason}\n", std::thread::current().name().unwrap());
     print!("SKIPPED {line}");
@@ -43,7 +43,7 @@ fn skip(reason: &str) {
     std::io::Write::write_all(&mut file, line.as_bytes()).unwrap();
 }
 
-/// Runs the calling test again inside the namespaces, and `test` there.
+/// Re-executes the calling test inside the namespaces, and runs `test` there.
 fn isolate(test: impl Future<Output = ()>) {
     if std::env::var_os(INSIDE).is_some() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -69,8 +69,8 @@ fn isolate(test: impl Future<Output = ()>) {
 struct Server(Child);
 
 impl Server {
-    /// The system's name server number `index`. `delay` tells by the type of a query how many
-    /// milliseconds it takes, or that it is dropped.
+    /// Starts the system's name server number `index`. `delay` maps a query type to its delay in
+    /// milliseconds, or to `None` to drop the query.
     fn start(index: u8, records: &[&str], delay: fn(RecordType) -> Option<u64>) -> Self {
         let upstream = at(1, 5300 + u16::from(index));
         let server = Command::new(DNSMASQ)
@@ -115,7 +115,7 @@ fn proxy(socket: &Arc<UdpSocket>, upstream: SocketAddr, delay: fn(RecordType) ->
     }
 }
 
-/// A resolver under the time limit that a node gives it.
+/// Wraps a resolver in the timeout that a node applies.
 fn limited(resolver: impl Resolver + 'static) -> CompositeResolver {
     CompositeResolver::new([Arc::new(resolver) as Arc<dyn Resolver>])
 }
@@ -128,7 +128,7 @@ fn fixed(host: &str) -> CompositeResolver {
     limited(StaticResolver::new([host.parse().unwrap()]))
 }
 
-/// The private host is found within this many lookups.
+/// Asserts that the private host is found within `lookups` attempts.
 async fn check(resolver: CompositeResolver, lookups: usize) {
     let mut found = resolver.resolve(MESH, 16).await;
     for _ in 1..lookups {
