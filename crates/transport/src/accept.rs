@@ -1,5 +1,5 @@
-//! The task that accepts: handshakes side by side, bounded, addresses proved under load, half of the
-//! room left to other networks, and none of these with more than its share of the processor.
+//! The accept task. It runs a bounded number of concurrent handshakes, requires address validation under
+//! load, and limits each network's share of handshake slots and CPU time.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,19 +14,18 @@ use crate::connection::Connection;
 use crate::endpoint::EndpointShared;
 use crate::quic;
 
-/// Handshakes that one network may have at once and then in each second, about an eighth of a core
-/// (measured: 0.4 ms each). A guess: a building whose machines start together is through in a moment.
+/// Per-network handshake rate limit: burst size and rate per second. The rate costs about an eighth of a core
+/// (measured: 0.4 ms each). A guess: a building whose machines start together connects in a moment.
 const BURST: u32 = 512;
 const PER_SECOND: u32 = 256;
 
-/// Accepts until the endpoint closes. At most `handshakes_max` handshakes and connections
-/// that wait to be accepted are in progress.
+/// Accepts connections until the endpoint closes. At most `handshakes_max` are handshaking or waiting to be
+/// accepted.
 pub(crate) async fn run(endpoint: Arc<EndpointShared>, ready: mpsc::Sender<Connection>) {
     let mut handshakes = JoinSet::new();
     let handshakes_max = endpoint.config.handshakes_max;
-    // Handshakes that stall hold their place until the time-out. One network gets half of the
-    // places, so that it cannot lock the others out, and half of that by addresses that may
-    // not be its own.
+    // Stalled handshakes hold their slot until the timeout. One network gets half of the slots, so that it
+    // cannot lock out the others, and only half of that with unvalidated addresses, which may be spoofed.
     let networks = NetworkShares::default();
     let claimed_max = (handshakes_max / 2).max(1);
     let mut rates = NetworkRates::new(BURST, Duration::from_secs(1) * BURST / PER_SECOND);
@@ -37,10 +36,9 @@ pub(crate) async fn run(endpoint: Arc<EndpointShared>, ready: mpsc::Sender<Conne
             Some(_) = handshakes.join_next() => continue,
         };
         let Some(incoming) = incoming else { return };
-        // Those that have ended hold no place, whichever branch was taken.
+        // Free the slots of finished handshakes, whichever branch was taken.
         while handshakes.try_join_next().is_some() {}
-        // From half load on, a sender proves that it receives at its address before we work
-        // for it (RFC 9000 section 8.1).
+        // From half load on, require address validation before doing handshake work (RFC 9000 section 8.1).
         let proved = incoming.remote_address_validated();
         let Some((peer, _)) = endpoint.routes.locate(incoming.remote_address()) else {
             incoming.ignore();
@@ -90,7 +88,7 @@ async fn handshake(
     match connection {
         Some(connection) => {
             endpoint.counters.accepted.add(1);
-            // Waits while the application accepts none; fails when the endpoint is gone.
+            // Blocks until the application accepts. Fails if the endpoint has been dropped.
             let _ = ready.send(connection).await;
         }
         None => endpoint.counters.failed.add(1),

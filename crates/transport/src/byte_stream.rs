@@ -12,43 +12,43 @@ use crate::connection::Connection;
 use crate::lane::Lane;
 use crate::registry::ByteWindow;
 
-/// Bytes both ways between two nodes, in order, with QUIC's flow control: whoever reads slowly
-/// slows the other end down, and nothing else on the connection.
+/// An ordered, bidirectional byte stream between two nodes, with QUIC flow control. A slow reader applies
+/// backpressure to this stream's writer only, not to the rest of the connection.
 ///
-/// Made by [`ControlStream::into_bytes`](crate::ControlStream::into_bytes). The other end reads
-/// end of file after [`finish`](Self::finish), or after a drop, which may lose what is still on
-/// its way if the connection closes then.
+/// Created by [`ControlStream::into_bytes`](crate::ControlStream::into_bytes). The peer reads end of file
+/// after [`finish`](Self::finish) or a drop. After a drop, data in flight may be lost if the connection
+/// closes.
 #[derive(Debug)]
 pub struct ByteStream {
     connection: Connection,
     send: SendStream,
     recv: RecvStream,
-    // What came behind the admission.
+    // Bytes that were already read past the admission frames.
     rest: Bytes,
     _window: ByteWindow,
 }
 
 impl ByteStream {
     pub(crate) fn new(connection: Connection, send: SendStream, recv: RecvStream, rest: Bytes) -> Self {
-        // Files must not keep messages waiting.
+        // File transfers must not delay messages.
         let _ = send.set_priority(Lane::Bulk.priority());
         let window = connection.registry().byte_window();
         Self { connection, send, recv, rest, _window: window }
     }
 
-    /// The connection under it.
+    /// Returns the underlying connection.
     #[must_use]
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
 
-    /// Ends this side and waits until the other node has everything. Reading goes on. Dropping the
-    /// future loses nothing.
+    /// Closes the write side and waits until the peer has acknowledged all data. Reading continues. Cancel
+    /// safe.
     ///
     /// # Errors
-    /// As writing: the other end stopped reading, or the connection is over.
+    /// As for writing: the peer stopped reading, or the connection has closed.
     pub async fn finish(&mut self) -> io::Result<()> {
-        // An error says that it was ended before: then only the wait is left.
+        // An error means that the stream was already finished, so just wait.
         let _ = self.send.finish();
         match self.send.stopped().await {
             Ok(None) => Ok(()),

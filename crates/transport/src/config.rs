@@ -1,4 +1,4 @@
-//! What an endpoint can be told: addresses, timers, windows, queue limits.
+//! Endpoint configuration: addresses, timers, windows and queue limits.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -20,50 +20,52 @@ const MIB: usize = 1024 * KIB;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct EndpointConfig {
-    /// Where to listen. Default `[::]:0`: any port, IPv4 and IPv6; where the machine has no
-    /// IPv6, `0.0.0.0` with the same port instead.
+    /// The listen address. Default `[::]:0`: any port, IPv4 and IPv6. Without IPv6 support, falls back to
+    /// `0.0.0.0` with the same port.
     pub listen: SocketAddr,
-    /// The protocol both sides must name in TLS. Default [`ALPN`] (docs/protocol.md section 1).
+    /// The ALPN protocol that both sides must offer. Default [`ALPN`] (docs/protocol.md section 1).
     pub alpn: Vec<u8>,
-    /// Further protocols that others may dial; see [`Connection::protocol`](crate::Connection::protocol).
-    /// Default: none.
+    /// Additional ALPN protocols accepted on incoming connections; see
+    /// [`Connection::protocol`](crate::Connection::protocol). Default: none.
     pub other_protocols: Vec<Vec<u8>>,
-    /// Default: [`CongestionControl::LossTolerant`].
+    /// The congestion control algorithm. Default: [`CongestionControl::LossTolerant`].
     pub congestion_control: CongestionControl,
-    /// An idle connection sends a packet this often, the side that dialed a tenth earlier, so
-    /// that the other only has to answer. Default 3 s (docs/protocol.md section 1).
+    /// Keep-alive interval of an idle connection. The dialer's is a tenth shorter, so that the other side
+    /// only needs to acknowledge. Default 3 s (docs/protocol.md section 1).
     pub keep_alive: Duration,
-    /// A connection without an answer this long is lost. Default 6.3 s (docs/protocol.md
-    /// section 1): QUIC re-arms this timer when it sends, and sends its keep-alive that long
-    /// after an acknowledgement that may itself wait for 25 ms. A dead peer is therefore seen
-    /// within `keep_alive + idle_timeout` and the way of a packet, 9.5 s in all up to a round
-    /// trip of 350 ms. A process that is stopped for up to 6 s keeps its connections: when it
-    /// goes on, it reads what came before any of them looks at this timer.
+    /// Time without a response after which a connection is lost. Default 6.3 s (docs/protocol.md section 1).
+    ///
+    /// QUIC re-arms this timer when it sends, and sends a keep-alive `keep_alive` after an acknowledgement
+    /// that may itself be delayed by 25 ms. A dead peer is therefore detected within
+    /// `keep_alive + idle_timeout` plus the path delay: 9.5 s in total, for round trips up to 350 ms. A
+    /// process that is suspended for up to 6 s keeps its connections, because on resuming it reads pending
+    /// packets before this timer is checked.
     pub idle_timeout: Duration,
-    /// Longest QUIC and TLS handshake, ours or theirs. Default 5 s (a guess: three lost
-    /// packets on a satellite link).
+    /// Timeout for an incoming or outgoing QUIC and TLS handshake. Default 5 s (a guess: three lost packets
+    /// on a satellite link).
     pub handshake_timeout: Duration,
-    /// Most handshakes of others at a time; further ones are refused. From half of it on, or
-    /// from a quarter for one network (/24 of IPv4, /48 of IPv6), a sender must first prove its
-    /// address (QUIC Retry); one network gets half of it. Default 64 (a guess: each costs
-    /// about 0.5 ms of one core, so half a second of work is spread over a flood).
+    /// Maximum concurrent incoming handshakes; further ones are refused. One network (IPv4 /24, IPv6 /48) may
+    /// use half of them. Address validation (QUIC Retry) is required above half of the limit, or above a
+    /// quarter for one network. Default 64 (a guess: each costs about 0.5 ms of one core, so half a second of
+    /// work is spread over a flood).
     pub handshakes_max: usize,
     /// Receive window of one stream, in bytes. Default 1 MiB: 80 Mbit/s at 100 ms.
     pub stream_window: u32,
     /// Replaces `stream_window`, if it is larger, on connections to public addresses. Default 4 MiB:
     /// twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
     pub wan_stream_window: u32,
-    /// Bytes for such windows. A connection reserves three, which is what one link needs; each further
-    /// link or byte stream on it adds its own. When they are used up, further connections get
-    /// `stream_window`. Default 256 MiB: 21 connections. Memory is only used while a reader is behind.
+    /// Total bytes available for `wan_stream_window` windows. A connection reserves three, enough for one
+    /// link; each further link or byte stream on it adds its own. Once the budget is exhausted, new
+    /// connections get `stream_window`. Default 256 MiB: 21 connections. Memory is only used while a reader
+    /// is behind.
     pub wan_window_budget: usize,
-    /// Receive window of a connection without links, in bytes: what an admitted or unknown
-    /// peer can make us hold before a link is up. Each link that is up adds three stream
-    /// windows, so that an unread lane cannot starve the others. Default 512 KiB (a guess).
+    /// Receive window of a connection without links, in bytes. Bounds the memory that any peer can occupy
+    /// before a link is up. Each established link adds three stream windows, so that an unread lane cannot
+    /// starve the others. Default 512 KiB (a guess).
     pub base_window: u32,
-    /// Bytes sent and not yet acknowledged, or written and not yet sent: this much per link
-    /// that is up, and `base_window` for what comes before. Default two stream windows and
-    /// 256 KiB: with both data lanes full there is room for control.
+    /// Maximum unsent and unacknowledged bytes per established link. Until a link is up, `base_window`
+    /// applies. Default two stream windows plus 256 KiB, which leaves capacity for control when both data
+    /// lanes are full.
     pub send_window: u64,
     /// Most control streams a peer may hold open at a time on one connection, which is the
     /// number of meshes shared with it. Default 32 (docs/protocol.md section 1: few streams).
@@ -71,29 +73,28 @@ pub struct EndpointConfig {
     /// Most data lanes a peer may hold open at a time on one connection; two per link.
     /// Default 64, twice the control streams.
     pub data_lanes_max: u32,
-    /// Bytes of datagrams that wait, each way. Default 64 KiB: volatile messages are worth
-    /// nothing when old (docs/protocol.md section 1).
+    /// Size of the datagram buffer in each direction, in bytes. Default 64 KiB, since stale volatile messages
+    /// are worthless (docs/protocol.md section 1).
     pub datagram_buffer: usize,
-    /// What we ask the system to buffer for the UDP socket, each way, in bytes; it may grant
-    /// less. Default 2 MiB (a guess: 15 ms at 1 Gbit/s).
+    /// Requested UDP socket buffer size in each direction, in bytes. The system may grant less. Default 2 MiB
+    /// (a guess: 15 ms at 1 Gbit/s).
     pub socket_buffer: usize,
-    /// Bytes a link's outgoing queues hold; the interactive one more where the link is fast.
-    /// Default: [`LaneLimits::QUEUES`].
+    /// Capacity of a link's outgoing queues, in bytes. The interactive queue grows on fast links. Default:
+    /// [`LaneLimits::QUEUES`].
     pub queues: LaneLimits,
     /// Bytes of received frames per lane that the driver may hold through
     /// [`InFlight`](crate::InFlight) before the link stops reading that lane. Default:
     /// [`LaneLimits::IN_FLIGHT`].
     pub in_flight: LaneLimits,
-    /// How long [`Link::finish`](crate::Link::finish) may take, and how long the frame that
-    /// ends a link waits for the end of its data lanes. Default 2 s (a guess).
+    /// Timeout for [`Link::finish`](crate::Link::finish), and the longest time that a link's final frame
+    /// waits for its data lanes to end. Default 2 s (a guess).
     pub finish_timeout: Duration,
-    /// How long [`Endpoint::close`](crate::Endpoint::close) waits until the goodbyes are
-    /// sent. Default 1 s (a guess: three probe time-outs on a slow path).
+    /// How long [`Endpoint::close`](crate::Endpoint::close) waits for the close frames to be sent. Default 1
+    /// s (a guess: three probe timeouts on a slow path).
     pub close_timeout: Duration,
 }
 
-/// One number of bytes per lane. The defaults are [`QUEUES`](Self::QUEUES) and
-/// [`IN_FLIGHT`](Self::IN_FLIGHT).
+/// A byte limit for each lane. The defaults are [`QUEUES`](Self::QUEUES) and [`IN_FLIGHT`](Self::IN_FLIGHT).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LaneLimits {
     /// Bytes on the control lane.
@@ -105,18 +106,17 @@ pub struct LaneLimits {
 }
 
 impl LaneLimits {
-    /// Default of [`EndpointConfig::queues`]: 256 KiB control, 1 MiB interactive, 4 MiB bulk;
-    /// at least three of the largest frames each (a guess).
+    /// Default of [`EndpointConfig::queues`]: 256 KiB control, 1 MiB interactive, 4 MiB bulk. Each holds at
+    /// least three maximum-size frames (a guess).
     ///
-    /// The interactive lane of a fast link may hold what it writes in 100 ms, up to four times
-    /// its number.
+    /// On a fast link, the interactive queue may hold 100 ms of throughput, up to four times its limit.
     pub const QUEUES: Self = Self { control: 256 * KIB, interactive: MIB, bulk: 4 * MIB };
 
-    /// Default of [`EndpointConfig::in_flight`]: 256 KiB control, 1 MiB interactive, 2 MiB
-    /// bulk. Pools of their own, so that data cannot starve control (a guess).
+    /// Default of [`EndpointConfig::in_flight`]: 256 KiB control, 1 MiB interactive, 2 MiB bulk (a guess).
+    /// The pools are separate, so that data cannot starve control.
     pub const IN_FLIGHT: Self = Self { control: 256 * KIB, interactive: MIB, bulk: 2 * MIB };
 
-    /// The number of one lane.
+    /// Returns the limit for `lane`.
     #[must_use]
     pub const fn of(&self, lane: Lane) -> usize {
         match lane {
@@ -159,21 +159,21 @@ impl Default for EndpointConfig {
     }
 }
 
-/// A setting that cannot work.
+/// An invalid configuration value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{field} {why}")]
 pub struct InvalidConfig {
     /// The field of [`EndpointConfig`].
     pub field: &'static str,
-    /// What is wrong with it.
+    /// Why the value is invalid.
     pub why: &'static str,
 }
 
 impl EndpointConfig {
-    /// Whether the settings can work together.
+    /// Checks that the settings are valid and consistent.
     ///
     /// # Errors
-    /// [`InvalidConfig`] names the first field that cannot.
+    /// [`InvalidConfig`] names the first invalid field.
     pub fn validate(&self) -> Result<(), InvalidConfig> {
         let rules = [
             (is_protocol(&self.alpn), "alpn", "must have 1 to 255 bytes"),

@@ -1,9 +1,9 @@
 //! Congestion control: quinn's Cubic and BBR, and a Cubic that tolerates random loss.
 //!
-//! Cubic takes every loss for congestion, so 1 % of random loss holds it at a tenth of a typical home
-//! link. The tolerant variant passes a loss on to Cubic only if a queue has built up or the loss rate is
-//! high. Telling the two kinds of loss apart by delay is the idea of TCP Veno (Fu and Liew, IEEE JSAC 2003).
-//! docs/nat.md has the measurements.
+//! Cubic treats every loss as congestion, so 1 % random loss limits it to a tenth of a typical home link. The
+//! tolerant variant reports a loss to Cubic only if a queue has built up or the loss rate is high.
+//! Distinguishing the two kinds of loss by delay follows TCP Veno (Fu and Liew, IEEE JSAC 2003). docs/nat.md
+//! has the measurements.
 
 use std::any::Any;
 use std::sync::Arc;

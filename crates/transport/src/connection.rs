@@ -23,13 +23,13 @@ use crate::windows::Windows;
 
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
-/// The least that [`Connection::limit_backlog`] allows, so that a congestion window can grow.
+/// Minimum send window that [`Connection::limit_backlog`] sets, so that the congestion window can grow.
 const BACKLOG_MIN: u64 = 64 * 1024;
 
-/// A QUIC connection to a node that proved its id, as we proved ours.
+/// A mutually authenticated QUIC connection to another node.
 ///
-/// Handles are cheap to clone. The connection closes with the last of its handles, control
-/// streams and links; [`close`](Self::close) closes it at once.
+/// Handles are cheap to clone. The connection closes when its last handle, control stream and link are
+/// dropped; [`close`](Self::close) closes it immediately.
 #[derive(Debug, Clone)]
 pub struct Connection {
     inner: Arc<Inner>,
@@ -42,17 +42,17 @@ struct Inner {
     quic: quinn::Connection,
     config: Arc<EndpointConfig>,
     registry: Arc<Registry>,
-    // Why we closed it, for `closed()`.
+    // The reason for a local close, returned by `closed()`.
     closed_locally: Arc<OnceLock<CloseReason>>,
     serving: AbortHandle,
     routes: Arc<Routes>,
-    // What is reported once its tunnel is gone.
+    // The initial address and path, reported after the connection's tunnel is gone.
     first_location: (SocketAddr, Path),
     unsolicited: bool,
     _pinned: Option<Pinned>,
 }
 
-/// What an endpoint gives a new connection.
+/// The endpoint resources that a new connection needs.
 pub(crate) struct Setup<'a> {
     pub(crate) config: &'a Arc<EndpointConfig>,
     pub(crate) routes: &'a Arc<Routes>,
@@ -60,14 +60,14 @@ pub(crate) struct Setup<'a> {
     pub(crate) windows: Windows,
 }
 
-/// The TLS exporter gave nothing: the connection is over.
+/// The TLS exporter failed because the connection has closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("no keying material can be exported")]
 pub struct ExportError;
 
 impl Connection {
-    /// `None` if the peer showed no valid key, which our TLS configuration rules out, or if the
-    /// connection's tunnel is gone.
+    /// Wraps a QUIC connection. Returns `None` if the peer presented no valid key, which the TLS
+    /// configuration rules out, or if the connection's tunnel is gone.
     pub(crate) fn new(quic: quinn::Connection, setup: Setup<'_>) -> Option<Self> {
         let Setup { config, routes, meter, windows } = setup;
         let identity = quic.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
@@ -94,27 +94,27 @@ impl Connection {
         Some(Self { inner: Arc::new(inner) })
     }
 
-    /// A number no other connection of this process has or had.
+    /// Returns an id that is unique for the lifetime of this process.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.id
     }
 
-    /// The node at the other end, as TLS proved it.
+    /// Returns the peer's node id, as authenticated by TLS.
     #[must_use]
     pub fn peer(&self) -> NodeId {
         self.inner.peer
     }
 
-    /// Where the peer's packets come from now. Changes when the peer moves (QUIC migration).
-    /// An IPv4 address is given as such, also on a dual-stack socket. On a relayed path it is the
-    /// address that the relay sees.
+    /// Returns the peer's current address, which changes with QUIC migration. IPv4 addresses are never
+    /// IPv4-mapped, even on a dual-stack socket. On a relayed path, this is the address that the relay
+    /// observes.
     #[must_use]
     pub fn remote_address(&self) -> SocketAddr {
         self.location().0
     }
 
-    /// How its packets travel now.
+    /// Returns the connection's current path.
     #[must_use]
     pub fn path(&self) -> Path {
         self.location().1
@@ -124,14 +124,14 @@ impl Connection {
         self.inner.routes.locate(self.inner.quic.remote_address()).unwrap_or(self.inner.first_location)
     }
 
-    /// Whether the peer dialed directly, from a host that this endpoint had not recently contacted.
-    /// No NAT or stateful firewall between the two would have let it in.
+    /// Returns whether the peer dialed directly, from a host that this endpoint had not recently contacted. A
+    /// NAT or stateful firewall would have blocked such a connection.
     #[must_use]
     pub fn is_unsolicited(&self) -> bool {
         self.inner.unsolicited
     }
 
-    /// The protocol that TLS negotiated (ALPN).
+    /// Returns the negotiated ALPN protocol.
     #[must_use]
     pub fn protocol(&self) -> Option<Vec<u8>> {
         self.inner.quic.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
@@ -145,10 +145,9 @@ impl Connection {
         quic.set_send_window(quic.stats().path.cwnd.saturating_mul(2).max(BACKLOG_MIN));
     }
 
-    /// The address of this machine that packets of this connection leave from. `None` where
-    /// this side dialed: then the system chooses it for each packet, and the connection moves
-    /// with the machine (QUIC migration). The other side's cannot; once that address is gone,
-    /// nothing more gets through.
+    /// Returns the local IP address of an accepted connection, which breaks if that address disappears.
+    /// Returns `None` for a dialed connection: the system picks the source address per packet, so it survives
+    /// address changes (QUIC migration).
     #[must_use]
     pub fn local_ip(&self) -> Option<IpAddr> {
         if self.opened_by_us() { None } else { self.inner.quic.local_ip().map(|ip| ip.to_canonical()) }
@@ -160,14 +159,14 @@ impl Connection {
         self.inner.quic.side().is_client()
     }
 
-    /// The smoothed round-trip time.
+    /// Returns the smoothed round-trip time.
     #[must_use]
     pub fn rtt(&self) -> Duration {
         self.inner.quic.rtt()
     }
 
-    /// 32 bytes that only the two ends of this connection know (RFC 8446 section 7.5); equal
-    /// on both ends for the same label and context.
+    /// Derives 32 secret bytes from the TLS session (RFC 8446 section 7.5). Both ends get the same bytes for
+    /// the same label and context.
     ///
     /// # Errors
     /// [`ExportError`] if the TLS session is gone.
@@ -177,9 +176,8 @@ impl Connection {
         Ok(material)
     }
 
-    /// Opens a control stream: a mesh wants to use this connection. The peer learns of it
-    /// with the first bytes sent. Waits while the peer's limit of control streams (32) is
-    /// reached. Dropping the future loses nothing.
+    /// Opens a control stream, through which one mesh uses this connection. The peer sees the stream once the
+    /// first bytes are sent. Waits while the peer's limit of control streams (32) is reached. Cancel safe.
     ///
     /// # Errors
     /// [`ConnectionLost`].
@@ -188,7 +186,7 @@ impl Connection {
         Ok(ControlStream::new(self.clone(), send, recv))
     }
 
-    /// The next control stream the peer opened. Dropping the future loses nothing.
+    /// Accepts the next control stream that the peer opens. Cancel safe.
     ///
     /// # Errors
     /// [`ConnectionLost`].
@@ -197,31 +195,31 @@ impl Connection {
         Ok(ControlStream::new(self.clone(), send, recv))
     }
 
-    /// Closes the connection now, with everything on it. The first reason counts.
+    /// Closes the connection and all of its streams immediately. Only the first call's reason is used.
     pub fn close(&self, reason: CloseReason) {
         let _ = self.inner.closed_locally.set(reason);
         self.inner.quic.close(reason.varint(), b"");
     }
 
-    /// Waits until the connection is over. Dropping the future loses nothing.
+    /// Waits until the connection has closed. Cancel safe.
     pub async fn closed(&self) -> ConnectionLost {
         let error = self.inner.quic.closed().await;
         self.lost(&error)
     }
 
-    /// Why the connection is over, or `None` if it is not.
+    /// Returns why the connection closed, or `None` if it is open.
     #[must_use]
     pub fn close_reason(&self) -> Option<ConnectionLost> {
         self.inner.quic.close_reason().map(|error| self.lost(&error))
     }
 
-    /// Whether the connection is over.
+    /// Returns whether the connection has closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.quic.close_reason().is_some()
     }
 
-    /// The connection in numbers.
+    /// Returns the connection's statistics.
     #[must_use]
     pub fn stats(&self) -> ConnectionStats {
         let stats = self.inner.quic.stats();
@@ -266,7 +264,7 @@ impl Drop for Inner {
     }
 }
 
-/// Turns QUIC's errors into ours without keeping the connection open.
+/// Converts quinn's errors to `ConnectionLost` without keeping the connection open.
 #[derive(Debug, Clone)]
 pub(crate) struct Losses(Arc<OnceLock<CloseReason>>);
 

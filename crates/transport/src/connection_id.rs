@@ -1,19 +1,19 @@
-//! Connection ids of five bytes: each packet that we are sent begins with one.
+//! Five-byte QUIC connection ids, which begin every incoming packet.
 //!
-//! An idle mesh sends little but the smallest packets, about four a second and node. quinn's own
-//! ids of this kind have eight bytes.
+//! An idle mesh sends mostly minimal packets, about four per second and node, so the id length matters.
+//! quinn's own hashed ids have eight bytes.
 
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
 
-/// Bytes by which the connections of one endpoint differ: 16 million ids, four or five of which
-/// belong to each of at most 1024 connections. A number that is in use is drawn again.
+/// Length of the random part, in bytes. Gives 16 million ids, of which each of at most 1024 connections uses
+/// four or five. A colliding id is generated again.
 const NUMBER: usize = 3;
 
-/// Bytes by which we know an id as ours: one foreign packet of 65,536 is taken for one of a former
-/// life and answered with a stateless reset.
+/// Length of the keyed checksum, in bytes. One foreign packet in 65,536 passes it, is mistaken for one from
+/// before a restart, and gets a stateless reset.
 const CHECK: usize = 2;
 
-/// Makes ids that the same identity recognises after a restart.
+/// Generates connection ids that the same identity can validate after a restart.
 pub(crate) struct ConnectionIds {
     key: [u8; 32],
 }
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn an_identity_recognises_its_own_ids_and_no_others() {
         let (mut ours, mut theirs) = (ConnectionIds::new([1; 32]), ConnectionIds::new([2; 32]));
-        // Two of 65,536 are alike by chance: of a hundred hardly one.
+        // A foreign id passes by chance once in 65,536, so hardly any of a hundred should.
         let known = (0..100).filter(|_| ours.validate(&theirs.generate_cid()).is_ok()).count();
         assert!(known <= 2, "{known} foreign ids");
         for _ in 0..100 {

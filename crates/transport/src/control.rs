@@ -14,14 +14,14 @@ use crate::reader::LinkReader;
 use crate::reason::{CloseReason, ConnectionLost};
 use crate::registry::Pending;
 
-/// Bytes taken from QUIC at a time: a few packets.
+/// Maximum bytes per read from QUIC: a few packets.
 const READ_MAX: usize = 4 * 1024;
 
-/// The bidirectional stream by which one mesh uses a connection.
+/// The bidirectional stream through which one mesh uses a connection.
 ///
-/// Frames are awaited one by one, which is right for admission. After it,
-/// [`into_link`](Self::into_link) makes it the control lane of a link. Dropping it resets
-/// both directions with [`CloseReason::Abandoned`].
+/// Frames are sent and received one at a time, which suits admission. Afterwards,
+/// [`into_link`](Self::into_link) turns the stream into a link's control lane. Dropping it resets both
+/// directions with [`CloseReason::Abandoned`].
 #[derive(Debug)]
 pub struct ControlStream {
     connection: Connection,
@@ -31,14 +31,14 @@ pub struct ControlStream {
     pending: Option<Pending>,
 }
 
-/// A control stream that can no longer be used.
+/// An error that makes a control stream unusable.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The peer reset or stopped it.
+    /// The peer reset or stopped the stream.
     #[error("closed by the peer: {0}")]
     ClosedByPeer(CloseReason),
-    /// The connection under it is over.
+    /// The underlying connection was lost.
     #[error("connection lost: {0}")]
     Connection(ConnectionLost),
     /// The peer sent a frame that is too long or has no valid length.
@@ -54,8 +54,8 @@ pub enum StreamError {
 
 impl ControlStream {
     pub(crate) fn new(connection: Connection, send: SendStream, recv: RecvStream) -> Self {
-        // Stream ids of one kind are dense, so a number beyond 2^32 is a billion streams away;
-        // it would be refused as in use.
+        // Stream ids of one kind are sequential, so exceeding 2^32 takes a billion streams. The saturated
+        // number would then be refused as in use.
         let id = VarInt::from(send.id()).into_inner();
         let number = LinkNumber(u32::try_from(id).unwrap_or(u32::MAX));
         let _ = send.set_priority(Lane::Control.priority());
@@ -64,31 +64,30 @@ impl ControlStream {
         Self { connection, number, halves: Some((send, recv)), decoder, pending }
     }
 
-    /// The number for a link on this stream: from the QUIC stream id, hence the same at both
-    /// ends and never used twice on one connection.
+    /// Returns the link number for this stream. It derives from the QUIC stream id, so it is the same at both
+    /// ends and never reused on a connection.
     #[must_use]
     pub fn number(&self) -> LinkNumber {
         self.number
     }
 
-    /// The connection under it.
+    /// Returns the underlying connection.
     #[must_use]
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
 
-    /// The longest frame accepted from the peer, in bytes. Default 1 KiB
-    /// ([`ADMISSION_FRAME_MAX`]).
+    /// Sets the maximum size of a received frame, in bytes. Default 1 KiB ([`ADMISSION_FRAME_MAX`]).
     pub fn set_frame_limit(&mut self, limit: usize) {
         self.decoder.set_limit(limit);
     }
 
-    /// Sends one complete frame, length prefix included, as the wire crate encodes it.
-    /// Waits for flow control. Dropping the future may leave half a frame on the wire: then
-    /// only [`reject`](Self::reject) makes sense.
+    /// Sends one complete frame, including its length prefix, as encoded by the wire crate. Waits for flow
+    /// control. Not cancel safe: dropping the future may leave a partial frame on the wire, after which only
+    /// [`reject`](Self::reject) is valid.
     ///
     /// # Errors
-    /// [`StreamError`]; the stream cannot go on.
+    /// [`StreamError`]; the stream is then unusable.
     pub async fn send(&mut self, frame: Bytes) -> Result<(), StreamError> {
         let Some((send, _)) = &mut self.halves else { return Err(StreamError::ClosedLocally) };
         send.write_chunk(frame).await.map_err(|error| match error {
@@ -98,11 +97,11 @@ impl ControlStream {
         })
     }
 
-    /// The body of the next frame, or `None` when the peer ended its side between frames.
-    /// Dropping the future loses nothing.
+    /// Receives the body of the next frame, or `None` if the peer finished the stream between frames. Cancel
+    /// safe.
     ///
     /// # Errors
-    /// [`StreamError`]; the stream cannot go on.
+    /// [`StreamError`]; the stream is then unusable.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, StreamError> {
         let Some((_, recv)) = &mut self.halves else { return Err(StreamError::ClosedLocally) };
         loop {
@@ -126,9 +125,8 @@ impl ControlStream {
         }
     }
 
-    /// Makes it the control lane of a link. Bytes received already are the link's first.
-    /// The limit of its frames becomes 64 KiB
-    /// ([`CONTROL_FRAME_MAX`](peerchannel_wire::limits::CONTROL_FRAME_MAX)).
+    /// Converts the stream into the control lane of a link. Buffered bytes are delivered first. The frame
+    /// size limit becomes 64 KiB ([`CONTROL_FRAME_MAX`](peerchannel_wire::limits::CONTROL_FRAME_MAX)).
     ///
     /// Must be called within a tokio runtime.
     #[must_use]
@@ -137,10 +135,10 @@ impl ControlStream {
         link::start(self.connection.clone(), self.number, self.halves.take(), decoder, self.pending.take())
     }
 
-    /// Makes it a stream of bytes for an application. Bytes received already come first.
+    /// Converts the stream into an application byte stream. Buffered bytes are delivered first.
     ///
     /// # Errors
-    /// [`StreamError::ClosedLocally`] if this side ended it.
+    /// [`StreamError::ClosedLocally`] if this side has closed the stream.
     pub fn into_bytes(mut self) -> Result<ByteStream, StreamError> {
         let (send, recv) = self.halves.take().ok_or(StreamError::ClosedLocally)?;
         Ok(ByteStream::new(self.connection.clone(), send, recv, self.decoder.take_rest()))
@@ -151,10 +149,11 @@ impl ControlStream {
         self.reset(reason);
     }
 
-    /// Ends gracefully: waits until the peer has everything that was sent, at most
-    /// [`finish_timeout`](crate::EndpointConfig::finish_timeout), then stops reading.
+    /// Closes gracefully: waits up to [`finish_timeout`](crate::EndpointConfig::finish_timeout) for the peer
+    /// to acknowledge all data, then stops reading.
     ///
-    /// For a last frame that says why, as a refusal. Dropping the future resets the stream.
+    /// Use this after a final frame that must arrive, such as a refusal. Dropping the future resets the
+    /// stream.
     pub async fn finish(mut self, reason: CloseReason) {
         if let Some((send, _)) = &mut self.halves {
             let _ = send.finish();
@@ -162,7 +161,7 @@ impl ControlStream {
             let within = self.connection.config().finish_timeout;
             let done: Result<Result<_, StoppedError>, _> = tokio::time::timeout(within, acknowledged).await;
             if matches!(done, Ok(Ok(_))) {
-                // Everything arrived: only our reading is left to stop.
+                // All data was acknowledged, so only the receive side is left to stop.
                 if let Some((_, mut recv)) = self.halves.take() {
                     let _ = recv.stop(reason.varint());
                 }

@@ -1,7 +1,7 @@
-//! A socket that the caller gives, in place of one of the system's.
+//! Support for caller-provided sockets instead of an OS socket.
 //!
-//! Owns the trait such a socket implements, and what makes QUIC use it. One datagram at a time:
-//! segmentation offload and congestion marks are for the system's sockets. Timers stay tokio's.
+//! Defines the socket trait and its adapter for quinn. Datagrams are handled one at a time, without
+//! segmentation offload or ECN. Timers still come from tokio.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -15,12 +15,11 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 
 use crate::routed_socket::in_family_of;
 
-/// What an endpoint sends and receives datagrams through, where the system's UDP socket will
-/// not do: a proxy, a tunnel, a simulated network.
+/// A custom datagram transport for an endpoint, such as a proxy, a tunnel or a simulated network.
 ///
-/// It behaves as UDP does: datagrams may be lost, repeated and reordered, are never changed and
-/// never fragmented. Those that are too large for the path are dropped; QUIC finds out what
-/// fits, starting from 1200 bytes.
+/// It must behave like UDP: datagrams may be lost, duplicated and reordered, but never modified or
+/// fragmented. Datagrams that are too large for the path are dropped; QUIC discovers the MTU, starting from
+/// 1200 bytes.
 ///
 /// ```
 /// use std::io;
@@ -51,24 +50,24 @@ use crate::routed_socket::in_family_of;
 /// }
 /// ```
 pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
-    /// Where others reach this socket. Asked once; it must not change.
+    /// Returns the address at which peers reach this socket. Called once; it must not change.
     ///
     /// # Errors
-    /// Whatever keeps the socket from being used; binding reports it.
+    /// Any error that makes the socket unusable. Binding the endpoint then fails with it.
     fn local_address(&self) -> io::Result<SocketAddr>;
 
-    /// Sends one datagram, or drops it where there is no room or no way. Never waits.
+    /// Sends one datagram, or drops it if the buffer is full or there is no route. Never blocks.
     fn send(&self, to: SocketAddr, datagram: &[u8]);
 
-    /// The next datagram: its length, what does not fit into `buffer` cut off, and where it came
-    /// from. With none, `cx` is woken when there is one; only the latest waker counts.
+    /// Receives the next datagram, truncated to `buffer`, and returns its length and source address. If none
+    /// is available, the waker of the most recent call is woken when one arrives.
     ///
     /// # Errors
-    /// The socket is gone for good: the endpoint and all its connections end.
+    /// The socket has failed permanently. The endpoint and all of its connections close.
     fn poll_recv(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<(usize, SocketAddr)>>;
 }
 
-/// Such a socket as QUIC sees it.
+/// Adapts a `DatagramSocket` to quinn's socket trait.
 #[derive(Debug)]
 pub(crate) struct Given {
     socket: Arc<dyn DatagramSocket>,
@@ -88,7 +87,7 @@ impl AsyncUdpSocket for Given {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // QUIC writes IPv4 as IPv6 where the local address is of IPv6.
+        // On an IPv6 socket, quinn passes IPv4 addresses in mapped form.
         let to = SocketAddr::new(transmit.destination.ip().to_canonical(), transmit.destination.port());
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for datagram in transmit.contents.chunks(segment) {
@@ -106,7 +105,7 @@ impl AsyncUdpSocket for Given {
         let mut received = 0;
         for (buffer, meta) in buffers.iter_mut().zip(meta) {
             let (len, from) = match self.socket.poll_recv(cx, buffer) {
-                // A length beyond the buffer would be believed further down.
+                // Clamp the length, since later code trusts it.
                 Poll::Ready(datagram) => datagram.map(|(len, from)| (len.min(buffer.len()), from))?,
                 Poll::Pending if received == 0 => return Poll::Pending,
                 Poll::Pending => break,
@@ -127,10 +126,10 @@ impl AsyncUdpSocket for Given {
     }
 }
 
-/// No socket at all: what QUIC gets instead of one that shall be free.
+/// A no-op socket that replaces quinn's real one in order to free the port.
 #[derive(Debug)]
 pub(crate) struct Released {
-    /// The address of the socket it had, whose family stays what it was.
+    /// The address of the replaced socket, so that the address family does not change.
     pub(crate) address: SocketAddr,
 }
 

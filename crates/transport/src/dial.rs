@@ -6,7 +6,7 @@ use peerchannel_wire::NodeId;
 
 use crate::tunnel::Tunnel;
 
-/// Whom [`Endpoint::dial`](crate::Endpoint::dial) connects to, and how.
+/// The target and options for [`Endpoint::dial`](crate::Endpoint::dial).
 #[derive(Debug, Clone, Copy)]
 #[must_use = "it does nothing until it is given to an endpoint"]
 pub struct Dial<'a> {
@@ -32,7 +32,8 @@ impl<'a> Dial<'a> {
         Self { target: Target::Tunnel(tunnel), expected: None, protocols: &[] }
     }
 
-    /// Refuses any other node before it learns our id. Default: any node may answer.
+    /// Sets the expected peer. Any other node is rejected before it learns this node's id. Default: any node
+    /// may answer.
     pub const fn expecting(self, expected: Option<NodeId>) -> Self {
         Self { expected, ..self }
     }

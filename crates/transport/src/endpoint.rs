@@ -30,19 +30,20 @@ use crate::tunnel::Tunnel;
 use crate::windows::{WindowBudget, Windows};
 use crate::{quic, socket};
 
-/// QUIC wants a server name; ids are proved by keys, and the name is not sent.
+/// Placeholder for the server name that quinn requires. It is never sent, since peers are authenticated by
+/// key.
 const SERVER_NAME: &str = "node.peerchannel.invalid";
 
 /// TLS alert 120, `no_application_protocol` (RFC 7301 section 3.2).
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// A socket for QUIC, and the system's own once more where there is one.
+/// A socket for quinn and, if it is an OS socket, a duplicate handle for peeking.
 type Opened = (Arc<dyn AsyncUdpSocket>, Option<UdpSocket>);
 
-/// A node's place on the network: one UDP port, one identity, any number of connections.
+/// A node's QUIC endpoint: one UDP port, one identity, any number of connections.
 ///
-/// Handles are cheap to clone. When the last one is dropped, no more connections are
-/// accepted; connections live on with their own handles. [`close`](Self::close) ends them all.
+/// Handles are cheap to clone. When the last one is dropped, no more connections are accepted, but existing
+/// ones stay open. [`close`](Self::close) closes them all.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
     inner: Arc<Inner>,
@@ -56,7 +57,7 @@ struct Inner {
     accepting: AbortHandle,
 }
 
-/// What the endpoint and its accepting task share.
+/// State shared between the endpoint and its accept task.
 #[derive(Debug)]
 pub(crate) struct EndpointShared {
     pub(crate) quic: quinn::Endpoint,
@@ -69,7 +70,7 @@ pub(crate) struct EndpointShared {
     pub(crate) counters: EndpointCounters,
     tls: Tls,
     closing: AtomicBool,
-    // QUIC's: the port is free when that lets go of it.
+    // Owned by quinn. The port is freed when quinn drops it.
     socket: Weak<GatedSocket>,
 }
 
@@ -83,36 +84,36 @@ impl EndpointShared {
     }
 }
 
-/// An endpoint that could not be bound. Nothing is left behind.
+/// An error from binding an endpoint. No resources remain allocated.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BindError {
-    /// Another program, or another node of this one, has the port.
+    /// The port is in use by another program, or by another node in this process.
     #[error(
         "{address} is in use by another program: stop it, or listen on another port (0 picks a free one)"
     )]
     InUse {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
     },
     /// The address is not one of this machine's.
     #[error("{address} is not an address of this machine: listen on one it has, or on [::] for all")]
     NotLocal {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
     },
     /// The system refused the socket for another reason.
     #[error("cannot listen on {address}")]
     Socket {
-        /// The address asked for.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A setting cannot work.
+    /// The configuration is invalid.
     #[error("transport configuration: {0}")]
     Config(#[from] InvalidConfig),
-    /// The TLS provider cannot do what this protocol needs: a mistake of the build.
+    /// The TLS provider lacks a required feature, which indicates a misconfigured build.
     #[error("TLS cannot be set up: {0}")]
     Tls(String),
     /// Called outside of a tokio runtime.
@@ -124,29 +125,29 @@ pub enum BindError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// Nobody answered in time: the node is down, or the address is wrong or unreachable.
+    /// The dial timed out: the node is down, or the address is wrong or unreachable.
     #[error("{address} does not answer")]
     NoAnswer {
         /// The address dialed.
         address: SocketAddr,
     },
-    /// Another node than expected answered.
+    /// A different node than expected answered.
     #[error("{address} is node {}, not {}", .actual.short(), .expected.short())]
     WrongNode {
         /// The address dialed.
         address: SocketAddr,
-        /// Whom we wanted.
+        /// The expected node id.
         expected: NodeId,
-        /// Who it says it is.
+        /// The node id that the peer presented.
         actual: NodeId,
     },
-    /// Something answered that does not speak this protocol or version.
+    /// The peer does not support this protocol or version.
     #[error("{address} does not speak this version of the protocol")]
     ProtocolMismatch {
         /// The address dialed.
         address: SocketAddr,
     },
-    /// The other side turned us away for now.
+    /// The peer is temporarily refusing connections.
     #[error("{address} accepts no more connections at the moment")]
     Busy {
         /// The address dialed.
@@ -163,7 +164,7 @@ pub enum ConnectError {
     Handshake {
         /// The address dialed.
         address: SocketAddr,
-        /// How.
+        /// Why the handshake failed.
         lost: ConnectionLost,
     },
     /// This endpoint is closed.
@@ -172,12 +173,12 @@ pub enum ConnectError {
 }
 
 impl Endpoint {
-    /// Takes a UDP port for a node.
+    /// Binds a UDP port for a node.
     ///
     /// Must be called within a tokio runtime, which runs the endpoint's tasks.
     ///
     /// # Errors
-    /// [`BindError`] says what to do.
+    /// [`BindError`], whose message gives the remedy.
     pub fn bind(identity: &Identity, config: EndpointConfig) -> Result<Self, BindError> {
         let (address, buffer) = (config.listen, config.socket_buffer);
         Self::over(identity, config, || {
@@ -193,14 +194,14 @@ impl Endpoint {
         })
     }
 
-    /// An endpoint over a socket of the caller's: a proxy, a tunnel, a simulated network.
-    /// [`listen`](EndpointConfig::listen) and [`socket_buffer`](EndpointConfig::socket_buffer)
-    /// have no meaning then; everything else is as with [`bind`](Self::bind).
+    /// Creates an endpoint on a caller-provided socket, such as a proxy, a tunnel or a simulated network.
+    /// [`listen`](EndpointConfig::listen) and [`socket_buffer`](EndpointConfig::socket_buffer) are ignored;
+    /// otherwise this behaves like [`bind`](Self::bind).
     ///
-    /// The endpoint reads tokio's clock alone, so that `tokio::time::pause` rules it.
+    /// The endpoint uses only tokio's clock, so it works with `tokio::time::pause`.
     ///
     /// # Errors
-    /// [`BindError::Socket`] if the socket does not know its address, and those of `bind`.
+    /// [`BindError::Socket`] if the socket cannot report its address, and the errors of `bind`.
     pub fn with_socket(
         identity: &Identity,
         config: EndpointConfig,
@@ -247,23 +248,23 @@ impl Endpoint {
             closing: AtomicBool::new(false),
             socket: of_quic,
         });
-        // One place: the others that wait still count as handshakes.
+        // Capacity one, so that further waiting connections still count as handshakes.
         let (ready, accepted) = mpsc::channel(1);
         let accepting = tokio::spawn(accept::run(shared.clone(), ready)).abort_handle();
         let accepted = Mutex::new(accepted);
         Ok(Self { inner: Arc::new(Inner { shared, local_address, accepted, accepting }) })
     }
 
-    /// The address the socket is bound to, its port filled in. The IP address may be
-    /// unspecified (`[::]`), which stands for all of this machine's.
+    /// Returns the bound address, including the assigned port. The IP address may be unspecified (`[::]`),
+    /// meaning all local addresses.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.inner.local_address
     }
 
-    /// Dials a node. With `expected`, any other node is refused before it learns our id.
-    /// Takes at most [`handshake_timeout`](EndpointConfig::handshake_timeout).
-    /// Dropping the future gives the attempt up.
+    /// Dials a node. With `expected`, any other node is rejected before it learns this node's id. Takes at
+    /// most [`handshake_timeout`](EndpointConfig::handshake_timeout). Dropping the future cancels the
+    /// attempt.
     ///
     /// # Errors
     /// [`ConnectError`].
@@ -275,8 +276,8 @@ impl Endpoint {
         self.dial(Dial::to(address).expecting(expected)).await
     }
 
-    /// Like [`connect`](Self::connect), through a tunnel or with other protocols.
-    /// Dropping the future gives the attempt up.
+    /// Dials like [`connect`](Self::connect), optionally through a tunnel or with other protocols. Dropping
+    /// the future cancels the attempt.
     ///
     /// # Errors
     /// [`ConnectError`].
@@ -312,7 +313,7 @@ impl Endpoint {
         let quic = match connected {
             Err(_) | Ok(Err(ConnectionError::TimedOut)) => return Err(ConnectError::NoAnswer { address }),
             Ok(Err(error)) => {
-                // Before anything else: a refused key also shows as a broken handshake.
+                // Check the key first, since a rejected key also appears as a failed handshake.
                 return Err(match (expected, presented.get()) {
                     (Some(expected), Some(actual)) if expected != actual => {
                         ConnectError::WrongNode { address, expected, actual }
@@ -329,16 +330,16 @@ impl Endpoint {
         shared.adopt(quic, windows).ok_or_else(|| setup("the peer presented no node id".to_owned()))
     }
 
-    /// Sends one byte to an address, where whoever is there ignores it: it lacks the bit that all of QUIC's
-    /// packets have (RFC 9000 section 17.2). A router on the way lets in what comes from there after that.
+    /// Sends one byte to an address, so that a NAT on the path admits packets from that address. The receiver
+    /// ignores the byte, because it lacks QUIC's fixed bit (RFC 9000 section 17.2).
     ///
-    /// Returns at once. If the socket has no room or the address cannot be sent to, nothing is sent.
+    /// Never blocks. Sends nothing if the socket buffer is full or the address is unusable.
     pub fn knock(&self, address: SocketAddr) {
         self.punch(address, &[0]);
     }
 
-    /// Sends a datagram that is not QUIC from the endpoint's port. Returns at once. If the socket has no
-    /// room or the address cannot be sent to, nothing is sent.
+    /// Sends a non-QUIC datagram from the endpoint's port. Never blocks. Sends nothing if the socket buffer
+    /// is full or the address is unusable.
     pub fn send_raw(&self, address: SocketAddr, datagram: &[u8]) {
         let destination = in_family_of(self.inner.local_address, address);
         let is_possible = !is_virtual(address) && destination.is_ipv6() == self.inner.local_address.is_ipv6();
@@ -358,23 +359,23 @@ impl Endpoint {
         self.send_raw(address, datagram);
     }
 
-    /// Diverts datagrams that begin with `prefix` from QUIC, with their source addresses. The prefix must be
-    /// long enough not to occur by chance. Those that the receiver is too slow for are dropped.
+    /// Diverts datagrams that begin with `prefix` from QUIC to the returned channel, with their source
+    /// addresses. The prefix must be long enough not to occur by chance. Datagrams are dropped while the
+    /// channel is full.
     #[must_use]
     pub fn intercept(&self, prefix: &'static [u8]) -> mpsc::Receiver<(SocketAddr, Bytes)> {
         self.inner.shared.routes.intercept(prefix)
     }
 
-    /// Opens a tunnel to a peer that is said to be at `peer`. It has no route yet.
+    /// Opens a tunnel to a peer whose reported address is `peer`. The tunnel has no route yet.
     #[must_use]
     pub fn open_tunnel(&self, peer: SocketAddr) -> Tunnel {
         self.inner.shared.routes.open_tunnel(peer)
     }
 
-    /// The next connection another node opened and proved its id on. `None` once the endpoint
-    /// is closed. Handshakes go on meanwhile, so a slow one delays nobody; connections that
-    /// wait to be accepted count as [`handshakes_max`](EndpointConfig::handshakes_max) do.
-    /// Dropping the future loses nothing.
+    /// Accepts the next authenticated incoming connection, or returns `None` once the endpoint is closed.
+    /// Handshakes run concurrently, so a slow one does not delay others. Connections waiting to be accepted
+    /// count toward [`handshakes_max`](EndpointConfig::handshakes_max). Cancel safe.
     pub async fn accept(&self) -> Option<Connection> {
         let mut accepted = self.inner.accepted.lock().await;
         loop {
@@ -385,7 +386,7 @@ impl Endpoint {
         }
     }
 
-    /// The endpoint in numbers.
+    /// Returns the endpoint's statistics.
     #[must_use]
     pub fn stats(&self) -> EndpointStats {
         let shared = &self.inner.shared;
@@ -400,12 +401,12 @@ impl Endpoint {
         }
     }
 
-    /// Closes every connection with [`CloseReason::Shutdown`], accepts no more, and waits
-    /// until the peers were told, at most [`close_timeout`](EndpointConfig::close_timeout).
-    /// Links that should say goodbye must be over before. The port is free once the handles of
-    /// its connections are dropped too, even while a dial that nobody answers is given up.
+    /// Closes every connection with [`CloseReason::Shutdown`], stops accepting, and waits up to
+    /// [`close_timeout`](EndpointConfig::close_timeout) for the peers to be notified. Finish links first if
+    /// they should close gracefully. The port is freed once all connection handles are dropped too, even if a
+    /// cancelled dial is still draining.
     ///
-    /// Dropping the future stops the wait only; the port is then free with the last handle.
+    /// Dropping the future only stops the wait; the port is then freed with the last handle.
     pub async fn close(&self) {
         let shared = &self.inner.shared;
         shared.closing.store(true, Ordering::Release);
@@ -414,13 +415,13 @@ impl Endpoint {
         self.release_port();
     }
 
-    /// Takes the socket from QUIC, which would keep it until the last connection is drained.
-    /// Twice, since it listens on the one before for a while.
+    /// Replaces quinn's socket, which it would otherwise hold until the last connection has drained. Rebinds
+    /// twice, since quinn keeps reading the previous socket for a while.
     fn release_port(&self) {
         self.inner.shared.gate.end();
         for _ in 0..2 {
             let released = Released { address: self.inner.local_address };
-            // Cannot fail: nothing but its address is asked of it.
+            // Cannot fail: quinn only queries the new socket's address.
             let _ = self.inner.shared.quic.rebind_abstract(Arc::new(released));
         }
     }
@@ -429,7 +430,7 @@ impl Endpoint {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.accepting.abort();
-        // Connections may outlive the endpoint; they must not go on accepting for it.
+        // Connections can keep quinn's endpoint alive, so stop it from accepting new ones.
         self.shared.quic.set_server_config(None);
     }
 }

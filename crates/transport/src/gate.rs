@@ -1,15 +1,14 @@
-//! Reads before it judges: connections of a process that was stopped wait until what came
-//! meanwhile is read.
+//! Prevents spurious idle timeouts after a process resumes, by pausing connections until the socket is
+//! drained.
 //!
-//! A process that is stopped and goes on finds its timers expired and its datagrams unread, and
-//! nothing says which it deals with first. QUIC looks at the clock alone: an idle timer would
-//! end a connection whose peer is there in the socket's buffer. So no connection runs unless the
-//! socket was looked at recently. The task that drives a connection is held back here, the one
-//! that reads the socket never is, and the clock is nobody's to change.
+//! A resumed process has expired timers and unread datagrams, and may handle either first. QUIC only checks
+//! the clock, so an idle timer could close a connection whose peer's packets are in the socket buffer. A
+//! connection's task therefore runs only if the socket was polled recently. The task that reads the socket is
+//! never blocked, and the clock is not altered.
 //!
-//! In normal running the gate is open: datagrams come all the time, and after a silence one
-//! system call shows that none waits. It closes only when one does. There is no timer: it opens
-//! when the socket has no more, or after [`CLOSED_MAX`] of a stream that does not end.
+//! Normally the gate is open: datagrams arrive constantly, and after a silence one system call shows that
+//! none is pending. It closes only if one is. There is no timer: it reopens when the socket is drained, or
+//! after [`CLOSED_MAX`] of continuous traffic.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,15 +25,16 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::time::Instant;
 
-/// A socket that was looked at this long ago or less holds nothing that matters: the idle timer
-/// has a keep-alive every 3 s, and is twice as long. A longer stop closes the gate.
+/// Maximum time since the last socket poll for which connections may still run. A backlog this short is
+/// harmless, since keep-alives come every 3 s and the idle timeout is twice that. A longer stall closes the
+/// gate.
 const RECENT: Duration = Duration::from_millis(500);
 
-/// Longest time the gate is closed, as when datagrams come faster than they are read (a guess:
-/// reading what 2 MiB of the system's buffer hold takes about 10 ms).
+/// Maximum time that the gate stays closed, for example when datagrams arrive faster than they are read (a
+/// guess: draining a 2 MiB socket buffer takes about 10 ms).
 const CLOSED_MAX: Duration = Duration::from_millis(250);
 
-/// Whether connections may run.
+/// Controls whether connection tasks may run.
 #[derive(Debug)]
 pub(crate) struct Gate {
     state: Mutex<State>,
@@ -42,16 +42,16 @@ pub(crate) struct Gate {
 
 #[derive(Debug)]
 struct State {
-    // The system's socket once more, to ask it for what waits; none of a socket of the caller's.
+    // A duplicate of the OS socket, for peeking. `None` for a caller-provided socket.
     probe: Option<UdpSocket>,
-    // When the socket was looked at.
+    // When the socket was last polled.
     looked: Instant,
     closed_since: Option<Instant>,
-    // Nobody will read the socket any more.
+    // Whether the socket will never be read again.
     ended: bool,
     // The task that reads the socket.
     reader: Option<Waker>,
-    // The tasks held back: at most one per connection.
+    // The blocked tasks, at most one per connection.
     waiting: BTreeMap<u64, Waker>,
 }
 
@@ -68,7 +68,7 @@ impl Gate {
         Arc::new(Self { state: Mutex::new(state) })
     }
 
-    /// Opens for good: the socket is read no more, and the probe is let go of.
+    /// Opens the gate permanently and drops the probe socket, once the socket is no longer read.
     pub(crate) fn end(&self) {
         let mut state = self.state();
         state.ended = true;
@@ -76,7 +76,7 @@ impl Gate {
         open(state);
     }
 
-    /// Whether a connection may run now. If not, it is woken when it may.
+    /// Returns whether a connection may run now. If not, `waker` is woken when the gate opens.
     fn pass(&self, now: Instant, connection: u64, waker: &Waker) -> bool {
         let mut state = self.state();
         match state.closed_since {
@@ -103,7 +103,7 @@ impl Gate {
         false
     }
 
-    /// The socket is about to be read. Whether the gate is closed meanwhile.
+    /// Records that the socket is about to be read. Returns whether the gate is closed.
     fn reads(&self, now: Instant, reader: &Waker) -> bool {
         let mut state = self.state();
         if state.ended {
@@ -124,8 +124,8 @@ impl Gate {
         state.closed_since.is_some()
     }
 
-    /// The socket said that it has no more. The system's may say so before its events were
-    /// looked at, and then wakes the reader.
+    /// Opens the gate after the socket returned `Pending`, unless datagrams are still queued. An OS socket
+    /// can return `Pending` before tokio has processed its readiness events, and then wakes the reader later.
     fn read_all(&self) {
         let state = self.state();
         if state.holds_datagrams() != Some(true) {
@@ -138,7 +138,7 @@ impl Gate {
     }
 }
 
-/// Lets everybody go on who waits.
+/// Opens the gate and wakes all blocked tasks.
 fn open(mut state: MutexGuard<'_, State>) {
     state.closed_since = None;
     let waiting = std::mem::take(&mut state.waiting);
@@ -147,9 +147,9 @@ fn open(mut state: MutexGuard<'_, State>) {
 }
 
 impl State {
-    /// Whether the system holds datagrams for us; `None` where it cannot be asked.
+    /// Returns whether the OS socket has queued datagrams, or `None` if that is unknown.
     fn holds_datagrams(&self) -> Option<bool> {
-        // Larger than any datagram of ours: one cut off is an error on some systems.
+        // Larger than any datagram of this protocol, since truncation is an error on some systems.
         let mut buffer = [0; 2048];
         match self.probe.as_ref()?.peek_from(&mut buffer) {
             Ok(_) => Some(true),
@@ -159,11 +159,11 @@ impl State {
     }
 }
 
-/// Tokio, with a gate before every connection's task.
+/// A quinn runtime that runs on tokio and gates every connection task.
 #[derive(Debug)]
 pub(crate) struct GatedRuntime {
     gate: Arc<Gate>,
-    // How many tasks QUIC started: its endpoint's, then one for each connection.
+    // Number of tasks that quinn has spawned: first the endpoint's, then one per connection.
     started: AtomicU64,
 }
 
@@ -182,7 +182,7 @@ impl Runtime for GatedRuntime {
         let gate = self.gate.clone();
         match self.started.fetch_add(1, Ordering::Relaxed) {
             0 => TokioRuntime.spawn(Box::pin(async move {
-                // Connections go on when it ends, to find that out.
+                // Open the gate when the endpoint task ends, so that connections can observe its end.
                 let _ends = EndsGate(gate);
                 future.await;
             })),
@@ -226,7 +226,7 @@ impl Future for GatedConnection {
     }
 }
 
-/// A socket that tells the gate when it is read.
+/// A socket wrapper that notifies the gate of every read.
 pub(crate) struct GatedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     gate: Arc<Gate>,
@@ -253,7 +253,7 @@ impl AsyncUdpSocket for GatedSocket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        // What was read the last time is on its way to the connections by now.
+        // Datagrams from the previous read have been dispatched to their connections by now.
         let closed = self.gate.reads(Instant::now(), cx.waker());
         let received = self.socket.poll_recv(cx, buffers, meta);
         if closed && received.is_pending() {
@@ -329,7 +329,7 @@ mod tests {
             self.gate.reads(self.now, &self.reader.clone().into())
         }
 
-        /// How often the reader and the connection were woken.
+        /// Returns how often the reader and the connection were woken.
         fn woken(&self) -> [usize; 2] {
             [&self.reader, &self.connection].map(|woken| woken.0.load(Ordering::Relaxed))
         }
@@ -391,7 +391,7 @@ mod tests {
         let address = socket.local_addr().unwrap();
         UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().send_to(b"here", address).unwrap();
         assert!(!tasks.after(STOP).passes());
-        // As long as tokio knows nothing of it, its socket says that there is nothing.
+        // tokio's socket returns `Pending` until it has seen the readiness event.
         assert!(tasks.reads());
         tasks.gate.read_all();
         assert!(!tasks.passes());

@@ -1,4 +1,4 @@
-//! The receiving side of one lane: bytes from QUIC to frames, paid for with permits.
+//! The receiving side of one lane: decodes QUIC data into frames, with semaphore-based backpressure.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,36 +14,36 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::readiness::Readiness;
 use crate::reason::CloseReason;
 
-/// Chunks taken from QUIC at a time, each about a packet: some 90 KB.
+/// Maximum chunks per read from QUIC. Each is about a packet, so this is some 90 KB.
 const READ_CHUNKS: usize = 64;
 
-/// The same on a quiet lane: room for chunks costs time even when it stays empty.
+/// Maximum chunks per read on a quiet lane, since initializing unused chunk slots costs time.
 const READ_CHUNKS_QUIET: usize = 4;
 
-/// What a frame costs beside its bytes, so that many tiny frames are bounded too.
+/// Overhead in bytes charged per frame, so that many tiny frames are bounded too.
 const FRAME_COST: usize = 64;
 
-/// Bytes of received frames the driver holds. The lane reads no more while too many are held;
-/// dropping it lets the lane go on.
+/// A permit for received frames that the driver still holds. A lane stops reading while too many bytes are
+/// outstanding; dropping the permit releases them.
 #[derive(Debug)]
 pub struct InFlight {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl InFlight {
-    /// Holds nothing.
+    /// Creates an empty permit.
     pub(crate) fn free() -> Self {
         Self { _permit: None }
     }
 }
 
-/// What a lane's next step brought.
+/// The result of reading from a lane.
 #[derive(Debug)]
 pub(crate) enum Step {
     Frames(Vec<Bytes>, InFlight),
-    /// The peer ended it, between two frames.
+    /// The peer finished the stream at a frame boundary.
     Finished,
-    /// The peer ended it inside a frame.
+    /// The peer finished the stream inside a frame.
     Truncated,
     Reset(CloseReason),
     Invalid(DecodeError),
@@ -59,7 +59,7 @@ pub(crate) struct InLane {
     decoder: FrameDecoder,
     // Complete frames that wait for a permit. Invariant: nothing is read while there are any.
     ready: VecDeque<Bytes>,
-    // What follows the ready frames.
+    // The end of the stream or an error, reported after the ready frames.
     end: Option<End>,
     budget: Arc<Semaphore>,
     budget_max: usize,
@@ -89,7 +89,7 @@ impl InLane {
         lane
     }
 
-    /// Whether a step was anything but frames: there are no more.
+    /// Returns whether the lane has ended and yields no more frames.
     pub(crate) fn is_over(&self) -> bool {
         self.over
     }
@@ -99,7 +99,7 @@ impl InLane {
         let _ = self.stream.stop(reason.varint());
     }
 
-    /// The next step. Dropping the future loses nothing.
+    /// Reads the next frames, or the end of the lane. Cancel safe.
     pub(crate) async fn step(&mut self) -> Step {
         loop {
             if !self.ready.is_empty() {
@@ -128,7 +128,7 @@ impl InLane {
                     return match error {
                         ReadError::Reset(code) => Step::Reset(CloseReason::from_code(code.into_inner())),
                         ReadError::ConnectionLost(error) => Step::Lost(error),
-                        // Our own doing: nothing more comes.
+                        // This side closed the stream, so no more data arrives.
                         ReadError::ClosedStream
                         | ReadError::IllegalOrderedRead
                         | ReadError::ZeroRttRejected => Step::Finished,
@@ -138,10 +138,10 @@ impl InLane {
         }
     }
 
-    /// Takes what has arrived; `false` at the end of the stream.
+    /// Reads the available data into the decoder. Returns `false` at the end of the stream.
     ///
-    /// The chunks are on the stack of one poll: a link waits for three lanes at once, and its task would
-    /// hold room for all of them as long as it lives.
+    /// The chunk array lives on the stack of one poll. A link awaits three lanes at once, so arrays inside
+    /// the futures would enlarge its task for its whole lifetime.
     fn poll_read<const N: usize>(&mut self, context: &Context<'_>) -> Poll<Result<bool, ReadError>> {
         let mut chunks = None;
         let polled = self.readiness.poll(context, |context| {
@@ -169,7 +169,7 @@ impl InLane {
         }
     }
 
-    /// As many ready frames as there are permits for, at least one.
+    /// Returns as many ready frames as the budget allows, waiting until at least one fits.
     async fn hand_out(&mut self) -> Step {
         let first = self.ready.front().map_or(0, |frame| self.cost(frame));
         // The semaphore is never closed.

@@ -1,4 +1,4 @@
-//! The lanes of a link and their order of importance.
+//! The lanes of a link and their priorities.
 
 use peerchannel_wire::DataLane;
 use peerchannel_wire::limits::{BULK_FRAME_MAX, CONTROL_FRAME_MAX, INTERACTIVE_FRAME_MAX};
@@ -6,7 +6,7 @@ use peerchannel_wire::limits::{BULK_FRAME_MAX, CONTROL_FRAME_MAX, INTERACTIVE_FR
 /// One of the three byte streams of a link, most important first (docs/protocol.md section 1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// What the two neighbors say to each other: the bidirectional stream.
+    /// Protocol messages between the two neighbors, on the bidirectional stream.
     Control,
     /// Messages of ordinary size: a stream each way.
     Interactive,
@@ -18,7 +18,7 @@ impl Lane {
     /// Every lane, most important first.
     pub const ALL: [Self; 3] = [Self::Control, Self::Interactive, Self::Bulk];
 
-    /// The longest frame of this lane in bytes, its length prefix apart.
+    /// Returns the lane's maximum frame size in bytes, excluding the length prefix.
     #[must_use]
     pub const fn frame_max(self) -> usize {
         match self {
@@ -28,7 +28,7 @@ impl Lane {
         }
     }
 
-    /// QUIC's stream priority: the higher is sent first.
+    /// Returns the QUIC stream priority. Higher values are sent first.
     pub(crate) const fn priority(self) -> i32 {
         match self {
             Self::Control => 2,
@@ -37,8 +37,8 @@ impl Lane {
         }
     }
 
-    /// How many times its usual limit a queue may hold where the lane is fast. Messages of
-    /// ordinary size are worth it: the mesh keeps them anyway, to repair what others lack.
+    /// Returns the factor by which the lane's queue may grow on a fast link. This is cheap for interactive
+    /// messages, which the mesh retains anyway for repair.
     pub(crate) const fn queue_growth(self) -> usize {
         match self {
             Self::Interactive => 4,

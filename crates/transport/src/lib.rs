@@ -1,32 +1,29 @@
-//! Authenticated QUIC links between two Peer Channel nodes: lanes, framing, byte-bounded
-//! queues, datagrams.
+//! Authenticated QUIC links between two Peer Channel nodes: lanes, framing, byte-bounded queues, datagrams.
 //!
-//! # The idea
-//! An [`Endpoint`] is one UDP port with one node identity. Two nodes share one [`Connection`],
-//! on which each proved the key that is its id. Every mesh the two have in common uses the
-//! connection through a control stream of its own: a [`ControlStream`] during admission, then
-//! a [`Link`] with its [`LinkReader`].
+//! # Overview
+//! An [`Endpoint`] is one UDP port with one node identity. Two nodes share one [`Connection`], on which each
+//! has proved the key that is its id. Every mesh that they have in common uses the connection through its own
+//! control stream: a [`ControlStream`] during admission, then a [`Link`] with its [`LinkReader`].
 //!
-//! A link has three [`Lane`]s, each a long-lived stream, never a stream per message: control,
-//! interactive, bulk. [`Link::push`] puts a frame into a lane's queue and never waits; a full
-//! queue is an answer, not a delay, so that one slow neighbor cannot stall its driver.
-//! [`LinkReader::recv`] gives back frames in bulk, with an [`InFlight`] permit that holds the
-//! peer back while its frames are not dealt with. Volatile messages go in datagrams.
+//! A link has three [`Lane`]s: control, interactive and bulk. Each is a long-lived stream, never a stream per
+//! message. [`Link::push`] queues a frame on a lane and returns an error instead of waiting if the queue is
+//! full, so that one slow neighbor cannot stall the driver. [`LinkReader::recv`] returns frames in batches,
+//! with an [`InFlight`] permit that applies backpressure to the peer until they are processed. Volatile
+//! messages use datagrams.
 //!
-//! A [`Tunnel`] lets a connection move between a relay and a direct path without noticing. The crate
+//! A [`Tunnel`] lets a connection switch transparently between a relay and a direct path. The crate
 //! `peerchannel-nat` decides when.
 //!
-//! # Promises
-//! - Frames of one lane arrive in order, once, whole; lanes do not wait for each other.
-//! - A lane nobody reads blocks neither another lane nor another link of the connection.
-//! - Whatever a peer sends, memory is bounded: windows, queues, parked lanes, handshakes.
-//! - A peer that breaks the framing loses that link; other links and meshes go on.
-//! - Dropping the last handle of anything ends it, tasks included.
+//! # Guarantees
+//! - Frames of one lane arrive in order, once and intact. Lanes do not block each other.
+//! - An unread lane blocks neither another lane nor another link of the connection.
+//! - Memory is bounded regardless of what a peer sends: windows, queues, parked lanes, handshakes.
+//! - A peer that violates the framing loses that link; other links and meshes continue.
+//! - Dropping the last handle of any object closes it and ends its tasks.
 //!
-//! # Left to others
-//! What frames mean, who may become a neighbor, what to do when a queue is full: the mesh's.
-//! Who may join: admission's, in the security crate. The rules are those of docs/protocol.md
-//! section 1.
+//! # Out of scope
+//! The mesh layer defines what frames mean, selects neighbors and handles full queues. Admission, in the
+//! security crate, decides which nodes may join. The protocol rules are in docs/protocol.md section 1.
 //!
 //! # Example
 //! ```

@@ -1,4 +1,4 @@
-//! A link: one mesh's use of a connection, as its driver holds it. Never blocks.
+//! The driver's non-blocking handle to a link, which is one mesh's use of a connection.
 //!
 //! ```text
 //!  ControlStream --into_link--> control only --establish--> all lanes --finish--> draining
@@ -6,10 +6,10 @@
 //!                                    +----------- close, reset, violation, drop -----+--> over
 //! ```
 //!
-//! The [`Link`] only pushes into byte-bounded queues. One task per lane writes them to QUIC,
-//! at once when the lane is idle and gathered when it is busy. The [`LinkReader`] reads without
-//! any task. All tasks of a link end when it is over, and it is over when its last handle is
-//! dropped, except that a goodbye under way is still sent, for two seconds at most.
+//! The [`Link`] only pushes into byte-bounded queues. One task per lane writes them to QUIC: immediately if
+//! the lane is idle, and in batches if it is busy. The [`LinkReader`] needs no task. Dropping the last handle
+//! closes the link and ends its tasks, except that a graceful close in progress continues for at most two
+//! seconds.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,7 +30,7 @@ use crate::registry::{Pending, Registration, Route};
 use crate::stats::{Meter, Traffic};
 use crate::writer;
 
-/// Datagrams that wait for the driver; further ones are dropped (protocol.md section 4:
+/// Maximum received datagrams queued for the driver; further ones are dropped (protocol.md section 4:
 /// volatile messages are never queued for long).
 const DATAGRAMS_MAX: usize = 64;
 
@@ -46,7 +46,7 @@ struct Inner {
     connection: Connection,
     number: LinkNumber,
     shared: Arc<LinkShared>,
-    // What `establish` needs, once.
+    // State that `establish` consumes.
     unestablished: Mutex<Option<Unestablished>>,
 }
 
@@ -60,13 +60,13 @@ struct Unestablished {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum EstablishError {
-    /// It is established already.
+    /// The link is already established.
     #[error("link is already established")]
     Established,
     /// Another link of this connection has the number: the peer chose it twice.
     #[error("link number {} is in use on this connection", .0.0)]
     NumberInUse(LinkNumber),
-    /// The link is over or finishing.
+    /// The link is closed or finishing.
     #[error("link is closed")]
     Closed,
 }
@@ -75,31 +75,31 @@ pub enum EstablishError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DatagramError {
-    /// It does not fit the path at the moment.
+    /// The datagram exceeds the path's current size limit.
     #[error("datagram is longer than {limit} bytes")]
     TooLarge {
-        /// The most that fits now, link number included.
+        /// The current maximum size in bytes, including the link number.
         limit: usize,
     },
-    /// The peer takes no datagrams.
+    /// The peer does not accept datagrams.
     #[error("the peer does not accept datagrams")]
     Unsupported,
-    /// Too many wait to be sent.
+    /// The datagram send buffer is full.
     #[error("the datagram send queue is full")]
     Full,
-    /// The link or its connection is over.
+    /// The link or its connection is closed.
     #[error("link is closed")]
     Closed,
 }
 
 impl Link {
-    /// The number of its control stream, which Welcome should assign.
+    /// Returns the number of the link's control stream, which the Welcome should assign.
     #[must_use]
     pub fn number(&self) -> LinkNumber {
         self.inner.number
     }
 
-    /// The connection under it.
+    /// Returns the underlying connection.
     #[must_use]
     pub fn connection(&self) -> &Connection {
         &self.inner.connection
@@ -108,8 +108,8 @@ impl Link {
     /// Queues one complete frame on a lane. Never waits.
     ///
     /// # Errors
-    /// [`PushError`]; the frame was not queued. [`room`](Self::room) tells beforehand: the
-    /// encoder of a data lane counts on every frame being sent.
+    /// [`PushError`]; the frame was not queued. Check [`room`](Self::room) before encoding, because a data
+    /// lane's encoder assumes that every frame is sent.
     pub fn push(&self, lane: Lane, frame: EncodedFrame) -> Result<QueueLevel, PushError> {
         let shared = &self.inner.shared;
         let pushed = shared.queue(lane).push(frame);
@@ -119,17 +119,17 @@ impl Link {
         pushed
     }
 
-    /// Opens our data lanes and routes the peer's lanes and datagrams of this number here.
-    /// Due before a Welcome is sent, or once one was received: the [reader](LinkReader::recv) waits for
-    /// it then. Never waits itself.
+    /// Opens this side's data lanes, and routes the peer's lanes and datagrams for `number` to this link.
+    /// Call it before sending a Welcome, or after receiving one, in which case the [reader](LinkReader::recv)
+    /// waits for the call. Never blocks.
     ///
-    /// If the peer is gone already, what it sent before still arrives, for
+    /// If the peer has already disconnected, the data that it sent is still delivered, for up to
     /// [`finish_timeout`](crate::EndpointConfig::finish_timeout).
     ///
     /// Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`EstablishError`]; a link that is up stays so.
+    /// [`EstablishError`]; an already established link is unaffected.
     pub fn establish(&self, number: LinkNumber) -> Result<(), EstablishError> {
         let shared = &self.inner.shared;
         if shared.lost().as_ref().is_some_and(ends_at_once) || shared.is_finishing() {
@@ -149,12 +149,12 @@ impl Link {
             }
         };
         drop(slot);
-        // Only now: a lane parked for this link must find it registered.
+        // Drop this only after registering, so that a lane parked for this link finds it.
         drop(pending);
         shared.established.store(true, Ordering::Release);
         *shared.registration.lock().unwrap_or_else(PoisonError::into_inner) = Some(registration);
         if lanes.is_closed() {
-            // The reader ended in between, and takes nothing any more.
+            // The reader closed in the meantime and accepts no more lanes.
             shared.release();
             return Err(EstablishError::Closed);
         }
@@ -168,7 +168,8 @@ impl Link {
         Ok(())
     }
 
-    /// Bytes a frame may have to fit into the lane's queue now. Zero while it takes none.
+    /// Returns the size in bytes of the largest frame that the lane's queue accepts now, or zero if it
+    /// accepts none.
     #[must_use]
     pub fn room(&self, lane: Lane) -> usize {
         self.inner.shared.queue(lane).room()
@@ -180,13 +181,13 @@ impl Link {
         self.inner.shared.queue(lane).queued_bytes()
     }
 
-    /// The smoothed round-trip time of the connection.
+    /// Returns the connection's smoothed round-trip time.
     #[must_use]
     pub fn rtt(&self) -> Duration {
         self.inner.connection.rtt()
     }
 
-    /// What this link carried.
+    /// Returns the link's traffic counters.
     #[must_use]
     pub fn stats(&self) -> Traffic {
         self.inner.shared.meter.read()
@@ -220,23 +221,24 @@ impl Link {
         Ok(())
     }
 
-    /// The longest datagram that can be sent now, link number included; `None` if the peer
-    /// takes none. Grows as QUIC discovers the path.
+    /// Returns the current maximum datagram size including the link number, or `None` if the peer accepts no
+    /// datagrams. Grows with path MTU discovery.
     #[must_use]
     pub fn datagram_limit(&self) -> Option<usize> {
         self.inner.connection.quic().max_datagram_size()
     }
 
-    /// Says goodbye: sends what is queued, ends both data lanes, then sends `last` (a
-    /// Disconnect or Refuse) behind the queued control frames and ends the control lane.
-    /// Nothing can be pushed any longer. Never waits: the reader and [`over`](Self::over)
-    /// tell when it is done ([`LinkLost::Finished`]), after
-    /// [`finish_timeout`](crate::EndpointConfig::finish_timeout) at the latest. The goodbye
-    /// is sent even if every handle and the reader are dropped meanwhile.
+    /// Closes the link gracefully: flushes the queues, finishes both data lanes, then sends `last` (a
+    /// Disconnect or Refuse) after the queued control frames and finishes the control lane. Further pushes
+    /// fail.
+    ///
+    /// Never blocks. The reader and [`over`](Self::over) report completion ([`LinkLost::Finished`]), within
+    /// [`finish_timeout`](crate::EndpointConfig::finish_timeout). The close continues even if every handle
+    /// and the reader are dropped.
     ///
     /// # Errors
-    /// [`PushError::Closed`] if the link is over or finishing already;
-    /// [`PushError::TooLong`] if `last` is above the limit of the control lane.
+    /// [`PushError::Closed`] if the link is already closed or finishing; [`PushError::TooLong`] if `last`
+    /// exceeds the control lane's limit.
     pub fn finish(&self, last: EncodedFrame) -> Result<(), PushError> {
         let limit = Lane::Control.frame_max();
         if last.len() > limit {
@@ -245,23 +247,23 @@ impl Link {
         self.inner.shared.finish(Goodbye { last, connection: self.inner.connection.clone() })
     }
 
-    /// Resets everything of this link now. The first reason counts.
+    /// Resets all of the link's streams immediately. Only the first reason is used.
     pub fn close(&self, reason: CloseReason) {
         self.inner.shared.end(LinkLost::ClosedLocally(reason));
-        // The reader may be waiting for it to be established, though the peer is gone.
+        // Wake the reader, which may be waiting for `establish` even though the peer is gone.
         let unestablished = self.inner.unestablished.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(unestablished);
         self.inner.shared.notice.notify_one();
     }
 
-    /// Waits until the link is over. Dropping the future loses nothing.
+    /// Waits until the link has closed. Cancel safe.
     ///
-    /// The reader may still hold frames that arrived before.
+    /// The reader may still hold frames that arrived earlier.
     pub async fn over(&self) -> LinkLost {
         self.inner.shared.over().await
     }
 
-    /// Whether the link is over.
+    /// Returns whether the link has closed.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.inner.shared.is_over()
@@ -276,7 +278,8 @@ impl Drop for Inner {
     }
 }
 
-/// Starts a link on a control stream. Without halves (never the case) it is over at once.
+/// Starts a link on a control stream. If `halves` is `None`, which never happens, the link closes
+/// immediately.
 pub(crate) fn start(
     connection: Connection,
     number: LinkNumber,
@@ -301,7 +304,7 @@ pub(crate) fn start(
     });
     shared.queue(Lane::Control).open();
     decoder.set_limit(Lane::Control.frame_max());
-    // Both lanes fit, so that handing over never waits.
+    // Capacity for both data lanes, so that the handover never blocks.
     let (lanes, lanes_in) = mpsc::channel(2);
     let (datagrams, datagrams_in) = mpsc::channel(DATAGRAMS_MAX);
     let control = match halves {
@@ -320,23 +323,23 @@ pub(crate) fn start(
     (Link { inner: Arc::new(Inner { connection, number, shared, unestablished }) }, reader)
 }
 
-/// What the handles, the reader and the writers of one link share. Holds no connection, so
-/// that a link's tasks keep none open.
+/// State shared by a link's handles, reader and writers. Holds no connection handle, so that the link's tasks
+/// do not keep the connection open.
 #[derive(Debug)]
 pub(crate) struct LinkShared {
     queues: [LaneQueue; Lane::ALL.len()],
-    // Set once; everything of the link ends with it.
+    // The close reason. Set once, which ends all of the link's tasks.
     lost: watch::Sender<Option<LinkLost>>,
     pub(crate) established: AtomicBool,
-    // One bit per lane whose notice is due.
+    // One bit per lane with a pending `Drained` event.
     drained: AtomicU8,
     // Wakes the reader: a lane drained, or the link was established or is over.
     pub(crate) notice: Notify,
     goodbye: Mutex<GoodbyeState>,
-    // Held until the reader is done: a lane may find its link after the peer closed its end.
+    // Held until the reader is done, since a lane may be routed after the peer has closed its end.
     registration: Mutex<Option<Registration>>,
-    // Of a reader that was dropped while our goodbye is under way: to stop the peer's streams
-    // now would look to it as if the link were closed before it has the goodbye.
+    // The streams of a reader that was dropped during a graceful close. Stopping them now would make the peer
+    // see a reset before the final frame.
     unread: Mutex<Option<Unread>>,
     pub(crate) farewell: watch::Sender<Farewell>,
     // Whether QUIC has taken the first frames of the control lane.
@@ -360,13 +363,13 @@ enum GoodbyeState {
     Taken,
 }
 
-/// How far a goodbye is.
+/// Progress of a graceful close.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Farewell {
     pub(crate) begun: bool,
     /// Data lanes whose FIN was written.
     pub(crate) ended: usize,
-    /// Data lanes the peer's node has in full.
+    /// Number of data lanes that the peer has fully acknowledged.
     pub(crate) acknowledged: usize,
 }
 
@@ -375,7 +378,7 @@ impl LinkShared {
         &self.queues[lane.index()]
     }
 
-    /// The link is over. The first reason counts.
+    /// Closes the link. Only the first reason is recorded.
     pub(crate) fn end(&self, lost: LinkLost) {
         let first = self.lost.send_if_modified(|current| {
             let first = current.is_none();
@@ -400,17 +403,17 @@ impl LinkShared {
         }
     }
 
-    /// Lanes and datagrams are no longer routed here.
+    /// Unregisters the link, so that lanes and datagrams are no longer routed to it.
     pub(crate) fn release(&self) {
         let registration = self.registration.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(registration);
     }
 
-    /// Keeps what a dropped reader left until the goodbye is said.
+    /// Retains a dropped reader's streams until the graceful close completes.
     pub(crate) fn keep(&self, unread: Unread) {
         *self.unread.lock().unwrap_or_else(PoisonError::into_inner) = Some(unread);
         if self.is_over() {
-            // It was said in between.
+            // The close completed in the meantime.
             let unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner).take();
             drop(unread);
             self.release();
@@ -461,13 +464,13 @@ impl LinkShared {
         self.goodbye.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The notice that a lane drained is due.
+    /// Schedules a `Drained` event for `lane` and wakes the reader.
     pub(crate) fn announce_drained(&self, lane: Lane) {
         self.drained.fetch_or(1 << lane.index(), Ordering::AcqRel);
         self.notice.notify_one();
     }
 
-    /// The most important lane whose notice is due, once.
+    /// Takes the highest-priority lane with a pending `Drained` event.
     pub(crate) fn take_drained(&self) -> Option<Lane> {
         if self.drained.load(Ordering::Acquire) == 0 {
             return None;

@@ -1,17 +1,17 @@
-//! How a connection's packets travel.
+//! The network path of a connection.
 
 use std::fmt;
 use std::net::SocketAddr;
 
-/// The way that a connection's packets take at the moment.
+/// The route that a connection's packets currently take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Path {
-    /// Straight to an address that one side dialed.
+    /// Direct, to an address that one side dialed.
     Direct,
-    /// Straight to the peer, after a relay introduced the two.
+    /// Direct, after hole punching coordinated through a relay.
     Punched,
-    /// Through a relay, which cannot read them.
+    /// Through a relay, which cannot decrypt the packets.
     Relayed {
         /// The relay's address.
         relay: SocketAddr,
@@ -19,7 +19,7 @@ pub enum Path {
 }
 
 impl Path {
-    /// `direct`, `punched` or `relayed`.
+    /// Returns `direct`, `punched` or `relayed`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,8 +1,8 @@
-//! The outgoing queue of one lane: bounded in bytes, never waits, says when it drained.
+//! The outgoing queue of one lane: byte-bounded and non-blocking, with high and low watermarks.
 //!
-//! The driver pushes, one writer task takes. A push that finds the queue above half or full
-//! arms a notice; the notice is given exactly once, when the queue has fallen below a quarter,
-//! so that a driver that stopped pushing knows when to go on and is not woken in between.
+//! The driver pushes and one writer task pops. A push that finds the queue above half or full arms a drain
+//! notification. It fires exactly once, when the queue falls below a quarter, so that a blocked driver knows
+//! when to resume and is not woken earlier.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,19 +16,19 @@ use tokio::time::Instant;
 
 use crate::lane::Lane;
 
-/// Bytes written to QUIC in one call (docs/protocol.md section 1: a guess).
+/// Maximum bytes per write to QUIC (docs/protocol.md section 1: a guess).
 const WRITE_BYTES_MAX: usize = 64 * 1024;
 
 /// Pieces up to this size are copied into one buffer: cheaper than a reference-counted slice
 /// of their own in QUIC's send buffer (a guess).
 const COPY_BYTES_MAX: usize = 256;
 
-/// What a queued frame costs beside its bytes, so that many tiny frames are bounded too: two
-/// `Bytes` and their allocations.
+/// Overhead in bytes charged per queued frame, so that many tiny frames are bounded too. Covers two `Bytes`
+/// and their allocations.
 const FRAME_COST: usize = 64;
 
-/// What a fast lane writes in this time its queue may hold, beyond its usual limit: a burst then
-/// need not be repaired, and no message waits longer for it (a guess).
+/// A fast lane's queue may grow to hold this much time's worth of throughput. Bursts then need no repair, and
+/// queueing delay stays within this bound (a guess).
 const AHEAD: Duration = Duration::from_millis(100);
 
 /// How full a lane's queue is after a push.
@@ -45,14 +45,14 @@ pub enum QueueLevel {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PushError {
-    /// The queue has no room for this frame now. A
-    /// [`LinkEvent::Drained`](crate::LinkEvent::Drained) follows; the frame is given back.
+    /// The queue is full, and the frame is returned. A [`LinkEvent::Drained`](crate::LinkEvent::Drained)
+    /// follows.
     #[error("queue is full")]
     Full(EncodedFrame),
-    /// The frame is longer than the lane allows: a mistake of the caller.
+    /// The frame exceeds the lane's size limit, which is a caller error.
     #[error("frame of {length} bytes, the limit of this lane is {limit}")]
     TooLong {
-        /// Its bytes.
+        /// The frame's length in bytes.
         length: usize,
         /// The lane's limit.
         limit: usize,
@@ -60,7 +60,7 @@ pub enum PushError {
     /// Data lanes are not open before [`Link::establish`](crate::Link::establish).
     #[error("link is not established")]
     NotEstablished,
-    /// The link is over or finishing.
+    /// The link is closed or finishing.
     #[error("link is closed")]
     Closed,
 }
@@ -68,7 +68,7 @@ pub enum PushError {
 #[derive(Debug)]
 pub(crate) struct LaneQueue {
     lane: Lane,
-    // What it may hold however slow it is, and however fast.
+    // Lower and upper bounds of the adaptive capacity, in bytes.
     least: usize,
     most: usize,
     state: Mutex<State>,
@@ -82,22 +82,21 @@ struct State {
     // Invariant: the cost of `frames` plus what the writer took and has not yet written.
     bytes: usize,
     phase: Phase,
-    // Invariant: from `least` to `most`.
+    // Invariant: within the queue's capacity bounds.
     capacity: usize,
-    // What it was when somebody last asked for room: the frame that was asked for is taken, though
-    // the capacity may have shrunk since.
+    // The capacity at the last `room` call. The next push may use it even if the capacity has shrunk since.
     promised: usize,
     pace: Pace,
-    // A push saw the queue above half; the notice is due when it falls below a quarter.
+    // Whether a drain notification is armed: set above half full, and fired below a quarter.
     armed: bool,
 }
 
-/// How much was written lately.
+/// Recent write throughput of a lane.
 #[derive(Debug, Clone, Copy)]
 struct Pace {
     since: Instant,
     bytes: usize,
-    // The same of the two spans of `AHEAD` before.
+    // Bytes written in each of the two preceding windows.
     before: [usize; 2],
 }
 
@@ -109,7 +108,7 @@ enum Phase {
     Closed,
 }
 
-/// What the writer takes at a time.
+/// The frames of one write to QUIC.
 #[derive(Debug)]
 pub(crate) struct Batch {
     pub(crate) pieces: Vec<Bytes>,
@@ -173,7 +172,7 @@ impl LaneQueue {
         Ok(level)
     }
 
-    /// No more pushes; what is queued is still sent.
+    /// Rejects further pushes. Queued frames are still sent.
     pub(crate) fn finish(&self) {
         let mut state = self.lock();
         if state.phase != Phase::Closed {
@@ -183,7 +182,7 @@ impl LaneQueue {
         self.wake.notify_one();
     }
 
-    /// No more pushes; what is queued is discarded.
+    /// Rejects further pushes and discards the queued frames.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.phase = Phase::Closed;
@@ -194,8 +193,8 @@ impl LaneQueue {
         self.wake.notify_one();
     }
 
-    /// Everything queued, up to 64 KiB; waits for something. `None` once finishing or closed
-    /// and empty. Dropping the future loses nothing.
+    /// Waits for queued frames and returns up to 64 KiB of them. Returns `None` once the queue is empty and
+    /// finishing or closed. Cancel safe.
     pub(crate) async fn next(&self) -> Option<Batch> {
         loop {
             match self.take() {
@@ -217,13 +216,13 @@ impl LaneQueue {
         }
     }
 
-    /// Tells that a batch was written. Whether the notice is due now.
+    /// Records that a batch was written. Returns whether the drain notification is due.
     pub(crate) fn written(&self, batch: &Batch) -> bool {
         let mut state = self.lock();
         let cost = batch.bytes + batch.frames * FRAME_COST;
         state.bytes = state.bytes.saturating_sub(cost);
         state.capacity = state.pace.note(cost, Instant::now()).clamp(self.least, self.most);
-        // What was little for a fast lane may be much for a slow one.
+        // If the capacity has shrunk, the queue may now be above the high watermark.
         state.armed |= state.bytes > state.capacity / 2;
         let due = state.armed && state.bytes < state.capacity / 4 && state.phase == Phase::Open;
         state.armed &= !due;
@@ -249,8 +248,8 @@ impl LaneQueue {
 }
 
 impl Pace {
-    /// Counts what was written now. Tells how much it is within [`AHEAD`] time and again: once,
-    /// QUIC's own buffer takes much of a slow link, too.
+    /// Records written bytes and returns the sustained throughput per [`AHEAD`], as the minimum of the last
+    /// two windows. One window is not enough, since QUIC's send buffer absorbs a burst even on a slow link.
     fn note(&mut self, bytes: usize, now: Instant) -> usize {
         let counted = now.saturating_duration_since(self.since);
         if counted >= AHEAD {
@@ -339,7 +338,7 @@ mod tests {
             write(1).await;
         }
         assert_eq!(write(1).await, 400_000, "no more than four times as much");
-        // It becomes slow after somebody asked for room.
+        // The lane slows down after `room` was called.
         (0..3).for_each(|_| assert_eq!(queue.push(frame(60_000)), Ok(QueueLevel::Low)));
         assert!(queue.room() > 200_000);
         tokio::time::advance(Duration::from_secs(1)).await;
@@ -352,7 +351,7 @@ mod tests {
         for _ in 0..300 {
             write(1).await;
         }
-        // With more in it than it may hold then: when that is gone, it is told.
+        // The capacity shrinks below the queued bytes, so draining triggers a notification.
         (0..3).for_each(|_| assert_eq!(queue.push(frame(60_000)), Ok(QueueLevel::Low)));
         tokio::time::advance(Duration::from_secs(1)).await;
         assert!(!queue.written(&queue.next().await.unwrap()));

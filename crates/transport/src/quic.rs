@@ -1,4 +1,4 @@
-//! QUIC's own settings: what we override of quinn's defaults, and the keys that outlive a restart.
+//! quinn configuration: overrides of its defaults, and the keys that persist across restarts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,33 +17,32 @@ use crate::registry::PARKED_MAX;
 use crate::routes::is_virtual;
 use crate::windows::Windows;
 
-/// Packets of handshakes that wait for us, for all of them together: a client hello with the
-/// post-quantum share fills two packets.
+/// Maximum bytes buffered for all pending incoming handshakes. A client hello with the post-quantum share
+/// fills two packets.
 const INCOMING_BYTES_MAX: u64 = 512 * 1024;
 
-/// The same for one handshake.
+/// Maximum bytes buffered for one pending incoming handshake.
 const INCOMING_BYTES_EACH: u64 = 16 * 1024;
 
-/// When the side that dialed keeps an idle connection alive, as a share of `keep_alive`.
+/// The dialer's keep-alive interval, as a fraction of `keep_alive`.
 ///
-/// Each packet starts the timer of both ends anew, half a round trip apart, so that with one
-/// interval the acceptor's keep-alive reaches the dialer in the very moment in which its own
-/// falls due: both are sent, and both acknowledged (measured: twice the packets). With 300 ms
-/// between the two the acceptor's never falls due up to a round trip of 275 ms, while the
-/// dialer is there.
+/// Every packet resets the timers at both ends, half a round trip apart. With equal intervals, the acceptor's
+/// keep-alive would reach the dialer just as the dialer's own is due, so both would be sent and acknowledged
+/// (measured: twice the packets). With a 300 ms difference, the acceptor's timer never fires while the dialer
+/// is alive, for round trips up to 275 ms.
 const DIALER_KEEPS_ALIVE: f64 = 0.9;
 
-/// The least difference of path MTUs worth a packet to find out: half of that between QUIC's
-/// least, 1200, and the largest tried, 1452, and one more, so that the largest is tried first.
+/// Minimum MTU increase worth a probe. One more than half the range between QUIC's minimum, 1200, and the
+/// largest size tried, 1452, so that the largest is probed first.
 const MTU_STEP: u16 = 127;
 
-/// Context of the key behind stateless resets (RFC 9000 section 10.3.2).
+/// Key derivation context for stateless resets (RFC 9000 section 10.3.2).
 const RESET_CONTEXT: &str = "peerchannel 2026 transport stateless reset key v1";
 
-/// Context of the key by which we recognise our own connection ids.
+/// Key derivation context for validating this node's connection ids.
 const CONNECTION_ID_CONTEXT: &str = "peerchannel 2026 transport connection id key v1";
 
-/// The configuration could not be turned into QUIC's.
+/// An error from building quinn's configuration.
 #[derive(Debug, Error)]
 pub(crate) enum SetupError {
     #[error(transparent)]
@@ -52,8 +51,8 @@ pub(crate) enum SetupError {
     InitialSuite(#[from] NoInitialCipherSuite),
 }
 
-/// Settings of the socket's side. The keys are derived from the identity, so that a restarted
-/// node on the same port resets its stale connections at once (docs/protocol.md section 1).
+/// Builds quinn's endpoint configuration. The keys are derived from the identity, so that a node that
+/// restarts on the same port immediately resets its stale connections (docs/protocol.md section 1).
 pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
     let mut config = quinn::EndpointConfig::new(Arc::new(ResetKey(*identity.derive_key(RESET_CONTEXT))));
     let key = *identity.derive_key(CONNECTION_ID_CONTEXT);
@@ -61,7 +60,7 @@ pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
     config
 }
 
-/// The settings for accepting. Each connection replaces the transport part: see [`for_peer`].
+/// Builds the server configuration. Each connection overrides the transport settings: see [`for_peer`].
 pub(crate) fn server_config(tls: &Tls, config: &EndpointConfig) -> Result<quinn::ServerConfig, SetupError> {
     let protocols = [std::slice::from_ref(&config.alpn), &config.other_protocols].concat();
     let crypto = QuicServerConfig::try_from(tls.with_protocols(protocols).server()?)?;
@@ -74,7 +73,7 @@ pub(crate) fn server_config(tls: &Tls, config: &EndpointConfig) -> Result<quinn:
     Ok(server)
 }
 
-/// The settings for accepting one connection from `remote`.
+/// Builds the server configuration for one connection from `remote`.
 pub(crate) fn for_peer(
     server: &quinn::ServerConfig,
     config: &EndpointConfig,
@@ -100,8 +99,8 @@ pub(crate) fn client_config(
     Ok((client, presented))
 }
 
-/// quinn's defaults are for one server and its clients; a node has many peers it does not
-/// trust yet. Windows and streams start small and grow with each link that is up.
+/// Builds a connection's transport configuration. quinn's defaults suit a server and its clients, but a node
+/// has many untrusted peers, so windows and stream limits start small and grow with each established link.
 fn transport_config(
     config: &EndpointConfig,
     keep_alive: Duration,
@@ -126,17 +125,17 @@ fn transport_config(
     transport
 }
 
-/// Looks for the path's MTU with one packet where the path is Ethernet's: 1452 bytes, then 1325
-/// if they do not get through, and no finer. A mesh tries many neighbors and keeps few, and by
-/// default QUIC sends four such packets from each end of every connection (measured: 11 KB of the
-/// 20 KB that a new connection costs).
+/// Configures coarse MTU discovery: 1452 bytes, which takes one probe on Ethernet, then 1325, and no finer. A
+/// mesh tries many neighbors and retains few, and by default QUIC sends four probes from each end of every
+/// connection (measured: 11 KB of the 20 KB that a new connection costs).
 fn mtu_discovery() -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.minimum_change(MTU_STEP);
     discovery
 }
 
-/// A keyed BLAKE3 in HMAC's place: the same promise, and no second hash in this crate.
+/// Keyed BLAKE3 as a substitute for HMAC. It gives the same guarantee without a second hash function in this
+/// crate.
 struct ResetKey([u8; 32]);
 
 impl HmacKey for ResetKey {

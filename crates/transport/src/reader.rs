@@ -1,8 +1,7 @@
-//! What a link tells its driver: frames, datagrams, notices, the end.
+//! The receiving side of a link: frames, datagrams, drain notifications and closure.
 //!
-//! The reader has no task of its own: it reads while [`LinkReader::recv`] is awaited. So a
-//! driver that does not ask is not sent anything, and QUIC's flow control passes that on to
-//! the peer. Lanes are asked in the order of their importance.
+//! The reader has no task of its own, and reads only while [`LinkReader::recv`] is awaited. If the driver
+//! stops polling, QUIC flow control applies backpressure to the peer. Lanes are polled in priority order.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -27,26 +26,26 @@ use crate::registry::IncomingLane;
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum LinkEvent {
-    /// Frames arrived: the bodies of all complete frames there were, in order.
+    /// A batch of complete frames arrived, in order.
     Frames {
-        /// On this lane.
+        /// The lane that carried the frames.
         lane: Lane,
-        /// Without their length prefixes. They share the memory of one read.
+        /// The frame bodies, without length prefixes. They share the buffer of one read.
         frames: Vec<Bytes>,
-        /// To be held as long as the frames are.
+        /// The backpressure permit. Hold it for as long as the frames.
         permit: InFlight,
     },
-    /// A datagram arrived; without its link number.
+    /// A datagram arrived. Its link number has been removed.
     Datagram(Bytes),
     /// The peer ended this data lane; all its frames were delivered.
     LaneFinished(Lane),
     /// A lane that was above half or refused a push is now below a quarter.
     Drained(Lane),
-    /// The link is over. The last event: later calls return it again.
+    /// The link has closed. This is the final event; later calls return it again.
     Closed(LinkLost),
 }
 
-/// The receiving side of a link. Dropping it ends the link unless a goodbye is under way.
+/// The receiving side of a link. Dropping it closes the link, unless a graceful close is in progress.
 #[derive(Debug)]
 pub struct LinkReader {
     shared: Arc<LinkShared>,
@@ -57,23 +56,24 @@ pub struct LinkReader {
     bulk: Option<InLane>,
     lanes: mpsc::Receiver<Box<IncomingLane>>,
     datagrams: mpsc::Receiver<Bytes>,
-    // A Disconnect, and what came behind it, that waits for the end of the data lanes.
+    // A Disconnect and the frames after it, held until the data lanes end.
     held: Option<(Vec<Bytes>, InFlight)>,
     // The peer sent a Welcome: its data lanes follow, though this side may not have opened its own yet.
     welcomed: bool,
-    // The peer ended its control lane well: it closed nothing, whatever it no longer reads.
+    // Whether the peer finished its control lane cleanly. If so, its stopping to read is not treated as a
+    // reset.
     finished_by_peer: bool,
-    // The end of the link is known; what arrived before is delivered until then.
+    // Once the link is closing, the deadline for delivering data that has already arrived.
     deadline: Option<Instant>,
-    // The connection was lost: lanes that were on their way have until then.
+    // After connection loss, the deadline for lanes that are still being routed to this link.
     lanes_by: Option<Instant>,
     closed: Option<LinkLost>,
 }
 
-/// How long a lane takes at most from the task that accepts it to its link (a guess).
+/// Maximum time for the accept task to route a lane to its link (a guess).
 const LANE_GRACE: Duration = Duration::from_millis(20);
 
-/// What one turn of the loop in `recv` brought.
+/// The event from one iteration of the loop in `recv`.
 enum Turn {
     Lane(Lane, Step),
     NewLane(Box<IncomingLane>),
@@ -110,15 +110,15 @@ impl LinkReader {
         }
     }
 
-    /// The next event. Dropping the future loses nothing.
+    /// Receives the next event. Cancel safe.
     ///
-    /// Control frames are those of `peerchannel_wire::ControlFrame`. After a Welcome the next ones come
-    /// when [`Link::establish`](crate::Link::establish) was called: the peer's data lanes belong before them.
+    /// Control frames are `peerchannel_wire::ControlFrame`s. After a Welcome, further control frames are held
+    /// until [`Link::establish`](crate::Link::establish) is called, so that they do not overtake the peer's
+    /// data lanes.
     ///
-    /// When the peer or the connection ended the link, what had arrived before is still
-    /// delivered. A Disconnect is delivered after all frames of the data lanes
-    /// (docs/protocol.md section 1), unless these do not end within
-    /// [`finish_timeout`](crate::EndpointConfig::finish_timeout).
+    /// If the peer or a lost connection closes the link, data that has already arrived is still delivered. A
+    /// Disconnect is delivered after all frames of the data lanes (docs/protocol.md section 1), unless those
+    /// do not end within [`finish_timeout`](crate::EndpointConfig::finish_timeout).
     pub async fn recv(&mut self) -> LinkEvent {
         loop {
             if let Some(lost) = &self.closed {
@@ -151,7 +151,7 @@ impl LinkReader {
             if let Some(lost) = self.end_if_complete() {
                 return self.close(lost);
             }
-            // Checked here too: a peer that never stops sending must not put the end off.
+            // Check here too, so that a peer that never stops sending cannot postpone the deadline.
             let turn = match self.deadline {
                 Some(deadline) if Instant::now() >= deadline => Turn::DeadlinePassed,
                 _ => self.turn().await,
@@ -164,7 +164,7 @@ impl LinkReader {
 
     async fn turn(&mut self) -> Turn {
         let deadline = self.deadline;
-        // Nothing of control may overtake what is held, nor the lanes that a Welcome announced.
+        // Control frames must not overtake a held Disconnect, or the lanes that a Welcome announced.
         let waits = self.held.is_some() || self.awaits_lanes();
         let control = self.control.as_mut().filter(|_| !waits);
         tokio::select! {
@@ -203,7 +203,7 @@ impl LinkReader {
                 if let Some(event) = self.release_held() {
                     return Some(event);
                 }
-                // Our own goodbye has a deadline of its own.
+                // A local graceful close has its own deadline.
                 if !self.shared.is_finishing() {
                     self.shared.end(LinkLost::FinishedByPeer);
                     let lost = self.shared.lost().unwrap_or(LinkLost::FinishedByPeer);
@@ -231,8 +231,8 @@ impl LinkReader {
             Step::Finished => return Some(LinkEvent::LaneFinished(lane)),
             Step::Truncated => self.shared.end(LinkLost::Violation(Violation::Truncated(lane))),
             Step::Invalid(error) => self.shared.end(LinkLost::Violation(Violation::Frame { lane, error })),
-            // Our goodbye is under way, and the peer answers it by closing: the writers find out
-            // whether it has everything.
+            // The peer answered this side's graceful close with a reset. The writers determine whether it
+            // received everything.
             Step::Reset(_) if self.shared.is_finishing() => {}
             Step::Reset(reason) => {
                 self.shared.end(LinkLost::ClosedByPeer(reason));
@@ -244,7 +244,7 @@ impl LinkReader {
         None
     }
 
-    /// "Disconnect takes effect after the data streams' FIN" (docs/protocol.md section 1).
+    /// Delivers frames, but holds a Disconnect until the data streams' FIN (docs/protocol.md section 1).
     fn hold_or_deliver(&mut self, lane: Lane, mut frames: Vec<Bytes>, permit: InFlight) -> Option<LinkEvent> {
         self.welcomed |= lane == Lane::Control && frames.iter().any(|frame| ControlFrame::is_welcome(frame));
         let goodbye = frames.iter().position(|frame| ControlFrame::is_disconnect(frame));
@@ -263,7 +263,7 @@ impl LinkReader {
         Some(LinkEvent::Frames { lane: Lane::Control, frames, permit })
     }
 
-    /// From now on the rest is delivered, but not for longer than the deadline.
+    /// Starts the deadline for delivering the remaining data, unless it is already running.
     fn begin_ending(&mut self) {
         if self.deadline.is_none() {
             self.deadline = Some(Instant::now() + self.finish_timeout);
@@ -280,17 +280,17 @@ impl LinkReader {
         }
     }
 
-    /// Whether this side is about to establish the link: its driver has the Welcome.
+    /// Returns whether the driver has received a Welcome but not yet established the link.
     fn awaits_lanes(&self) -> bool {
-        // In this order: it is asked at every turn, and the first two say no on a link that is up.
+        // This runs on every iteration, so the cheap checks that fail on an established link come first.
         self.welcomed
             && !self.shared.established.load(Ordering::Acquire)
             && !self.lanes.is_closed()
             && !self.shared.is_finishing()
     }
 
-    /// Whether the connection was lost before both lanes came: one that arrived just before may
-    /// still be on its way here from the task that accepts them.
+    /// Returns whether the connection was lost before both lanes arrived. The accept task may still be
+    /// routing one that arrived just before.
     fn lanes_may_come(&self) -> bool {
         self.lanes_by.is_none_or(|by| Instant::now() < by)
             && (self.interactive.is_none() || self.bulk.is_none())
@@ -298,7 +298,7 @@ impl LinkReader {
             && matches!(self.shared.lost(), Some(LinkLost::Connection(_)))
     }
 
-    /// The reason of the end, once everything that arrived was delivered.
+    /// Returns the close reason once all received data has been delivered.
     fn end_if_complete(&mut self) -> Option<LinkLost> {
         let control_is_over = self.control.as_ref().is_none_or(InLane::is_over);
         if !control_is_over || self.held.is_some() || !self.lanes.is_empty() {
@@ -312,7 +312,7 @@ impl LinkReader {
                 (drained(&self.interactive) && drained(&self.bulk)).then_some(lost)
             }
             Some(lost) => self.data_is_over().then_some(lost),
-            // Our own goodbye is under way, and ends the link when it is done.
+            // A local graceful close is in progress, and ends the link when it completes.
             None if self.shared.is_finishing() => None,
             None => self.data_is_over().then(|| {
                 self.shared.end(LinkLost::FinishedByPeer);
@@ -354,14 +354,15 @@ impl Drop for LinkReader {
     }
 }
 
-/// The peer's streams of a link that nobody reads any longer; they are stopped with it.
+/// The incoming streams of a dropped reader. Dropping this stops them.
 #[derive(Debug)]
 pub(crate) struct Unread {
     _lanes: [Option<InLane>; Lane::ALL.len()],
     _incoming: mpsc::Receiver<Box<IncomingLane>>,
 }
 
-/// Ends that are ours, or that make what arrived worthless.
+/// Returns whether `lost` closes the reader without delivering pending data, because this side ended the link
+/// or the data is worthless.
 pub(crate) fn ends_at_once(lost: &LinkLost) -> bool {
     !matches!(lost, LinkLost::ClosedByPeer(_) | LinkLost::Connection(_))
 }

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Stands between a task and a source that keeps its waker until it has news.
+/// Wraps a source's waker to skip polls until the source has woken it.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     shared: Arc<Shared>,
@@ -38,7 +38,7 @@ impl Readiness {
         if !state.task.as_ref().is_some_and(|task| task.will_wake(context.waker())) {
             state.task = Some(context.waker().clone());
         }
-        // Before the poll, so that a wake during it is not lost.
+        // Set the flag before polling, so that a wake during the poll is not lost.
         if std::mem::replace(&mut state.idle, true) {
             return Poll::Pending;
         }

@@ -1,4 +1,4 @@
-//! Why connections and links end: the codes that travel, and what they mean here.
+//! Close reasons of connections and links, and their wire codes.
 
 use std::fmt;
 
@@ -13,34 +13,34 @@ use crate::lane::Lane;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum CloseReason {
-    /// 0: dropped without saying why, as when a process ends.
+    /// 0: dropped without a reason, for example when a process exits.
     Abandoned,
     /// 1: the endpoint closes.
     Shutdown,
-    /// 2: no link needs it any longer.
+    /// 2: no link needs the connection any longer.
     Unused,
-    /// 3: the other side did what the protocol does not allow.
+    /// 3: the other side violated the protocol.
     ProtocolViolation,
     /// 4: the other side sent a frame longer than its lane allows.
     FrameTooLong,
-    /// 5: a data lane or datagram for a link that is not there.
+    /// 5: a data lane or datagram referred to an unknown link.
     UnknownLink,
-    /// 6: not admitted, or not wanted as a neighbor; a frame said why.
+    /// 6: not admitted, or refused as a neighbor. A preceding frame gives the reason.
     Refused,
     /// 7: another link or connection between the two nodes is kept.
     Duplicate,
-    /// 8: the other side takes too long to take what is sent.
+    /// 8: the other side reads too slowly.
     TooSlow,
-    /// 9: a deadline passed: admission, the header of a lane, the end of a link.
+    /// 9: admission, a lane header or a link's close timed out.
     DeadlinePassed,
-    /// 10: too much to do at the moment; try again later.
+    /// 10: temporarily overloaded; try again later.
     Busy,
     /// A code this version does not know.
     Unknown(u64),
 }
 
 impl CloseReason {
-    /// The code on the wire. An unknown code beyond QUIC's range (2^62) becomes its maximum.
+    /// Returns the wire code. An unknown code beyond QUIC's range (2^62) is sent as the maximum.
     #[must_use]
     pub const fn code(self) -> u64 {
         match self {
@@ -59,7 +59,7 @@ impl CloseReason {
         }
     }
 
-    /// The reason of a code.
+    /// Returns the reason for a wire code.
     #[must_use]
     pub const fn from_code(code: u64) -> Self {
         match code {
@@ -103,23 +103,23 @@ impl fmt::Display for CloseReason {
     }
 }
 
-/// Why a connection is over. Every link and stream on it is over too.
+/// Why a connection closed, along with all of its links and streams.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConnectionLost {
-    /// Nothing was heard from the peer for the idle time-out: it died or cannot be reached.
+    /// The idle timeout expired: the peer died or is unreachable.
     #[error("the peer timed out")]
     IdleTimeout,
     /// The peer does not know the connection: it was restarted.
     #[error("the peer was restarted")]
     Reset,
-    /// The peer closed it.
+    /// The peer closed the connection.
     #[error("closed by the peer: {0}")]
     ClosedByPeer(CloseReason),
-    /// We closed it.
+    /// This node closed the connection.
     #[error("closed by this node: {0}")]
     ClosedLocally(CloseReason),
-    /// One of the two QUIC or TLS stacks gave up.
+    /// A QUIC or TLS error occurred at either end.
     #[error("broken: {0}")]
     Transport(String),
 }
@@ -138,17 +138,17 @@ impl ConnectionLost {
     }
 }
 
-/// What a peer did on a link that the protocol does not allow. The link is reset; its
-/// connection and the other links on it live on.
+/// A protocol violation by the peer on a link. The link is reset; the connection and its other links are
+/// unaffected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Violation {
-    /// A frame that is too long, or a length that is none.
+    /// A frame is too long or has an invalid length prefix.
     #[error("{lane:?} lane: {error}")]
     Frame {
-        /// Where.
+        /// The lane that carried the frame.
         lane: Lane,
-        /// What.
+        /// The decoding error.
         error: DecodeError,
     },
     /// A stream ended inside a frame.
@@ -168,18 +168,18 @@ impl Violation {
     }
 }
 
-/// Why a link is over. Its connection may live on.
+/// Why a link closed. Its connection may remain open.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum LinkLost {
-    /// [`Link::finish`](crate::Link::finish) is done: the peer's node has everything, or closed
-    /// the link when it had read the goodbye.
+    /// [`Link::finish`](crate::Link::finish) completed: the peer acknowledged all data, or closed the link
+    /// after reading the final frame.
     #[error("finished by this node")]
     Finished,
     /// The peer finished: everything it sent was delivered before this.
     #[error("finished by the peer")]
     FinishedByPeer,
-    /// Our goodbye took too long; the rest was discarded.
+    /// The graceful close timed out, and unsent data was discarded.
     #[error("finishing took too long")]
     FinishTimedOut,
     /// We closed the link, or dropped its last handle.
@@ -191,13 +191,13 @@ pub enum LinkLost {
     /// The peer broke the protocol, and we reset the link.
     #[error("protocol violation by the peer: {0}")]
     Violation(Violation),
-    /// The connection under the link is over.
+    /// The underlying connection was lost.
     #[error("connection lost: {0}")]
     Connection(ConnectionLost),
 }
 
 impl LinkLost {
-    /// The code with which our streams end.
+    /// Returns the reason with which this side's streams are reset.
     pub(crate) fn reason(&self) -> CloseReason {
         match self {
             Self::Finished | Self::FinishedByPeer => CloseReason::Unused,

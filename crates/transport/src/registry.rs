@@ -1,9 +1,9 @@
-//! Which link a data lane or datagram of one connection belongs to.
+//! Routes a connection's incoming data lanes and datagrams to their links.
 //!
-//! A lane may arrive before this side knows its link: the peer's Welcome and its first lane
-//! travel on different streams. Such lanes are parked, few and not for long, and only while a
-//! control stream of the connection is still on its way to becoming a link. All others are
-//! refused (docs/protocol.md section 1: unknown numbers are reset).
+//! A lane may arrive before this side knows its link, because the peer's Welcome and its first lane travel on
+//! different streams. A few such lanes are parked for a limited time, and only while one of the connection's
+//! control streams may still become a link. All others are refused (docs/protocol.md section 1: unknown
+//! numbers are reset).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,10 +28,10 @@ pub(crate) const PARKED_MAX: u32 = 4;
 /// How long a lane waits for its link: as long as admission may take (docs/protocol.md section 2).
 const PARKED_FOR: Duration = Duration::from_secs(10);
 
-/// How long a new stream may take to say whose lane it is.
+/// Timeout for a new stream's lane header.
 const HEADER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Bytes read at once while looking for a lane's header; what follows it is kept.
+/// Maximum bytes per read while waiting for a lane header. Data after the header is retained.
 const HEADER_READ_MAX: usize = 2 * 1024;
 
 /// A data lane of the peer whose header was read.
@@ -43,7 +43,7 @@ pub(crate) struct IncomingLane {
     pub(crate) decoder: FrameDecoder,
 }
 
-/// Where the lanes and datagrams of one link go.
+/// The channels to a link's reader for its lanes and datagrams.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) link: Arc<LinkShared>,
@@ -54,7 +54,7 @@ pub(crate) struct Route {
 #[derive(Debug)]
 struct Entry {
     route: Route,
-    // By lane: a stream was handed over.
+    // Whether a stream has been handed over, per lane.
     seen: [bool; Lane::ALL.len()],
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Registry {
     windows: Windows,
     pub(crate) meter: Meter,
     links: Mutex<Links>,
-    // Bumped whenever a parked lane should look again.
+    // Incremented whenever parked lanes should check for their link again.
     changed: watch::Sender<u64>,
 }
 
@@ -96,8 +96,8 @@ impl Registry {
         Pending(self.clone())
     }
 
-    /// Routes a link's lanes from now on, until the guard is dropped. Gives the route back if
-    /// the number is in use on this connection.
+    /// Routes a link's lanes until the guard is dropped. Returns the route as the error if the number is in
+    /// use on this connection.
     pub(crate) fn register(
         self: &Arc<Self>,
         number: LinkNumber,
@@ -114,7 +114,7 @@ impl Registry {
         Ok(Registration { registry: self.clone(), number })
     }
 
-    /// Room for one more stream of an application's bytes, until the guard is dropped.
+    /// Enlarges the connection's windows for one more byte stream, until the guard is dropped.
     pub(crate) fn byte_window(self: &Arc<Self>) -> ByteWindow {
         let mut links = self.lock();
         links.bytes += 1;
@@ -122,9 +122,9 @@ impl Registry {
         ByteWindow(self.clone())
     }
 
-    /// Each link adds its streams and their windows, so that an unread lane of one link
-    /// starves neither its control lane nor another link (docs/protocol.md section 1). So does
-    /// each stream of bytes: applications read when they like.
+    /// Recomputes the connection's windows and stream limit. Each link adds its streams and their windows, so
+    /// that an unread lane starves neither its control lane nor another link (docs/protocol.md section 1).
+    /// Each byte stream adds a window too, since applications may read at any pace.
     fn grow_windows(&self, links: &Links) {
         let lanes_max = u64::from(self.config.data_lanes_max);
         let bytes = links.bytes as u64 * u64::from(self.windows.stream);
@@ -137,7 +137,7 @@ impl Registry {
         self.quic.set_max_concurrent_uni_streams(VarInt::from_u64(lanes).unwrap_or(VarInt::MAX));
     }
 
-    /// Reads whose lane a new stream is and hands it over, parks or refuses it.
+    /// Reads a new stream's lane header, then hands the lane to its link, parks it or refuses it.
     pub(crate) async fn place(self: Arc<Self>, stream: RecvStream) {
         let Some(lane) = self.read_header(stream).await else {
             return self.meter.count(|c| c.lanes_refused.add(1));
@@ -178,7 +178,7 @@ impl Registry {
     }
 
     async fn hand_over_or_wait(&self, mut lane: Box<IncomingLane>) -> Result<(), Box<IncomingLane>> {
-        // Subscribed before the first look, so that no change is missed.
+        // Subscribe before the first check, so that no change is missed.
         let mut changed = self.changed.subscribe();
         let mut parked: Option<Parked<'_>> = None;
         let deadline = Instant::now() + PARKED_FOR;
@@ -209,7 +209,7 @@ impl Registry {
         Some(Parked(self))
     }
 
-    /// `Ok` if the lane found its link, be it to be refused there.
+    /// Hands a lane to its link. Returns `Ok` if the link exists, even if it refuses the lane.
     fn hand_over(&self, mut lane: Box<IncomingLane>) -> Result<(), Box<IncomingLane>> {
         let mut links = self.lock();
         let Some(entry) = links.established.get_mut(&lane.header.link) else { return Err(lane) };
@@ -223,7 +223,8 @@ impl Registry {
             return Ok(());
         }
         entry.seen[kind.index()] = true;
-        // Room for both lanes: fails only when the reader is gone, and then the link is over.
+        // The channel has capacity for both lanes, so this fails only if the reader is gone and the link
+        // closed.
         entry.route.lanes.try_send(lane).map_err(mpsc::error::TrySendError::into_inner)
     }
 
@@ -279,7 +280,7 @@ impl Drop for Parked<'_> {
     }
 }
 
-/// A link whose lanes are routed.
+/// A guard that keeps a link registered for routing.
 #[derive(Debug)]
 pub(crate) struct Registration {
     registry: Arc<Registry>,
@@ -315,6 +316,6 @@ pub(crate) async fn serve(registry: Arc<Registry>) {
             Some(_) = placing.join_next() => {}
         }
     }
-    // The connection is lost; what arrived on these lanes still finds its link.
+    // The connection is lost, but data that arrived on these lanes must still reach its link.
     while placing.join_next().await.is_some() {}
 }

@@ -142,7 +142,7 @@ impl AsyncUdpSocket for RoutedSocket {
     }
 }
 
-/// An address as a socket that is bound to `local` writes it: IPv4 is mapped on an IPv6 socket.
+/// Converts `address` to the family of `local`: IPv4 is mapped on an IPv6 socket.
 pub(crate) fn in_family_of(local: SocketAddr, address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V4(ip) if local.is_ipv6() => SocketAddr::new(ip.to_ipv6_mapped().into(), address.port()),

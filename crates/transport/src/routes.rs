@@ -20,16 +20,16 @@ use tokio::time::Instant;
 use crate::path::Path;
 use crate::tunnel::{Tunnel, TunnelState};
 
-/// Relayed datagrams that wait for QUIC: a few of its receive batches. Tunnels wait for room.
+/// Capacity of the queue of relayed datagrams for QUIC: a few receive batches. Tunnels wait while it is full.
 const INJECTED_MAX: usize = 256;
 
-/// Intercepted datagrams that wait for one reader (a guess). Further ones are dropped.
+/// Capacity of each interceptor's queue (a guess). Further datagrams are dropped.
 const INTERCEPTED_MAX: usize = 256;
 
 /// Longest datagram that is intercepted: Ethernet's MTU.
 const INTERCEPTED_BYTES_MAX: usize = 1500;
 
-/// Real addresses of one tunnel: LAN, NAT, and two of IPv6. The oldest makes room.
+/// Maximum real addresses per tunnel: LAN, NAT, and two for IPv6. The oldest is evicted.
 const ALIASES_MAX: usize = 4;
 
 /// Hosts that are remembered as contacted (a guess: several times the connections of a node).
@@ -47,7 +47,7 @@ pub(crate) fn is_virtual(address: SocketAddr) -> bool {
     matches!(address.ip().to_canonical(), IpAddr::V4(ip) if ip.octets()[0] == 0)
 }
 
-/// An address with IPv4 as such, whichever socket reported it.
+/// Converts an IPv4-mapped address to plain IPv4.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     match address.ip().to_canonical() {
         ip @ IpAddr::V4(_) => SocketAddr::new(ip, address.port()),
@@ -80,7 +80,7 @@ struct Entry {
 }
 
 impl Routes {
-    /// The table, and the datagrams that its tunnels receive from relays.
+    /// Creates the table, and the receiver for datagrams that its tunnels get from relays.
     pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<Received>) {
         let (injected, receiver) = mpsc::channel(INJECTED_MAX);
         let table = Table {
@@ -137,7 +137,7 @@ impl Routes {
         true
     }
 
-    /// Where QUIC must dial to reach a real address. The address stays pinned while the guard lives.
+    /// Returns the address that QUIC must dial to reach `address`, which stays pinned while the guard lives.
     pub(crate) fn begin_dial(self: &Arc<Self>, address: SocketAddr) -> (SocketAddr, Option<Pinned>) {
         let mut table = self.lock();
         table.note_contacted(address);
@@ -175,7 +175,8 @@ impl Routes {
         self.lock().tunnels.get(&canonical(address)).map(|entry| entry.state.clone())
     }
 
-    /// The peer and the path behind an address that QUIC reports. `None` for a closed tunnel.
+    /// Returns the real peer address and path for an address that QUIC reports, or `None` for a closed
+    /// tunnel.
     pub(crate) fn locate(&self, address: SocketAddr) -> Option<(SocketAddr, Path)> {
         if is_virtual(address) {
             return self.tunnel(address).map(|tunnel| tunnel.locate());
@@ -189,7 +190,7 @@ impl Routes {
 }
 
 impl Table {
-    /// The tunnel that datagrams from a real address belong to.
+    /// Returns the tunnel that datagrams from a real address belong to.
     pub(crate) fn alias(&self, from: SocketAddr) -> Option<&TunnelState> {
         if self.aliases.is_empty() {
             None
@@ -198,7 +199,7 @@ impl Table {
         }
     }
 
-    /// Hands a datagram to those who intercept its prefix. Returns whether anybody does.
+    /// Passes a datagram to every interceptor whose prefix matches. Returns whether any matched.
     pub(crate) fn offer(&self, from: SocketAddr, datagram: &[u8]) -> bool {
         let mut taken = false;
         for (prefix, reader) in &self.interceptors {
@@ -222,7 +223,7 @@ impl Table {
     }
 }
 
-/// A real address that is in direct use.
+/// A guard that marks a real address as in direct use.
 #[derive(Debug)]
 pub(crate) struct Pinned {
     routes: Arc<Routes>,

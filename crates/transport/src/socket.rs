@@ -19,17 +19,18 @@ pub(crate) fn bind(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> 
 fn bind_one(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     if address.is_ipv6() {
-        // Off by default on Windows and some BSDs. Where it cannot be changed, IPv6 alone.
+        // Dual-stack is off by default on Windows and some BSDs. If enabling it fails, use IPv6 only.
         let _ = socket.set_only_v6(false);
     }
-    // As much as the system grants; less costs throughput, not correctness.
+    // Best effort: smaller buffers cost throughput, not correctness.
     let _ = socket.set_recv_buffer_size(buffer);
     let _ = socket.set_send_buffer_size(buffer);
     socket.bind(&address.into())?;
     Ok(socket.into())
 }
 
-/// Another user of the port is an error; a missing address family is a reason to fall back.
+/// Returns whether a bind error may mean that IPv6 is unavailable. A port in use or a denied permission does
+/// not.
 fn lacks_ipv6(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::PermissionDenied)
 }

@@ -1,22 +1,22 @@
-//! Counters: what went over a link, a connection, an endpoint.
+//! Traffic counters of links, connections and endpoints.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What was sent, received and dropped so far. Bytes are those of whole frames.
+/// Cumulative traffic counters. Byte counts cover whole frames.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Traffic {
     /// Frames handed to QUIC.
     pub frames_sent: u64,
-    /// Their bytes.
+    /// Bytes of sent frames.
     pub bytes_sent: u64,
-    /// Writes to QUIC: frames per write tell how well batching works.
+    /// Writes to QUIC. Frames per write is a measure of batching.
     pub writes: u64,
     /// Frames handed to the driver.
     pub frames_received: u64,
-    /// Their bytes, length prefixes apart.
+    /// Bytes of received frames, excluding length prefixes.
     pub bytes_received: u64,
     /// Datagrams handed to QUIC.
     pub datagrams_sent: u64,
@@ -26,19 +26,19 @@ pub struct Traffic {
     pub datagrams_dropped: u64,
     /// Pushes refused because a queue was full.
     pub pushes_refused: u64,
-    /// Data lanes of the peer that were refused: no such link, no header in time, a second one.
+    /// Incoming data lanes refused because of an unknown link, a header timeout or a duplicate stream.
     pub lanes_refused: u64,
 }
 
-/// A connection in numbers.
+/// Statistics of a connection.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ConnectionStats {
-    /// What its links carried.
+    /// Traffic of all links on the connection.
     pub traffic: Traffic,
     /// The smoothed round-trip time.
     pub rtt: Duration,
-    /// UDP payload bytes sent, all of QUIC included.
+    /// UDP payload bytes sent, including QUIC overhead.
     pub udp_bytes_sent: u64,
     /// UDP payload bytes received.
     pub udp_bytes_received: u64,
@@ -52,27 +52,27 @@ pub struct ConnectionStats {
     pub path_mtu: u16,
 }
 
-/// An endpoint in numbers.
+/// Statistics of an endpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EndpointStats {
-    /// What all links carried.
+    /// Traffic of all links on the endpoint.
     pub traffic: Traffic,
     /// Connections that are open now.
     pub connections_open: u64,
-    /// Connections we opened so far.
+    /// Total outgoing connections.
     pub connections_dialed: u64,
-    /// Connections others opened so far.
+    /// Total incoming connections.
     pub connections_accepted: u64,
-    /// Handshakes of others that failed or took too long.
+    /// Incoming handshakes that failed or timed out.
     pub handshakes_failed: u64,
-    /// Handshakes of others that were refused because too many were going on.
+    /// Incoming handshakes refused because too many were in progress.
     pub handshakes_refused: u64,
-    /// Handshakes that had to prove their address first.
+    /// Incoming handshakes answered with a QUIC Retry for address validation.
     pub handshakes_retried: u64,
 }
 
-/// One number that only grows. Relaxed: nothing is ordered by it.
+/// A monotonic counter. Uses relaxed ordering, since it synchronizes nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Count(AtomicU64);
 
@@ -117,7 +117,7 @@ impl TrafficCounters {
     }
 }
 
-/// Counts one thing at its own level and at every level above.
+/// Hierarchical traffic counters: each update also applies to all parent meters.
 #[derive(Debug, Clone)]
 pub(crate) struct Meter {
     own: Arc<TrafficCounters>,

@@ -29,17 +29,17 @@ use crate::routes::Routes;
 /// terrestrial round trips, and leaves most of the idle timeout for switching paths.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// What is sent this soon after a datagram arrived may be a mere acknowledgement, which needs no answer.
-/// QUIC delays one by 25 ms at most.
+/// Packets sent within this time after a receive may be pure acknowledgements, which need no answer. QUIC
+/// delays an acknowledgement by at most 25 ms.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(100);
 
 /// Hands a datagram to a relay without waiting, or drops it.
 type SendToRelay = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
-/// A virtual address of an [`Endpoint`](crate::Endpoint) for one peer, whose route its owner controls.
+/// A virtual address of an [`Endpoint`](crate::Endpoint) for one peer. The tunnel's owner controls its route.
 ///
 /// Connections are dialed through it with [`Dial::through`](crate::Dial::through), and accepted as usual.
-/// They keep QUIC's minimum MTU, which every path carries. Dropping the tunnel cuts them off.
+/// They use QUIC's minimum MTU, which every path supports. Dropping the tunnel breaks them.
 pub struct Tunnel {
     state: Arc<TunnelState>,
     routes: Arc<Routes>,
@@ -62,22 +62,22 @@ impl Tunnel {
         route.peer = peer;
     }
 
-    /// Gives QUIC a datagram that came through a relay. Waits while the endpoint is behind.
-    /// Dropping the future drops the datagram.
+    /// Passes a relayed datagram to QUIC. Waits while the endpoint's queue is full. Dropping the future drops
+    /// the datagram.
     pub async fn receive(&self, datagram: Bytes) {
         self.state.note_received();
         self.routes.inject(self.state.address, datagram).await;
     }
 
-    /// Counts UDP datagrams from `address` as this tunnel's. The caller must have verified that the peer
+    /// Attributes UDP datagrams from `address` to this tunnel. The caller must have verified that the peer
     /// receives there. Returns `false` while a connection or a dial uses that address directly.
     #[must_use]
     pub fn accept_direct(&self, address: SocketAddr) -> bool {
         self.routes.add_alias(address, &self.state)
     }
 
-    /// Sends to `address` alone, unless another direct address is in use and not in doubt. The peer must
-    /// have accepted this side's address.
+    /// Switches to sending only to `address`, unless another confirmed direct address is in use. The peer
+    /// must have accepted this side's address.
     pub fn use_direct(&self, address: SocketAddr) {
         let mut route = self.state.lock();
         if route.direct.is_none() || route.in_doubt {
@@ -85,13 +85,14 @@ impl Tunnel {
         }
     }
 
-    /// Also sends through the relay, until the direct address is confirmed or abandoned.
+    /// Marks the direct address as in doubt: datagrams also go through the relay until it is confirmed or
+    /// abandoned.
     pub fn doubt_direct(&self) {
         self.state.lock().in_doubt = true;
     }
 
-    /// Stops using a direct address that is in doubt. Its datagrams are no longer this tunnel's either,
-    /// since another process may have taken it over.
+    /// Stops using a direct address that is in doubt. Datagrams from it are no longer attributed to this
+    /// tunnel, since another process may have taken the address over.
     pub fn abandon_direct(&self) {
         let mut route = self.state.lock();
         let is_abandoned = route.in_doubt && route.direct.take().is_some();
@@ -108,7 +109,7 @@ impl Tunnel {
         route.direct.is_some() && !route.in_doubt
     }
 
-    /// The time since the last datagram arrived, or since the tunnel was opened.
+    /// Returns the time since the last datagram arrived, or since the tunnel was opened.
     #[must_use]
     pub fn idle_for(&self) -> Duration {
         self.state.lock().received_at.elapsed()
@@ -137,7 +138,7 @@ impl fmt::Debug for Tunnel {
     }
 }
 
-/// What a tunnel's owner shares with the socket.
+/// State shared between a tunnel's owner and the socket.
 pub(crate) struct TunnelState {
     address: SocketAddr,
     route: Mutex<Route>,
@@ -146,16 +147,16 @@ pub(crate) struct TunnelState {
 
 struct Route {
     relay: Option<(SocketAddr, SendToRelay)>,
-    /// Where the relay sees the peer.
+    /// The peer's address as observed by the relay.
     peer: SocketAddr,
     direct: Option<SocketAddr>,
     in_doubt: bool,
     received_at: Instant,
-    /// When the first packet that needs an answer was sent after that.
+    /// When the first packet that needs an answer was sent since the last receive.
     unanswered_since: Option<Instant>,
 }
 
-/// Where one transmit goes.
+/// The destinations of one transmit.
 pub(crate) struct Outlets {
     pub(crate) direct: Option<SocketAddr>,
     pub(crate) relay: Option<SendToRelay>,
@@ -178,13 +179,13 @@ impl TunnelState {
         self.address
     }
 
-    /// Notes a transmit and says where it goes.
+    /// Records a transmit for stall detection and returns its destinations.
     pub(crate) fn outlets(&self) -> Outlets {
         let (mut route, now) = (self.lock(), Instant::now());
         if now - route.received_at > ACKNOWLEDGED_WITHIN
             && now - *route.unanswered_since.get_or_insert(now) >= STALLED_AFTER
         {
-            // Another second of silence is a stall again.
+            // Restart the timer, so that each further second of silence signals another stall.
             (route.unanswered_since, route.in_doubt) = (Some(now), true);
             self.stalled.notify_one();
         }
@@ -197,7 +198,7 @@ impl TunnelState {
         (route.received_at, route.unanswered_since) = (Instant::now(), None);
     }
 
-    /// The peer's address, and the path to it.
+    /// Returns the peer's address and the current path.
     pub(crate) fn locate(&self) -> (SocketAddr, Path) {
         let route = self.lock();
         match (route.direct, &route.relay) {

@@ -19,7 +19,7 @@ use crate::reason::{CloseReason, LinkLost};
 /// Data lanes of a link.
 const DATA_LANES: usize = 2;
 
-/// Writes the control lane until the link is over; says the goodbye.
+/// Writes the control lane, including the final frame of a graceful close, until the link closes.
 pub(crate) async fn write_control(link: Arc<LinkShared>, stream: SendStream, finish_timeout: Duration) {
     let stopped = stream.stopped();
     let lost = tokio::select! {
@@ -54,8 +54,8 @@ async fn control(mut out: OutStream) -> Result<(), LinkLost> {
     Ok(())
 }
 
-/// The end of the link as an idle writer sees it: the connection is gone, or the peer reads no
-/// more. After a goodbye the latter is an answer, which `control` judges.
+/// Completes when the connection is lost or the peer stops reading, which an idle writer would otherwise
+/// miss. During a graceful close, a stop is expected and `control` handles it.
 async fn unasked_end(
     link: &LinkShared,
     stopped: impl Future<Output = Result<Option<VarInt>, StoppedError>>,
@@ -83,7 +83,7 @@ pub(crate) async fn write_data(link: Arc<LinkShared>, quic: quinn::Connection, h
     }
 }
 
-/// Returns only if the lane failed.
+/// Opens and writes one data lane. Returns only if the lane fails.
 async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHeader) -> LinkLost {
     let lane = Lane::from(header.lane);
     let stream = match quic.open_uni().await {
@@ -121,7 +121,7 @@ async fn first_control_write(link: &LinkShared) {
     }
 }
 
-/// A stream of ours that is reset with the link's reason unless it ended well.
+/// An outgoing stream. Unless it finished cleanly, dropping it resets it with the link's close reason.
 struct OutStream {
     link: Arc<LinkShared>,
     stream: SendStream,
@@ -173,7 +173,7 @@ impl OutStream {
         let _ = self.stream.finish();
     }
 
-    /// Writes the FIN and waits until the peer's node has everything, or wants no more of it.
+    /// Writes the FIN and waits until the peer has acknowledged all data or stopped the stream.
     async fn finish(&mut self) -> Result<(), LinkLost> {
         self.end();
         match self.stream.stopped().await {

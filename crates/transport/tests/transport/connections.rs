@@ -1,4 +1,4 @@
-//! Endpoints and connections: who is at the other end, and why it could not be reached.
+//! Tests of endpoints and connections: authentication, dial errors and closing.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -138,7 +138,7 @@ async fn closing_an_endpoint_tells_everyone_and_ends_accept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closing_an_endpoint_frees_its_port_while_an_unanswered_dial_is_given_up() {
-    // Whoever waited for the dial would hang.
+    // With this timeout, a close that waited for the dial would hang.
     let mut patient = config();
     patient.handshake_timeout = Duration::from_secs(3600);
     let pair = pair_with(patient).await;
@@ -203,7 +203,7 @@ async fn under_load_addresses_are_proved_and_the_rest_is_turned_away() {
     let b = Endpoint::bind(&Identity::generate(), small).unwrap();
     let a = Endpoint::bind(&Identity::generate(), config()).unwrap();
     let address = b.local_address();
-    // Nobody accepts: one connection is ready, four wait behind it.
+    // Without `accept` calls, one connection is ready and four wait behind it.
     let mut waiting = Vec::new();
     let refused = loop {
         match within("dial", a.connect(address, None)).await {

@@ -1,4 +1,4 @@
-//! Peers that die, restart, disappear; handles that are dropped.
+//! Tests of peers that die, restart or disappear, and of dropped handles.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,13 @@ use tokio::runtime::{Builder, Runtime};
 use crate::port::ReservedPort;
 use crate::support::*;
 
-/// One worker: a second could still send the goodbye of what the first drops when they are killed.
+/// Builds a runtime with one worker. During shutdown, a second could still send close frames for connections
+/// that the first drops.
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }
 
-/// Ends a runtime with everything in it, as the end of a process would.
+/// Shuts down a runtime and all of its tasks, to simulate a process exit.
 async fn kill(runtime: Runtime) {
     tokio::task::spawn_blocking(move || runtime.shutdown_timeout(HANG)).await.unwrap();
 }
@@ -85,7 +86,7 @@ async fn a_restarted_peer_resets_the_stale_connection_at_once() {
 
     let _second_life = Endpoint::bind(&b_identity, same).unwrap();
     let restarted = Instant::now();
-    // QUIC may have sent the hello again, and got the reset for that already.
+    // A retransmission of the hello may already have triggered the reset.
     let pushed = link.push(Lane::Control, frame(b"are you there?"));
     assert!(matches!(pushed, Ok(_) | Err(PushError::Closed)), "{pushed:?}");
     assert_eq!(within("reset", connection.closed()).await, ConnectionLost::Reset);
@@ -114,7 +115,7 @@ async fn what_arrived_before_the_end_of_the_connection_is_delivered() {
         lane.write_all(&framed(&body)).await.unwrap();
     }
     lane.finish().unwrap();
-    // A finished stream says so when the peer's QUIC has all of it.
+    // `stopped` returns `None` once the peer has acknowledged the whole stream.
     assert_eq!(within("acknowledged", lane.stopped()).await.unwrap(), None);
     quic.close(VarInt::from_u64(CloseReason::Shutdown.code()).unwrap(), b"");
     within("closed", at_b.closed()).await;

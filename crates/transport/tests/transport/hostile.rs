@@ -1,4 +1,4 @@
-//! Peers that do what the protocol does not allow.
+//! Tests of peers that violate the protocol.
 
 use std::net::Ipv4Addr;
 
@@ -47,7 +47,7 @@ impl Raw {
         stream
     }
 
-    /// The link ended for this violation; the connection works.
+    /// Asserts that the link closed with this violation and that the connection still works.
     async fn check(mut self, expected: Violation, code: CloseReason) {
         let event = next(&mut self.reader).await;
         assert!(matches!(&event, LinkEvent::Closed(LinkLost::Violation(v)) if *v == expected), "{event:?}");
@@ -65,7 +65,7 @@ async fn an_oversize_frame_ends_only_its_link() {
     for (lane, data) in [(Lane::Interactive, DataLane::Interactive), (Lane::Bulk, DataLane::Bulk)] {
         let raw = raw().await;
         let mut stream = raw.lane(data).await;
-        // The length of the frame is enough.
+        // The length prefix alone triggers the error.
         stream.write_all(&[0xff, 0xff, 0xff, 0x7f]).await.unwrap();
         let error = DecodeError::FrameTooLong { length: (1 << 28) - 1, limit: lane.frame_max() };
         raw.check(Violation::Frame { lane, error }, CloseReason::FrameTooLong).await;
@@ -179,7 +179,7 @@ async fn lanes_are_parked_for_pending_links_only_and_only_a_few() {
         stream.write_all(&header.encode()).await.unwrap();
         parked.push(stream);
     }
-    // Two of the six are one too many each.
+    // Two of the six exceed the parking limit.
     while raw.b.stats().traffic.lanes_refused < 2 {
         tokio::task::yield_now().await;
     }
@@ -212,8 +212,8 @@ async fn garbage_on_the_port_is_ignored() {
     connect(&pair.a, &pair.b, pair.b.local_address(), &pair.b_identity).await;
 }
 
-/// Clients on 127.0.0.1 that prove their addresses and then say nothing more. Linux has all of
-/// 127.0.0.0/8 on its loopback, so that there can be a second network.
+/// Clients on 127.0.0.1 validate their addresses and then stall. Linux routes all of 127.0.0.0/8 to loopback,
+/// which provides a second network.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_handshakes_of_one_network_do_not_lock_out_another() {
@@ -231,7 +231,8 @@ async fn stalled_handshakes_of_one_network_do_not_lock_out_another() {
             let (mut packet, mut client) = ([0; 2048], None);
             loop {
                 let (length, from) = relay.recv_from(&mut packet).await.unwrap();
-                // A Retry is let through, so that the address is proved; no other answer is.
+                // Forward only a Retry from the server, so that the address is validated but the handshake
+                // stalls.
                 let to = if from != b_address {
                     client = Some(from);
                     Some(b_address)
@@ -244,7 +245,7 @@ async fn stalled_handshakes_of_one_network_do_not_lock_out_another() {
             }
         });
     }
-    // All are either stalled or turned away.
+    // Wait until the attacker's handshakes have used up its share.
     let judged = async {
         while b.stats().handshakes_refused == 0 {
             tokio::task::yield_now().await;

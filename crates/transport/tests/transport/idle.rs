@@ -35,12 +35,12 @@ impl Idle {
         let dial = endpoints[0].connect(acceptor, Some(identities[1].node_id()));
         let (at_dialer, at_acceptor) = tokio::join!(dial, endpoints[1].accept());
         let (at_dialer, at_acceptor) = (at_dialer.unwrap(), at_acceptor.unwrap());
-        // The path's MTU is found meanwhile.
+        // Allow MTU discovery to finish.
         sleep(Duration::from_secs(30)).await;
         Self { network, dialer, acceptor, at_dialer, at_acceptor, _endpoints: endpoints }
     }
 
-    /// What both ends send in five minutes, the dialing one first.
+    /// Returns the traffic that the dialer and the acceptor send in five minutes.
     async fn five_minutes(&self) -> [Traffic; 2] {
         let sent = || [self.dialer, self.acceptor].map(|address| self.network.sent(address));
         let [a, b] = sent();

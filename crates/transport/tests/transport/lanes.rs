@@ -1,4 +1,4 @@
-//! Links that work: order, queues, priorities, goodbyes, datagrams.
+//! Tests of working links: ordering, queues, priorities, graceful close and datagrams.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use peerchannel_wire::{ControlFrame, Disconnect, DisconnectReason};
 
 use crate::support::*;
 
-/// A Welcome without content: the transport looks at its kind only.
+/// An empty Welcome. The transport only inspects the frame type.
 const WELCOME: [u8; 2] = [2 << 3 | 2, 0];
 
 fn disconnect() -> Bytes {
@@ -106,7 +106,7 @@ async fn an_overflow_comes_back_and_one_notice_follows() {
     let received = frames(&mut reader, Lane::Bulk, usize::try_from(pushed).unwrap()).await;
     assert_eq!(received.len() as u64, pushed);
     assert!(matches!(within("notice", own.recv()).await, LinkEvent::Drained(Lane::Bulk)));
-    // Nothing else is there: the next event is the end of the link.
+    // No second notification follows: the next event is the close.
     link.close(CloseReason::Unused);
     assert!(matches!(within("end", own.recv()).await, LinkEvent::Closed(_)));
 }
@@ -119,7 +119,7 @@ async fn a_slow_reader_blocks_neither_its_control_lane_nor_another_link() {
     for lane in [Lane::Interactive, Lane::Bulk] {
         while slow.push(lane, numbered(0, 50_000)).is_ok() {}
     }
-    // The driver takes frames and lets go of none, until no more are read.
+    // Receive frames and hold their permits until the reader's budget is exhausted.
     let mut kept = Vec::new();
     let mut bytes = 0;
     while bytes < (2 << 20) - 100_000 {
@@ -191,7 +191,7 @@ async fn a_goodbye_survives_the_handles() {
     }
     link.finish(disconnect().into()).unwrap();
     drop((link, own, pair.at_a));
-    // Lanes do not wait for each other: one that was not used may end before the others have come.
+    // Lanes are independent, so an unused one may finish before the others arrive.
     let mut arrived = 0;
     let lost = loop {
         match next(&mut reader).await {
@@ -294,7 +294,7 @@ async fn lanes_that_come_before_their_link_is_known_wait_for_it() {
     assert_eq!(bodies, ["early", "early too"]);
 }
 
-/// However late this side establishes the link: even if the peer is gone by then.
+/// This must hold however late this side establishes the link, even if the peer is gone by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_peer_says_between_its_welcome_and_its_goodbye_arrives() {
     let pair = pair().await;
@@ -347,7 +347,7 @@ async fn datagrams_find_their_link() {
     let ((a, _at_a), (b, mut at_b)) = link(&pair.at_a, &pair.at_b).await;
     let number = u8::try_from(a.number().0).unwrap();
     assert!(number < 0x80);
-    // Datagrams of no link are dropped and counted.
+    // Datagrams for an unknown link are dropped and counted.
     a.send_datagram(Bytes::from(vec![99, 1])).unwrap();
     a.send_datagram(Bytes::from(vec![number, 1, 2, 3])).unwrap();
     let event = next(&mut at_b).await;

@@ -1,8 +1,7 @@
-//! A process that is stopped and goes on: its timers are due and its datagrams unread, and
-//! nothing says which comes first.
+//! Tests of a process that is suspended and resumed, with expired timers and unread datagrams.
 //!
-//! Each of two nodes has a runtime of its own, whose clock the test moves: a stopped one stands,
-//! and then jumps while the system has not told it yet that something came.
+//! Each of the two nodes has its own runtime with a paused clock. A suspended node's clock stands still, then
+//! jumps before the node is notified of received datagrams.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,12 +17,12 @@ use tokio::time::{advance, sleep};
 
 const TICK: Duration = Duration::from_millis(10);
 
-/// What came to a socket, and who waits for it.
+/// A socket's receive queue and its waker.
 #[derive(Debug, Default)]
 struct Mailbox {
     datagrams: VecDeque<(SocketAddr, Vec<u8>)>,
     waker: Option<Waker>,
-    // The owner is not woken.
+    // While set, arriving datagrams do not wake the owner.
     stopped: bool,
 }
 
@@ -66,7 +65,7 @@ struct Node {
     endpoint: Endpoint,
 }
 
-/// Two connected nodes, the one that dialed first.
+/// Two connected nodes. The first is the dialer.
 struct Pair {
     nodes: [Node; 2],
     connections: Vec<Connection>,
@@ -109,7 +108,7 @@ impl Pair {
         }
     }
 
-    /// One stands for a while; then its clock jumps before it hears of what came.
+    /// Suspends one node for `time`, then advances its clock before waking it for received datagrams.
     fn stop(&self, who: usize, time: Duration) {
         let node = &self.nodes[who];
         node.mailbox.lock().unwrap().stopped = true;

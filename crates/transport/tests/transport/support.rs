@@ -15,12 +15,11 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-/// Nothing in these tests takes this long unless it hangs: five times the longest time that is
-/// stated for anything, the 9.5 s after which a dead peer is noticed.
+/// Test timeout: five times the longest specified duration, the 9.5 s for detecting a dead peer.
 pub(crate) const HANG: Duration = Duration::from_secs(50);
 
-/// Notes a measured time beside the stated one. Exceeding it is judged by
-/// `cargo xtask test --timings`, not here: other tests share the machine.
+/// Records a measured duration and its specified limit. `cargo xtask test --timings` checks the limit, since
+/// other tests share the machine during this run.
 pub(crate) fn timing(name: &str, stated: Duration, measured: Duration) {
     let Some(file) = std::env::var_os("PEERCHANNEL_TIMINGS") else { return };
     let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
@@ -74,7 +73,7 @@ pub(crate) async fn connect(
     (at_a.unwrap(), at_b.unwrap())
 }
 
-/// A control stream from `a` to `b` on which one frame travelled.
+/// Opens a control stream from `a` to `b` and passes one frame over it.
 pub(crate) async fn control(at_a: &Connection, at_b: &Connection) -> (ControlStream, ControlStream) {
     let mut a = at_a.open_control().await.unwrap();
     a.send(framed(b"hello")).await.unwrap();
@@ -84,7 +83,7 @@ pub(crate) async fn control(at_a: &Connection, at_b: &Connection) -> (ControlStr
     (a, b)
 }
 
-/// An established link between the two ends.
+/// Establishes a link between the two ends.
 pub(crate) async fn link(at_a: &Connection, at_b: &Connection) -> ((Link, LinkReader), (Link, LinkReader)) {
     let (a, b) = control(at_a, at_b).await;
     let number = a.number();
@@ -94,7 +93,7 @@ pub(crate) async fn link(at_a: &Connection, at_b: &Connection) -> ((Link, LinkRe
     (a, b)
 }
 
-/// A complete frame with this body.
+/// Prepends the length prefix to `body`.
 pub(crate) fn framed(body: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     let mut length = body.len();
@@ -111,7 +110,7 @@ pub(crate) fn frame(body: &[u8]) -> EncodedFrame {
     framed(body).into()
 }
 
-/// Frame number `index`, of `length` bytes at least eight.
+/// Builds a frame that starts with `index` and has `length` body bytes, at least eight.
 pub(crate) fn numbered(index: u64, length: usize) -> EncodedFrame {
     let mut body = index.to_be_bytes().to_vec();
     body.resize(length.max(8), 0xa5);
@@ -122,7 +121,7 @@ pub(crate) fn number_of(body: &Bytes) -> u64 {
     u64::from_be_bytes(body[..8].try_into().unwrap())
 }
 
-/// The next event that is not about the queues.
+/// Returns the next event other than `Drained`.
 pub(crate) async fn next(reader: &mut LinkReader) -> LinkEvent {
     loop {
         match within("link event", reader.recv()).await {
@@ -132,7 +131,7 @@ pub(crate) async fn next(reader: &mut LinkReader) -> LinkEvent {
     }
 }
 
-/// The bodies of the next `count` frames of one lane; all other events fail the test.
+/// Returns the bodies of the next `count` frames of one lane. Any other event fails the test.
 pub(crate) async fn frames(reader: &mut LinkReader, lane: Lane, count: usize) -> Vec<Bytes> {
     let mut bodies = Vec::new();
     while bodies.len() < count {
@@ -144,7 +143,7 @@ pub(crate) async fn frames(reader: &mut LinkReader, lane: Lane, count: usize) ->
     bodies
 }
 
-/// A QUIC peer that proved an identity and then does as it likes.
+/// Connects an authenticated raw QUIC peer, on which a test can send anything.
 pub(crate) async fn raw_peer(address: SocketAddr) -> (quinn::Endpoint, quinn::Connection) {
     let tls = Tls::new(&Identity::generate(), ALPN).unwrap();
     let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls.client(None).unwrap().0).unwrap();
@@ -155,8 +154,8 @@ pub(crate) async fn raw_peer(address: SocketAddr) -> (quinn::Endpoint, quinn::Co
     (endpoint, connection)
 }
 
-/// A UDP path between a dialing node and `to` that can be cut without a word, or move to
-/// another port as a NAT would.
+/// A UDP proxy between a dialer and `to`. It can silently drop the path, or change its source port like a
+/// rebinding NAT.
 pub(crate) struct Path {
     pub(crate) address: SocketAddr,
     forwarding: JoinHandle<()>,
@@ -192,7 +191,7 @@ impl Path {
         Self { address, forwarding, moves }
     }
 
-    /// The far end sees the dialing node at this new address, from the next packet on.
+    /// Changes the source address that the far end sees, from the next packet on, and returns it.
     pub(crate) async fn rebind(&self) -> SocketAddr {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = socket.local_addr().unwrap();
