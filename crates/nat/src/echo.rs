@@ -18,7 +18,7 @@ use crate::punch::QUIC_DATAGRAM;
 /// Number of attempts per echo request, and the timeout of each. At 10 % loss each way, one request in 800
 /// fails.
 const ATTEMPTS: usize = 4;
-const PAUSE: Duration = Duration::from_millis(400);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 
 type Waiting = Mutex<HashMap<u64, mpsc::Sender<SocketAddr>>>;
 
@@ -103,7 +103,7 @@ impl EchoService {
         let request = Echo { nonce, observed: None }.encode(length);
         for _ in 0..ATTEMPTS {
             self.endpoint.punch(address, &request);
-            if let Ok(observed) = timeout(PAUSE, replies.recv()).await {
+            if let Ok(observed) = timeout(ATTEMPT_TIMEOUT, replies.recv()).await {
                 return observed;
             }
         }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nat_is_classified_by_what_observers_outside_of_it_see() {
+    fn nat_is_classified_by_observed_addresses() {
         let check = |observed: &[&str], kind| {
             let observed: Vec<_> = observed.iter().map(|text| text.parse().unwrap()).collect();
             assert_eq!(

@@ -9,11 +9,11 @@
 //! |---|---|
 //! | [`Relay`] | forwards between its clients, within per-client limits |
 //! | [`Traversal`] | one per endpoint: opens sessions, punches holes, chooses paths |
-//! | [`EchoService`] | tells and learns public addresses |
+//! | [`EchoService`] | reports and discovers public addresses |
 //! | [`WebSocketLink`], [`WebSocketListener`] | carry datagrams over TLS where UDP is blocked |
-//! | `PortMapper` (feature `port-mapping`) | asks the router for a port by PCP, NAT-PMP or UPnP |
+//! | `PortMapper` (feature `port-mapping`) | requests a NAT port mapping by PCP, NAT-PMP or UPnP |
 //!
-//! Which relays to use, and who may use one, is the caller's decision. The protocol is docs/protocol.md
+//! The caller chooses the relays and authorizes their clients. The protocol is docs/protocol.md
 //! section 8.
 //!
 //! # Example

@@ -24,11 +24,11 @@ const RENEW_MIN: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_secs(120);
 
 /// Timeouts for PCP and NAT-PMP, and for UPnP. The gateway is on the local network.
-const PCP_WITHIN: Duration = Duration::from_secs(1);
-const UPNP_WITHIN: Duration = Duration::from_secs(5);
+const PCP_TIMEOUT: Duration = Duration::from_secs(1);
+const UPNP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum time by which releasing the mapping may delay shutdown.
-const RELEASE_WITHIN: Duration = Duration::from_millis(150);
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(150);
 
 const DESCRIPTION: &str = "peerchannel";
 
@@ -104,7 +104,7 @@ impl PortMapper {
     pub async fn close(self) {
         let Self { stop, mut task, .. } = self;
         drop(stop);
-        let _ = timeout(RELEASE_WITHIN, task.join_next()).await;
+        let _ = timeout(RELEASE_TIMEOUT, task.join_next()).await;
     }
 }
 
@@ -117,7 +117,7 @@ async fn maintain(
     let mut has_warned = false;
     loop {
         let renewed = match lease {
-            Some(lease) => timeout(UPNP_WITHIN, lease.renew()).await.ok().and_then(Result::ok),
+            Some(lease) => timeout(UPNP_TIMEOUT, lease.renew()).await.ok().and_then(Result::ok),
             None => None,
         };
         let mapping = match renewed {
@@ -153,12 +153,12 @@ enum Lease {
 impl Lease {
     async fn obtain(port: NonZeroU16) -> Result<(Self, Mapping), BoxError> {
         let (local, gateway) = spawn_blocking(default_route).await??;
-        let pcp = timeout(PCP_WITHIN, Self::by_pcp(local, gateway, port)).await;
+        let pcp = timeout(PCP_TIMEOUT, Self::by_pcp(local, gateway, port)).await;
         let pcp_error = match pcp.unwrap_or_else(|_| Err("no answer".into())) {
             Ok(obtained) => return Ok(obtained),
             Err(error) => error,
         };
-        let upnp = timeout(UPNP_WITHIN, Self::by_upnp(SocketAddr::from((local, port.get())))).await;
+        let upnp = timeout(UPNP_TIMEOUT, Self::by_upnp(SocketAddr::from((local, port.get())))).await;
         let upnp = upnp.unwrap_or_else(|_| Err("no answer".into()));
         upnp.map_err(|error| format!("PCP and NAT-PMP at {gateway}: {pcp_error}; UPnP: {error}").into())
     }

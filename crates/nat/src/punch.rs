@@ -145,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn four_probes_make_a_path_and_only_the_last_two_are_large() {
+    fn exchange_takes_two_small_and_two_padded_probes() {
         let (usable, lengths) = exchange([true; 2], 1500);
         assert_eq!(usable, [true; 2]);
         assert!(matches!(lengths[..], [..100, ..100, QUIC_DATAGRAM, QUIC_DATAGRAM]), "{lengths:?}");
     }
 
     #[test]
-    fn nobody_sends_directly_unless_both_accept() {
+    fn direct_path_requires_both_sides_to_accept() {
         for accepts in [[true, false], [false, true], [false, false]] {
             let (usable, lengths) = exchange(accepts, 1500);
             assert!(usable == [false; 2] && lengths.len() <= 4, "{accepts:?}: {lengths:?}");
@@ -160,12 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_drops_large_datagrams_is_not_used() {
+    fn path_with_small_mtu_is_not_used() {
         assert_eq!(exchange([true; 2], 1199).0, [false; 2]);
     }
 
     #[test]
-    fn a_response_from_another_address_validates_nothing() {
+    fn response_from_other_address_does_not_validate() {
         let [a, b] = pair();
         let first = PathProbe::decode(&a.probe(at(1)).unwrap()).unwrap();
         let reply = PathProbe::decode(&b.handle(at(0), &first, || true).reply.unwrap()).unwrap();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_probe_gets_no_reply() {
+    fn tampered_probe_gets_no_reply() {
         let [a, b] = pair();
         let probe = PathProbe { ready: true, ..PathProbe::decode(&a.probe(at(1)).unwrap()).unwrap() };
         assert_eq!(b.handle(at(0), &probe, || unreachable!()), Outcome::default());

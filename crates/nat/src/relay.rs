@@ -23,7 +23,7 @@ use crate::framed::{self, QUEUED_MAX, Reader};
 use crate::lock;
 
 /// Timeout for a client's `Hello`, equal to the admission timeout.
-const HELLO_WITHIN: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum sessions per node and mesh: one per address family, plus stale ones of a crashed process.
 const SESSIONS_PER_NODE_MAX: usize = 4;
@@ -195,7 +195,7 @@ impl Relay {
         else {
             return CloseReason::Busy;
         };
-        let mesh = match timeout(HELLO_WITHIN, stream.recv())
+        let mesh = match timeout(HELLO_TIMEOUT, stream.recv())
             .await
             .map(|read| read.map(|body| body.map(RelayFrame::decode)))
         {
@@ -257,26 +257,26 @@ impl<'a> Client<'a> {
         has_room.then_some(client)
     }
 
-    fn standing(&self) -> (SocketAddr, bool) {
+    fn welcome_contents(&self) -> (SocketAddr, bool) {
         (self.connection.remote_address(), !self.relay.unreachable.load(Ordering::Relaxed))
     }
 
     /// Queues a welcome and returns its contents, or `None` if the queue is full.
     fn welcome(&self) -> Option<(SocketAddr, bool)> {
-        let (observed, reachable) = self.standing();
+        let (observed, reachable) = self.welcome_contents();
         let queued = self.queue.try_send(RelayFrame::Welcome { observed, reachable }.encode());
         queued.ok().map(|()| (observed, reachable))
     }
 
     /// Resends the welcome whenever the client's address or the relay's reachability changes.
     async fn observe(&self) -> io::Result<()> {
-        let mut told = Some(self.standing());
+        let mut advertised = Some(self.welcome_contents());
         let mut ticks = interval(OBSERVE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.connection.is_closed() {
             ticks.tick().await;
-            if told != Some(self.standing()) {
-                told = self.welcome();
+            if advertised != Some(self.welcome_contents()) {
+                advertised = self.welcome();
             }
         }
         Ok(())

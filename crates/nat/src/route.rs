@@ -67,7 +67,7 @@ pub(crate) struct Route {
     tunnel: Tunnel,
     state: Mutex<State>,
     /// Signals each offer or answer of the peer.
-    heard: watch::Sender<()>,
+    offer_signal: watch::Sender<()>,
     opened: Instant,
 }
 
@@ -93,7 +93,13 @@ impl Route {
             probes: TokenBucket::new(PROBES_MAX, PROBES_WINDOW),
             touched: Instant::now(),
         };
-        Self { peer, tunnel, state: Mutex::new(state), heard: watch::Sender::new(()), opened: Instant::now() }
+        Self {
+            peer,
+            tunnel,
+            state: Mutex::new(state),
+            offer_signal: watch::Sender::new(()),
+            opened: Instant::now(),
+        }
     }
 
     pub(crate) const fn peer(&self) -> NodeId {
@@ -109,20 +115,20 @@ impl Route {
         lock(&self.state).punch.route()
     }
 
-    pub(crate) fn heard(&self) -> watch::Receiver<()> {
-        self.heard.subscribe()
+    pub(crate) fn offer_signal(&self) -> watch::Receiver<()> {
+        self.offer_signal.subscribe()
     }
 
     /// Records that this node dials the peer through `session`, so that the peer's offers are accepted from
     /// that relay.
-    pub(crate) fn ask_through(&self, session: &RelaySession) {
+    pub(crate) fn note_offer_via(&self, session: &RelaySession) {
         let asked = &mut lock(&self.state).asked;
         asked.retain(|other| *other != session.id());
         asked.insert(0, session.id());
         asked.truncate(LEGS_MAX);
     }
 
-    pub(crate) fn was_asked_through(&self, session: &RelaySession) -> bool {
+    pub(crate) fn was_offered_via(&self, session: &RelaySession) -> bool {
         lock(&self.state).asked.contains(&session.id())
     }
 
@@ -152,7 +158,7 @@ impl Route {
     }
 
     /// Handles the peer's offer or answer. Returns the evicted leg, if any.
-    pub(crate) fn take_offer(&self, leg: Leg, offer: &PathOffer) -> Option<LegId> {
+    pub(crate) fn handle_offer(&self, leg: Leg, offer: &PathOffer) -> Option<LegId> {
         let mut state = lock(&self.state);
         state.punch.set_peer_key(offer.probe_key);
         state.touched = Instant::now();
@@ -178,12 +184,12 @@ impl Route {
             // The peer has restarted, changed address, or receives nothing on the direct path.
             self.tunnel.doubt_direct();
         }
-        self.heard.send_replace(());
+        self.offer_signal.send_replace(());
         evicted
     }
 
     /// Handles a relayed datagram. Replies use the same leg.
-    pub(crate) async fn take_packet(&self, leg: LegId, datagram: Bytes) {
+    pub(crate) async fn handle_packet(&self, leg: LegId, datagram: Bytes) {
         self.prefer(leg);
         self.tunnel.receive(datagram).await;
     }
@@ -218,7 +224,7 @@ impl Route {
         });
     }
 
-    pub(crate) fn take_probe(&self, endpoint: &Endpoint, from: SocketAddr, probe: &PathProbe) {
+    pub(crate) fn handle_probe(&self, endpoint: &Endpoint, from: SocketAddr, probe: &PathProbe) {
         let mut state = lock(&self.state);
         if !state.probes.take(self.opened.elapsed()) {
             return;
@@ -243,7 +249,7 @@ impl Route {
     /// Sends probes after each offer, and calls `offer` when a new one is due. Returns when the route is idle.
     pub(crate) async fn maintain(
         &self,
-        heard: &mut watch::Receiver<()>,
+        offer_signal: &mut watch::Receiver<()>,
         offer: impl Fn(),
         send: impl Fn(SocketAddr, &[u8]),
     ) {
@@ -252,7 +258,7 @@ impl Route {
         let mut due = Instant::now() + retry;
         while !self.is_expired() {
             tokio::select! {
-                _ = heard.changed() => round = 0,
+                _ = offer_signal.changed() => round = 0,
                 () = self.tunnel.stalled() => {
                     // Probes also go out at once: the relay may be what failed.
                     offer();

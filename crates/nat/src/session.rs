@@ -17,7 +17,7 @@ use crate::framed::{self, QUEUED_MAX, Reader, Writer};
 use crate::websocket::WebSocketLink;
 
 /// Timeout for the relay's `Welcome`, equal to the handshake timeout.
-const WELCOME_WITHIN: Duration = Duration::from_secs(5);
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session with a relay, made by [`Traversal::open_session`](crate::Traversal::open_session).
 ///
@@ -71,7 +71,7 @@ impl RelaySession {
         mesh: MeshKey,
         websocket: Option<WebSocketLink>,
     ) -> Result<(Self, SessionIo), SessionError> {
-        let greeted = timeout(WELCOME_WITHIN, async {
+        let greeted = timeout(WELCOME_TIMEOUT, async {
             stream.send(RelayFrame::Hello { mesh }.encode()).await?;
             stream.recv().await
         });

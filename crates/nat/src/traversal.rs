@@ -37,7 +37,7 @@ const PROBES_MAX: u32 = 256;
 const PROBES_WINDOW: Duration = Duration::from_secs(16);
 
 /// Delays between the offers of one dial, in ms. The peer may be about to connect to the relay.
-const OFFER_PAUSES_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
+const OFFER_DELAYS_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
 
 /// Reaches peers through relays and moves the connections to direct paths.
 ///
@@ -153,15 +153,15 @@ impl Traversal {
     /// [`ReachError`].
     pub async fn reach(&self, peer: NodeId, session: &RelaySession) -> Result<PeerPath, ReachError> {
         let route = self.shared.route_to(peer, session.address(), ());
-        route.ask_through(session);
-        let mut heard = route.heard();
-        for pause in OFFER_PAUSES_MS.map(Duration::from_millis) {
+        route.note_offer_via(session);
+        let mut offer_signal = route.offer_signal();
+        for pause in OFFER_DELAYS_MS.map(Duration::from_millis) {
             if session.is_closed() {
                 return Err(ReachError::SessionClosed);
             }
             route.touch();
             session.send(&route.offer(None, self.shared.candidates()));
-            if timeout(pause, heard.changed()).await.is_ok() {
+            if timeout(pause, offer_signal.changed()).await.is_ok() {
                 return Ok(PeerPath { route, endpoint: self.shared.endpoint.clone() });
             }
         }
@@ -223,11 +223,15 @@ impl Shared {
         table.by_peer.insert(peer, route.clone());
         table.by_id.insert(route.id(), route.clone());
         drop(table);
-        let (shared, served, mut heard) = (self.clone(), route.clone(), route.heard());
+        let (shared, served, mut offer_signal) = (self.clone(), route.clone(), route.offer_signal());
         self.spawn(async move {
             while !shared.remove_if_expired(&served) {
                 served
-                    .maintain(&mut heard, || shared.offer_again(&served), |to, probe| shared.probe(to, probe))
+                    .maintain(
+                        &mut offer_signal,
+                        || shared.offer_again(&served),
+                        |to, probe| shared.probe(to, probe),
+                    )
                     .await;
             }
             drop(guard);
@@ -274,10 +278,10 @@ impl Shared {
                 let leg = (session.id(), peer);
                 let route = lock(&self.table).by_leg.get(&leg).cloned();
                 if let Some(route) = route {
-                    route.take_packet(leg, datagram).await;
+                    route.handle_packet(leg, datagram).await;
                 }
             }
-            RelayFrame::Offer(offer) => self.take_offer(&session, &offer),
+            RelayFrame::Offer(offer) => self.handle_offer(&session, &offer),
             RelayFrame::SessionEnded(peer) => {
                 let leg = (session.id(), peer);
                 let route = lock(&self.table).by_leg.remove(&leg);
@@ -287,7 +291,7 @@ impl Shared {
         }
     }
 
-    fn take_offer(self: &Arc<Self>, session: &RelaySession, offer: &PathOffer) {
+    fn handle_offer(self: &Arc<Self>, session: &RelaySession, offer: &PathOffer) {
         let Some(observed) = offer.observed else { return };
         let mut table = lock(&self.table);
         if !table.offers.take(self.started.elapsed(), observed.ip()) {
@@ -296,8 +300,7 @@ impl Shared {
         let known = table.by_peer.get(&offer.node).cloned();
         // A relay can claim any sender, so one that was dialed for a single peer is trusted only for that
         // peer.
-        if !session.accepts_offers() && !known.as_ref().is_some_and(|route| route.was_asked_through(session))
-        {
+        if !session.accepts_offers() && !known.as_ref().is_some_and(|route| route.was_offered_via(session)) {
             return;
         }
         known.iter().for_each(|route| route.touch());
@@ -313,7 +316,7 @@ impl Shared {
         let leg = Leg { session: session.clone(), peer: offer.session, observed };
         let mut table = lock(&self.table);
         table.by_leg.insert(leg.id(), route.clone());
-        if let Some(evicted) = route.take_offer(leg, offer) {
+        if let Some(evicted) = route.handle_offer(leg, offer) {
             table.by_leg.remove(&evicted);
         }
         if !offer.answer {
@@ -326,7 +329,7 @@ impl Shared {
             let Ok(probe) = PathProbe::decode(&datagram) else { continue };
             let route = lock(&self.table).by_id.get(&probe.route).cloned();
             if let Some(route) = route {
-                route.take_probe(&self.endpoint, from, &probe);
+                route.handle_probe(&self.endpoint, from, &probe);
             }
         }
     }

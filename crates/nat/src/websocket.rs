@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_pings_and_never_reads_is_dropped() {
+    async fn ping_flood_without_reading_closes_socket() {
         let mut config = EndpointConfig::default();
         config.listen = ([127, 0, 0, 1], 0).into();
         let endpoint = Endpoint::bind(&Identity::generate(), config).unwrap();

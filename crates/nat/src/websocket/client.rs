@@ -28,7 +28,7 @@ use crate::WebSocketError;
 const HTTPS_PORT: u16 = 443;
 
 /// Timeout for the proxy, TCP, TLS and upgrade steps combined, equal to the QUIC handshake timeout.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -48,13 +48,13 @@ impl WebSocketLink {
     pub async fn connect(endpoint: &Endpoint, host: &str, port: u16) -> Result<Self, WebSocketError> {
         let ports = if port == HTTPS_PORT { &[HTTPS_PORT][..] } else { &[port, HTTPS_PORT] };
         let attempts = ports.iter().map(|port| Box::pin(Self::connect_to(endpoint, host, *port)));
-        let reason = match timeout(CONNECT_WITHIN, select_ok(attempts)).await {
+        let reason = match timeout(CONNECT_TIMEOUT, select_ok(attempts)).await {
             Ok(Ok((link, _))) => return Ok(link),
             Ok(Err(error)) => {
                 let causes = std::iter::successors(Some(&*error as &dyn Error), |error| (*error).source());
                 causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
             }
-            Err(_) => format!("no answer within {} s", CONNECT_WITHIN.as_secs()),
+            Err(_) => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
         };
         Err(WebSocketError::new(host, reason))
     }

@@ -17,7 +17,7 @@ use super::{attach, limits, pump, tune};
 use crate::TlsIdentity;
 
 /// Timeout for the TLS handshake and the upgrade.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of an upgrade request in bytes, as in common web servers.
 const REQUEST_BYTES_MAX: u64 = 16 * 1024;
@@ -27,7 +27,7 @@ const HANDSHAKES_MAX: u32 = 512;
 const HANDSHAKES_WINDOW: Duration = Duration::from_secs(2);
 
 /// Delay after `accept` fails, for example when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts WebSockets for an endpoint. Dropping it closes them all.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, endpoint: Endpoint, cli
             Ok((socket, peer)) => (socket, SocketAddr::new(peer.ip().to_canonical(), peer.port())),
             Err(error) => {
                 tracing::debug!(%error, "no TCP connection accepted");
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
@@ -97,7 +97,7 @@ async fn serve(
 ) -> io::Result<()> {
     tune(&socket);
     let builder = ServerBuilder::new().limits(limits());
-    let upgraded = timeout(HANDSHAKE_WITHIN, async {
+    let upgraded = timeout(HANDSHAKE_TIMEOUT, async {
         let (reading, writing) = tokio::io::split(tls.accept(socket).await?);
         // The library buffers a request of any length.
         let limited = tokio::io::join(reading.take(REQUEST_BYTES_MAX), writing);

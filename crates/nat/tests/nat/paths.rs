@@ -15,7 +15,7 @@ fn relayed() -> Path {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_punched_connection_needs_the_relay_no_more() {
+async fn punched_connection_survives_relay_outage() {
     let world = World::new(RelayLimits::default());
     world.block_direct_paths(false);
     let (ann, bob) = (world.client(1).await, world.client(2).await);
@@ -29,7 +29,7 @@ async fn a_punched_connection_needs_the_relay_no_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_loses_nothing_while_a_direct_path_comes_fails_and_returns() {
+async fn stream_is_lossless_across_path_switches() {
     let world = World::new(RelayLimits::default());
     let (ann, bob) = (world.client(1).await, world.client(2).await);
     let connections = ann.connect(&bob).await;
@@ -46,7 +46,7 @@ async fn a_stream_loses_nothing_while_a_direct_path_comes_fails_and_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_falls_back_to_the_relay_before_it_times_out() {
+async fn idle_connection_falls_back_to_relay_before_timeout() {
     for blocked_after in 0..6 {
         let world = World::new(RelayLimits::default());
         world.block_direct_paths(false);
@@ -60,7 +60,7 @@ async fn an_idle_connection_falls_back_to_the_relay_before_it_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn occasional_messages_on_a_direct_path_do_not_touch_the_relay() {
+async fn sparse_direct_traffic_does_not_use_relay() {
     let world = World::new(RelayLimits::default());
     world.block_direct_paths(false);
     let (ann, bob) = (world.client(1).await, world.client(2).await);
@@ -72,7 +72,7 @@ async fn occasional_messages_on_a_direct_path_do_not_touch_the_relay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn peers_that_dial_each_other_at_once_share_one_path() {
+async fn simultaneous_dials_share_one_path() {
     let world = World::new(RelayLimits::default());
     world.block_direct_paths(false);
     let (ann, bob) = (world.client(1).await, world.client(2).await);
@@ -84,7 +84,7 @@ async fn peers_that_dial_each_other_at_once_share_one_path() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_ends_after_its_last_handle_and_its_last_path() {
+async fn session_ends_after_last_handle_and_path() {
     let world = World::new(RelayLimits::default());
     let (ann, bob) = (world.client(1).await, world.client(2).await);
     let connections = ann.connect(&bob).await;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::world::{MESH, UNSERVED, World, transfer};
 
 #[tokio::test(start_paused = true)]
-async fn only_clients_of_the_same_mesh_that_accept_offers_are_reached() {
+async fn reach_requires_same_mesh_and_accepted_offers() {
     let world = World::new(RelayLimits::default());
     let ann = world.client(1).await;
     let stranger = world.guest(2, MeshKey::from_bytes([2; 32])).await.unwrap();
@@ -27,7 +27,7 @@ async fn only_clients_of_the_same_mesh_that_accept_offers_are_reached() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_beyond_the_limit_and_of_other_meshes_are_refused_and_counted() {
+async fn excess_and_unserved_clients_are_refused() {
     let mut limits = RelayLimits::default();
     limits.clients_max = 2;
     let world = World::new(limits);
@@ -39,7 +39,7 @@ async fn clients_beyond_the_limit_and_of_other_meshes_are_refused_and_counted() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_is_held_to_its_rate() {
+async fn per_client_rate_limit_is_enforced() {
     let mut limits = RelayLimits::default();
     limits.bytes_per_second = 500_000;
     let world = World::new(limits);
@@ -52,7 +52,7 @@ async fn a_client_is_held_to_its_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_clients_together_are_held_to_the_total_rate() {
+async fn total_rate_limit_is_enforced() {
     let mut limits = RelayLimits::default();
     limits.total_bytes_per_second = 500_000;
     let world = World::new(limits);
@@ -63,7 +63,7 @@ async fn all_clients_together_are_held_to_the_total_rate() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_is_no_longer_wanted_is_disconnected_alone() {
+async fn disconnect_closes_only_the_selected_client() {
     let world = World::new(RelayLimits::default());
     let (ann, bob) = (world.client(1).await, world.client(2).await);
     world.relay.disconnect(|client| client == ann.id);
@@ -75,7 +75,7 @@ async fn a_client_that_is_no_longer_wanted_is_disconnected_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_cannot_make_a_node_flood_the_addresses_that_it_names() {
+async fn probes_to_peer_supplied_addresses_are_rate_limited() {
     let world = World::new(RelayLimits::default());
     let victims: Vec<SocketAddr> = (1..=8).map(|host| ([203, 0, 113, host], 53).into()).collect();
     let sockets: Vec<_> = victims.iter().map(|victim| world.network.socket(*victim)).collect();

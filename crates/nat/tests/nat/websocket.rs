@@ -20,7 +20,7 @@ fn certificate() -> (String, String) {
 }
 
 #[test]
-fn a_certificate_and_a_key_that_cannot_work_are_rejected_with_the_cause() {
+fn invalid_certificate_or_key_error_names_cause() {
     let ((certificate, key), (_, other_key)) = (certificate(), certificate());
     let error = |certificate: &str, key: &str| {
         TlsIdentity::from_pem(certificate.as_bytes(), key.as_bytes()).unwrap_err().to_string()
@@ -31,7 +31,7 @@ fn a_certificate_and_a_key_that_cannot_work_are_rejected_with_the_cause() {
 }
 
 #[tokio::test]
-async fn a_client_that_speaks_no_tls_is_dropped() {
+async fn plaintext_client_is_dropped() {
     let mut config = EndpointConfig::default();
     config.listen = loopback();
     let endpoint = Endpoint::bind(&Identity::generate(), config).unwrap();
