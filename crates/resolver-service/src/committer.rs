@@ -33,12 +33,12 @@ pub(crate) fn start(
     mut store: Box<dyn Store>,
     counters: Arc<Counters>,
 ) -> io::Result<(mpsc::Sender<Commit>, JoinHandle<()>)> {
-    let (sender, mut orders) = mpsc::channel::<Commit>(WAITING_MAX);
+    let (sender, mut requests) = mpsc::channel::<Commit>(WAITING_MAX);
     let thread = std::thread::Builder::new().name("resolver-store".to_owned()).spawn(move || {
         let (mut batch, mut changes) = (Vec::new(), Vec::new());
-        while orders.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
-            for order in &mut batch {
-                changes.append(&mut order.changes);
+        while requests.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
+            for request in &mut batch {
+                changes.append(&mut request.changes);
             }
             let stored = match store.commit(&changes) {
                 Ok(()) => true,
@@ -53,8 +53,8 @@ pub(crate) fn start(
                 counters.changes_committed.add(changes.len());
             }
             changes.clear();
-            for order in batch.drain(..) {
-                let _ = order.done.send(stored);
+            for request in batch.drain(..) {
+                let _ = request.done.send(stored);
             }
         }
     })?;

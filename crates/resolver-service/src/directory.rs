@@ -120,8 +120,8 @@ impl Own {
         };
         // Reserve a queue slot first, so that nothing waits under the lock and changes are queued in the
         // order in which the registry made them.
-        let place = if changes { self.commits.reserve().await.ok() } else { None };
-        if changes && place.is_none() {
+        let slot = if changes { self.commits.reserve().await.ok() } else { None };
+        if changes && slot.is_none() {
             return unavailable("the store is closed");
         }
         let (reply, stored) = {
@@ -130,8 +130,8 @@ impl Own {
                 Answer::Reply(reply) => (reply, None),
                 Answer::AfterCommit { change, reply } => {
                     let (done, stored) = oneshot::channel();
-                    if let Some(place) = place {
-                        place.send(Commit { changes: vec![change], done });
+                    if let Some(slot) = slot {
+                        slot.send(Commit { changes: vec![change], done });
                     }
                     (reply, Some(stored))
                 }
@@ -144,7 +144,7 @@ impl Own {
 
     /// Removes expired registrations from the registry and the store, unless the commit queue is full.
     fn expire(&self, counters: &Counters) -> bool {
-        let Ok(place) = self.commits.try_reserve() else { return false };
+        let Ok(slot) = self.commits.try_reserve() else { return false };
         let mut registry = self.registry();
         let changes = registry.expire(Instant::now(), usize::from(EXPIRE_MAX));
         if changes.is_empty() {
@@ -155,7 +155,7 @@ impl Own {
         // If the commit fails, the registrations reappear for one lifetime after a restart, which is
         // harmless.
         let (done, _) = oneshot::channel();
-        place.send(Commit { changes, done });
+        slot.send(Commit { changes, done });
         more
     }
 }

@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_committed_is_there_after_opening_again() {
+    fn commits_persist_across_reopen() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("store");
         let (ann, bob) =
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_file_and_what_to_do() {
+    fn open_errors_name_file_and_remedy() {
         let directory = tempfile::tempdir().unwrap();
         let check = |path: &Path, part: &str| {
             let error = DurableStore::open(path).unwrap_err().to_string();
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_makes_no_sense_is_corruption_not_a_panic() {
+    fn malformed_record_is_reported_as_corruption() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("store");
         let mut store = DurableStore::open(&path).unwrap();

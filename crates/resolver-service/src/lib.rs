@@ -49,7 +49,7 @@
 //! config.listen = (Ipv4Addr::LOCALHOST, 0).into();
 //! let server = Server::start(&Identity::generate(), config, store).await?;
 //!
-//! // What the operator tells the users.
+//! // The URI that the operator gives to users.
 //! let uri = format!("service:{}@{}", server.node_id(), server.local_address());
 //! let ResolverUri::Service(addresses) = uri.parse()? else { return Err("a service".into()) };
 //!

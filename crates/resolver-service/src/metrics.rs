@@ -57,7 +57,7 @@ impl Counter {
         self.0.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn one_less(&self) {
+    pub(crate) fn decrement(&self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -88,7 +88,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    pub(crate) fn asked(&self, request: &ResolverRequest) {
+    pub(crate) fn count_request(&self, request: &ResolverRequest) {
         let counter = match request {
             ResolverRequest::Register { .. } => &self.registers,
             ResolverRequest::Refresh { .. } => &self.refreshes,

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_told_without_its_password() {
+    fn description_omits_password() {
         let check = |url: &str, place: &str| {
             let store = PostgresStore::new(url).unwrap().password("hunter2");
             assert_eq!(store.place, place);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_url_is_an_error_that_tells_no_secret() {
+    fn invalid_url_error_omits_password() {
         let check = |url: &str, part: &str| {
             let error = PostgresStore::new(url).unwrap_err().to_string();
             assert!(error.contains(part), "{url}: {error}");
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_leaves_the_machine_in_clear_is_exposed() {
+    fn only_remote_unauthenticated_database_is_exposed() {
         let check = |url: &str, exposed: bool| {
             assert_eq!(PostgresStore::new(url).unwrap().is_exposed(), exposed, "{url}");
         };

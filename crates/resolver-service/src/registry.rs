@@ -292,7 +292,7 @@ impl Registry {
 
     /// Returns a node's registration, unless it has expired.
     fn entry(&self, now: Instant, mesh: MeshKey, node: NodeId) -> Option<&Entry> {
-        self.meshes.get(&mesh)?.living(now, node)
+        self.meshes.get(&mesh)?.unexpired(now, node)
     }
 
     /// Checks the quotas for a new registration. Replacing an existing one is always allowed.

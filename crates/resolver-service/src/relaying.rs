@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// Timeout for a client to open its first stream, equal to the directory's.
-const FIRST_STREAM: Duration = Duration::from_secs(10);
+const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The relay's sessions. Dropping it ends them.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Relaying {
         }
         let (relay, meshes) = (self.relay.clone(), self.meshes.clone());
         self.sessions.spawn(async move {
-            if let Ok(Ok(stream)) = timeout(FIRST_STREAM, connection.accept_control()).await {
+            if let Ok(Ok(stream)) = timeout(FIRST_STREAM_TIMEOUT, connection.accept_control()).await {
                 relay.serve(stream, |mesh| meshes.is_none_or(|meshes| meshes.contains(mesh))).await;
             }
         });

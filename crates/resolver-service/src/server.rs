@@ -151,13 +151,13 @@ impl Server {
             Ok(loaded) => loaded.map_err(ServeError::Store)?,
             Err(panicked) => return Err(ServeError::Thread(std::io::Error::other(panicked))),
         };
-        let kept_in = store.describe();
+        let store_description = store.describe();
         let counters = Arc::<Counters>::default();
         let (commits, storing) = committer::start(store, counters.clone()).map_err(ServeError::Thread)?;
         let directory = Directory::Own(Own::new(registry, commits));
         let shared =
             Shared { config, directory, counters, started: Instant::now(), certificate: Mutex::default() };
-        Ok(Self::serve(identity, endpoint, shared, Workers::Thread(storing), &kept_in))
+        Ok(Self::serve(identity, endpoint, shared, Workers::Thread(storing), &store_description))
     }
 
     /// Starts serving a directory from a database shared with other instances. Give all instances the same
@@ -178,13 +178,13 @@ impl Server {
         store: PostgresStore,
     ) -> Result<Self, ServeError> {
         let endpoint = Endpoint::bind(identity, endpoint_config(&config))?;
-        let kept_in = store.describe();
+        let store_description = store.describe();
         let counters = Arc::<Counters>::default();
         let (database, tasks) = Database::open(store, config.registry.clone(), counters.clone()).await?;
         let directory = Directory::Shared(database);
         let shared =
             Shared { config, directory, counters, started: Instant::now(), certificate: Mutex::default() };
-        Ok(Self::serve(identity, endpoint, shared, Workers::Tasks(tasks), &kept_in))
+        Ok(Self::serve(identity, endpoint, shared, Workers::Tasks(tasks), &store_description))
     }
 
     fn serve(
@@ -192,7 +192,7 @@ impl Server {
         endpoint: Endpoint,
         shared: Shared,
         workers: Workers,
-        kept_in: &str,
+        store_description: &str,
     ) -> Self {
         let shared = Arc::new(shared);
         let (stop, stopped) = watch::channel(false);
@@ -203,7 +203,7 @@ impl Server {
         accepting.spawn(accept(endpoint.clone(), shared.clone(), relaying, stopped));
         let node = identity.node_id();
         tracing::info!(
-            event = "directory_serves", address = %endpoint.local_address(), node = %node, store = kept_in,
+            event = "directory_serves", address = %endpoint.local_address(), node = %node, store = store_description,
             registrations = shared.directory.counts().0, "the directory is serving"
         );
         Self { endpoint, node, shared, stop, accepting, workers, relay, websockets: Vec::new() }
@@ -331,7 +331,7 @@ async fn accept(
                 known.retain(|_, client| client.connections > 0 || !client.rate().is_full(now));
             }
             Some(gone) = clients.join_next_with_id() => {
-                shared.counters.clients.one_less();
+                shared.counters.clients.decrement();
                 let id = match gone {
                     Ok((id, ())) => id,
                     Err(error) => {
@@ -375,7 +375,7 @@ async fn accept(
         }
     }
     while clients.join_next().await.is_some() {
-        shared.counters.clients.one_less();
+        shared.counters.clients.decrement();
     }
 }
 

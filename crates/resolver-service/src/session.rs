@@ -15,10 +15,10 @@ use tokio::time::timeout;
 use crate::server::Shared;
 
 /// Timeout for a client to open its first stream, equal to the admission timeout (protocol.md section 2).
-const FIRST_STREAM: Duration = Duration::from_secs(10);
+const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for sending a reply, which is one to a dozen packets. A slower client is disconnected.
-const REPLY: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum consecutive rate-limit refusals before a client is disconnected for ignoring them.
 const THROTTLED_MAX: u32 = 200;
@@ -32,7 +32,7 @@ pub(crate) async fn serve(
 ) {
     let client = connection.peer();
     let stream = tokio::select! {
-        stream = timeout(FIRST_STREAM, connection.accept_control()) => stream,
+        stream = timeout(FIRST_STREAM_TIMEOUT, connection.accept_control()) => stream,
         _ = stop.wait_for(|stop| *stop) => return connection.close(CloseReason::Shutdown),
     };
     let mut stream = match stream {
@@ -109,7 +109,7 @@ async fn requests(
                 format!("rate limit exceeded: more than {per_second} requests per second"),
             )
         };
-        match timeout(REPLY, stream.send(reply.encode(number))).await {
+        match timeout(REPLY_TIMEOUT, stream.send(reply.encode(number))).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return CloseReason::Abandoned,
             Err(_) => return CloseReason::TooSlow,
@@ -119,7 +119,7 @@ async fn requests(
 
 /// Handles a request and waits until its changes are stored.
 async fn answer(shared: &Arc<Shared>, client: NodeId, request: &ResolverRequest) -> ResolverReply {
-    shared.counters.asked(request);
+    shared.counters.count_request(request);
     if let (Some(meshes), Some(mesh)) = (&shared.config.meshes, request.mesh())
         && !meshes.contains(mesh)
     {

@@ -65,23 +65,23 @@ pub struct NearFirstShape;
 
 /// Number of members sampled to find nearby peers. The nearest in a sample of this size are within the
 /// nearest 5 % of the mesh.
-const LOOKED_AT: usize = 160;
+const SAMPLE_SIZE: usize = 160;
 
 /// Number of peers returned, equal to a node's target neighbor count (protocol.md section 3).
-const NAMED: usize = 8;
+const PEERS_MAX: usize = 8;
 
 impl MeshShaper for NearFirstShape {
     fn choose<'a>(&self, members: Members<'a>, max: usize, rng: &mut dyn Rng) -> Vec<Member<'a>> {
-        let max = max.min(NAMED);
-        let mut anybody = members.random(LOOKED_AT, rng);
+        let max = max.min(PEERS_MAX);
+        let mut sampled = members.random(SAMPLE_SIZE, rng);
         let Some(asker) = members.asker() else {
-            anybody.truncate(max);
-            return anybody;
+            sampled.truncate(max);
+            return sampled;
         };
-        let mut chosen = anybody.split_off(anybody.len().min(max / 4));
+        let mut chosen = sampled.split_off(sampled.len().min(max / 4));
         chosen.sort_by_key(|member| Reverse(nearness(&asker, member)));
-        chosen.truncate(max - anybody.len());
-        chosen.append(&mut anybody);
+        chosen.truncate(max - sampled.len());
+        chosen.append(&mut sampled);
         chosen
     }
 }
@@ -91,11 +91,11 @@ fn nearness(one: &Member<'_>, other: &Member<'_>) -> u32 {
     // A shared relay says nothing about distance.
     let direct = one.addresses().iter().filter(|address| RelayAddress::from_entry(**address).is_none());
     let pairs = direct.flat_map(|a| other.addresses().iter().map(move |b| (a.ip(), b.ip())));
-    pairs.map(|(a, b)| in_common(a, b)).max().unwrap_or(0)
+    pairs.map(|(a, b)| common_prefix_len(a, b)).max().unwrap_or(0)
 }
 
 /// Returns the common prefix length, from 0 to 32. The 64-bit IPv6 network prefix is scaled to that range.
-fn in_common(a: IpAddr, b: IpAddr) -> u32 {
+fn common_prefix_len(a: IpAddr, b: IpAddr) -> u32 {
     match (a.to_canonical(), b.to_canonical()) {
         (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
         (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros().min(64) / 2,
@@ -157,7 +157,7 @@ mod tests {
             self.stored.push(stored);
         }
 
-        fn told(&mut self, node: u8, nodes_max: u32) -> Vec<u8> {
+        fn resolve(&mut self, node: u8, nodes_max: u32) -> Vec<u8> {
             let answer = self.handle(node, &ResolverRequest::Resolve { mesh: MESH, nodes_max });
             let Answer::Reply(ResolverReply::Resolved(nodes)) = answer else { panic!("{answer:?}") };
             nodes.iter().map(|node| node.node().as_bytes()[0]).collect()
@@ -165,17 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn a_line_goes_by_the_order_of_registration_and_closes_where_somebody_is_gone() {
+    fn line_follows_registration_order_and_skips_expired() {
         let mut line = Shaped::new(LineShape);
         for node in [3, 1, 4, 2] {
             line.register(node, [192, 0, 2, node]);
         }
         let check = |line: &mut Shaped| {
             assert_eq!(
-                [3, 1, 4, 2].map(|node| line.told(node, 16)),
+                [3, 1, 4, 2].map(|node| line.resolve(node, 16)),
                 [vec![1], vec![3, 4], vec![1, 2], vec![4]]
             );
-            assert_eq!(line.told(9, 16), [2], "a newcomer is told of the end");
+            assert_eq!(line.resolve(9, 16), [2], "a newcomer is told of the end");
         };
         check(&mut line);
         // Simulate a restart from a store that loads in a different order.
@@ -193,30 +193,31 @@ mod tests {
             let _ = line.handle(node, &ResolverRequest::Refresh { mesh: MESH, registration });
         }
         line.now += Duration::from_mins(6);
-        assert_eq!([3, 4, 2].map(|node| line.told(node, 16)), [vec![4], vec![3, 2], vec![4]]);
+        assert_eq!([3, 4, 2].map(|node| line.resolve(node, 16)), [vec![4], vec![3, 2], vec![4]]);
     }
 
     #[test]
-    fn near_ones_come_first_and_somebody_far_is_always_there() {
+    fn near_first_prefers_local_but_includes_remote_peers() {
         let mut sites = Shaped::new(NearFirstShape);
         for node in 0..60 {
             sites.register(node, [10, node % 3, 0, node]);
         }
         let mut far = 0;
         for node in 0..60 {
-            let told = sites.told(node, 16);
-            assert_eq!(told.len(), NAMED);
-            assert!(told[..NAMED - 2].iter().all(|other| other % 3 == node % 3), "{node}: {told:?}");
-            far += told[NAMED - 2..].iter().filter(|other| **other % 3 != node % 3).count();
+            let peers = sites.resolve(node, 16);
+            assert_eq!(peers.len(), PEERS_MAX);
+            assert!(peers[..PEERS_MAX - 2].iter().all(|other| other % 3 == node % 3), "{node}: {peers:?}");
+            far += peers[PEERS_MAX - 2..].iter().filter(|other| **other % 3 != node % 3).count();
         }
         assert!(far > 60, "{far} of 120 are of another site");
-        assert_eq!(sites.told(200, 5).len(), 5, "a newcomer is told of anybody");
+        assert_eq!(sites.resolve(200, 5).len(), 5, "a newcomer is told of anybody");
     }
 
     #[test]
-    fn nearness_is_what_addresses_have_in_common() {
-        let check =
-            |a: &str, b: &str, bits| assert_eq!(in_common(a.parse().unwrap(), b.parse().unwrap()), bits);
+    fn nearness_is_common_prefix_length() {
+        let check = |a: &str, b: &str, bits| {
+            assert_eq!(common_prefix_len(a.parse().unwrap(), b.parse().unwrap()), bits)
+        };
         check("192.0.2.1", "192.0.2.129", 24);
         check("::ffff:192.0.2.1", "192.0.2.1", 32);
         check("2001:db8:1::7", "2001:db8:1::8", 32);

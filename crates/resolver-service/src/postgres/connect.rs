@@ -27,7 +27,7 @@ const HEAD_START: Duration = Duration::from_secs(2);
 const HEAD_START_MAX: Duration = Duration::from_secs(5);
 
 /// Timeout per attempt, unless `connect_timeout` is set. Allows for the cold start of a serverless database.
-const ATTEMPT: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 const ROLE: &str =
     "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only')";
@@ -92,7 +92,7 @@ impl Dialer {
     }
 
     async fn any_address(self: Arc<Self>, target: Target, role: Role) -> Result<Connection, String> {
-        let limit = self.options.connect_timeout.unwrap_or(ATTEMPT);
+        let limit = self.options.connect_timeout.unwrap_or(ATTEMPT_TIMEOUT);
         let addresses: Vec<Option<IpAddr>> = match (&target.host, target.address) {
             (Host::Tcp(name), None) => {
                 let found = tokio::net::lookup_host((name.as_str(), target.port));

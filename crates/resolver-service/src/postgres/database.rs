@@ -16,8 +16,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::PostgresStore;
 use super::connect::Driver;
-use super::query::{QueryError, STATEMENT, text_of};
-use super::session::{Change, Counts, LookUp, Order, Session, Verb};
+use super::query::{QueryError, STATEMENT_TIMEOUT, text_of};
+use super::session::{Change, Counts, LookUp, Request, Session, Verb};
 use crate::directory::{EXPIRE_EVERY, EXPIRE_MAX, unavailable};
 use crate::metrics::Counters;
 use crate::registry::RegistryConfig;
@@ -41,30 +41,30 @@ const LOOK_UPS_MAX: usize = 128;
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 /// Connection lifetime after which the backoff is reset.
-const GOOD: Duration = Duration::from_secs(10);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// Timeout for closing a database connection gracefully.
-const GOODBYE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A shared directory, as one of its instances sees it.
 #[derive(Debug)]
 pub(crate) struct Database {
     config: RegistryConfig,
-    changes: mpsc::Sender<Order<Change>>,
-    look_ups: Vec<mpsc::Sender<Order<LookUp>>>,
+    changes: mpsc::Sender<Request<Change>>,
+    look_ups: Vec<mpsc::Sender<Request<LookUp>>>,
     /// Round-robin index into `look_ups`.
     turn: AtomicUsize,
-    held: Arc<Held>,
+    held: Arc<CachedCounts>,
 }
 
 /// Cached registration and mesh counts, at most a second old.
 #[derive(Debug)]
-struct Held {
+struct CachedCounts {
     registrations: AtomicI64,
     meshes: AtomicI64,
 }
 
-impl Held {
+impl CachedCounts {
     fn note(&self, counts: Counts) {
         self.registrations.store(counts.registrations, Ordering::Relaxed);
         self.meshes.store(counts.meshes, Ordering::Relaxed);
@@ -79,10 +79,10 @@ impl Database {
         counters: Arc<Counters>,
     ) -> Result<(Self, JoinSet<()>), StoreError> {
         let (config, store) = (config.bounded(), Arc::new(store));
-        let (changes, orders) = mpsc::channel(WAITING_MAX);
+        let (changes, requests) = mpsc::channel(WAITING_MAX);
         let mut tasks = JoinSet::new();
         let (session, driver, about) = Session::open(&store).await?;
-        if about.is_forgetful {
+        if about.may_lose_commits {
             tracing::warn!(
                 "the database runs with synchronous_commit or fsync off: a crash loses recently \
                  acknowledged registrations"
@@ -99,17 +99,17 @@ impl Database {
                 "the database is read-only, so registrations fail: set target_session_attrs=read-write"
             );
         }
-        let held = Held { registrations: AtomicI64::new(0), meshes: AtomicI64::new(0) };
+        let held = CachedCounts { registrations: AtomicI64::new(0), meshes: AtomicI64::new(0) };
         held.note(about.counts);
         let held = Arc::new(held);
-        let link = keep(&mut tasks, store.clone(), session, driver);
-        tasks.spawn(change(link, orders, config.clone(), held.clone(), counters));
+        let link = supervise(&mut tasks, store.clone(), session, driver);
+        tasks.spawn(change(link, requests, config.clone(), held.clone(), counters));
         let mut look_ups = Vec::new();
         for _ in 0..LOOK_UP_CONNECTIONS {
-            let (sender, orders) = mpsc::channel(WAITING_MAX);
+            let (sender, requests) = mpsc::channel(WAITING_MAX);
             let (session, driver, _) = Session::open(&store).await?;
-            let link = keep(&mut tasks, store.clone(), session, driver);
-            tasks.spawn(look_up(link, orders));
+            let link = supervise(&mut tasks, store.clone(), session, driver);
+            tasks.spawn(look_up(link, requests));
             look_ups.push(sender);
         }
         Ok((Self { config, changes, look_ups, turn: AtomicUsize::new(0), held }, tasks))
@@ -153,11 +153,11 @@ impl Database {
     }
 }
 
-async fn ask<T>(queue: Option<&mpsc::Sender<Order<T>>>, client: NodeId, wanted: T) -> ResolverReply {
+async fn ask<T>(queue: Option<&mpsc::Sender<Request<T>>>, client: NodeId, payload: T) -> ResolverReply {
     let (reply, answer) = oneshot::channel();
     if let Some(queue) = queue {
         // If the queue is closed, the request is dropped together with its reply sender.
-        let _ = queue.send(Order { client, wanted, reply }).await;
+        let _ = queue.send(Request { client, payload, reply }).await;
     }
     answer.await.unwrap_or_else(|_| unavailable("the database does not answer, try again"))
 }
@@ -168,26 +168,26 @@ type Link = watch::Receiver<Option<Arc<Session>>>;
 /// Returns a batch's result, or `None` on failure. The caller then drops the requests, which notifies their
 /// clients. Any error abandons the session, because the connection may be broken or the database may have
 /// failed over.
-fn judged<T>(
+fn check_result<T>(
     session: &Session,
     result: Result<Result<T, QueryError>, tokio::time::error::Elapsed>,
 ) -> Option<T> {
     let why = match result {
         Ok(Ok(done)) => return Some(done),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} s", STATEMENT.as_secs()),
+        Err(_) => format!("no answer within {} s", STATEMENT_TIMEOUT.as_secs()),
     };
     tracing::warn!(why, "the database failed; clients are told to try again");
-    session.given_up.notify_one();
+    session.failed.notify_one();
     None
 }
 
 /// Executes queued changes and removes expired registrations until the queue is closed.
 async fn change(
     link: Link,
-    mut orders: mpsc::Receiver<Order<Change>>,
+    mut requests: mpsc::Receiver<Request<Change>>,
     config: RegistryConfig,
-    held: Arc<Held>,
+    held: Arc<CachedCounts>,
     counters: Arc<Counters>,
 ) {
     let mut batch = Vec::new();
@@ -195,7 +195,7 @@ async fn change(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let is_tick = tokio::select! {
-            count = orders.recv_many(&mut batch, CHANGES_MAX) => match count {
+            count = requests.recv_many(&mut batch, CHANGES_MAX) => match count {
                 0 => return,
                 _ => false,
             },
@@ -209,8 +209,8 @@ async fn change(
             continue;
         };
         if is_tick {
-            let expired = timeout(STATEMENT, session.expire(i32::from(EXPIRE_MAX))).await;
-            if let Some((expired, counts)) = judged(&session, expired) {
+            let expired = timeout(STATEMENT_TIMEOUT, session.expire(i32::from(EXPIRE_MAX))).await;
+            if let Some((expired, counts)) = check_result(&session, expired) {
                 counters.expired.add(usize::try_from(expired).unwrap_or(0));
                 held.note(counts);
                 if expired == i64::from(EXPIRE_MAX) {
@@ -220,11 +220,12 @@ async fn change(
             }
             continue;
         }
-        batch.retain(|order| !order.reply.is_closed());
+        batch.retain(|request| !request.reply.is_closed());
         if batch.is_empty() {
             continue;
         }
-        let replies = judged(&session, timeout(STATEMENT, session.change(&batch, &config)).await);
+        let replies =
+            check_result(&session, timeout(STATEMENT_TIMEOUT, session.change(&batch, &config)).await);
         match &replies {
             Some(_) => {
                 counters.commits.add(1);
@@ -237,26 +238,28 @@ async fn change(
 }
 
 /// Executes queued lookups until the queue is closed.
-async fn look_up(link: Link, mut orders: mpsc::Receiver<Order<LookUp>>) {
+async fn look_up(link: Link, mut requests: mpsc::Receiver<Request<LookUp>>) {
     let mut batch = Vec::new();
-    while orders.recv_many(&mut batch, LOOK_UPS_MAX).await > 0 {
+    while requests.recv_many(&mut batch, LOOK_UPS_MAX).await > 0 {
         let session = link.borrow().clone();
         let replies = match session {
-            Some(session) => judged(&session, timeout(STATEMENT, session.look_up(&batch)).await),
+            Some(session) => {
+                check_result(&session, timeout(STATEMENT_TIMEOUT, session.look_up(&batch)).await)
+            }
             None => None,
         };
         reply(&mut batch, replies);
     }
 }
 
-fn reply<T>(batch: &mut Vec<Order<T>>, replies: Option<Vec<ResolverReply>>) {
-    for (order, reply) in batch.drain(..).zip(replies.unwrap_or_default()) {
-        let _ = order.reply.send(reply);
+fn reply<T>(batch: &mut Vec<Request<T>>, replies: Option<Vec<ResolverReply>>) {
+    for (request, reply) in batch.drain(..).zip(replies.unwrap_or_default()) {
+        let _ = request.reply.send(reply);
     }
 }
 
 /// Spawns a task that drives a connection and reconnects it, until the returned link is dropped.
-fn keep(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Session, driver: Driver) -> Link {
+fn supervise(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Session, driver: Driver) -> Link {
     let mut opened = (Arc::new(session), driver);
     let (sessions, link) = watch::channel(Some(opened.0.clone()));
     tasks.spawn(async move {
@@ -266,7 +269,7 @@ fn keep(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Session, dr
             if drive(&sessions, opened).await.is_none() {
                 return;
             }
-            if since.elapsed() >= GOOD {
+            if since.elapsed() >= BACKOFF_RESET_AFTER {
                 pause = BACKOFF.0;
             }
             opened = loop {
@@ -301,12 +304,12 @@ async fn drive(
             let why = ended.err().map(|error| text_of(&error)).unwrap_or_default();
             tracing::warn!(why, "the connection to the database ended; clients are told to try again");
         }
-        () = session.given_up.notified() => {}
+        () = session.failed.notified() => {}
         () = sessions.closed() => {
             sessions.send_replace(None);
             drop(session);
             // The driver closes the connection gracefully once the last handle is dropped.
-            let _ = timeout(GOODBYE, driver).await;
+            let _ = timeout(CLOSE_TIMEOUT, driver).await;
             return None;
         }
     }

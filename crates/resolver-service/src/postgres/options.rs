@@ -12,7 +12,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, Host, SslNegotiation};
 
 use super::conninfo;
-use super::query::STATEMENT;
+use super::query::STATEMENT_TIMEOUT;
 
 const PORT: u16 = 5432;
 
@@ -140,7 +140,7 @@ impl Options {
         let (idle, interval, retries) = KEEPALIVE;
         let mut config = Config::new();
         config.keepalives_idle(idle).keepalives_interval(interval).keepalives_retries(retries);
-        config.tcp_user_timeout(STATEMENT);
+        config.tcp_user_timeout(STATEMENT_TIMEOUT);
         Self {
             config,
             targets: Vec::new(),
@@ -344,7 +344,7 @@ mod tests {
 
     /// Release 0.1.0 parsed URLs with `tokio-postgres`, so their meaning must not change.
     #[test]
-    fn urls_mean_what_they_mean_to_tokio_postgres() {
+    fn url_parsing_matches_tokio_postgres() {
         for url in [
             "postgres://db",
             "postgresql://ann@db:7/a%20b",
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_quotes_escapes_and_one_value_for_each_key() {
+    fn list_handles_quotes_escapes_and_repeated_keys() {
         let text = r" host=old host = one,two port=7 user=a\ b password='it\'s \\ =' dbname='' ";
         let options = Options::parse(text).unwrap();
         let targets: Vec<String> = options.targets.iter().map(Target::to_string).collect();

@@ -13,7 +13,7 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
 /// Timeout for one statement, including lock waits. Below a client's total timeout of 5 s. The database
 /// enforces it too, so that statements do not pile up there.
-pub(super) const STATEMENT: Duration = Duration::from_secs(3);
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Per-transaction settings. `schema.sql` needs this isolation level. Statements are short and always use an
 /// index, so JIT compilation or a plan made for an empty table would only slow them down.
@@ -31,7 +31,7 @@ pub(super) enum QueryError {
 
 /// Runs SQL as one transaction, which is committed when this returns.
 pub(super) async fn run(client: &Client, sql: &str) -> Result<Vec<Row>, QueryError> {
-    let text = format!("{SETTINGS}; SET LOCAL statement_timeout = {};\n{sql}", STATEMENT.as_millis());
+    let text = format!("{SETTINGS}; SET LOCAL statement_timeout = {};\n{sql}", STATEMENT_TIMEOUT.as_millis());
     let rows = client.simple_query(&text).await?.into_iter().filter_map(|message| match message {
         SimpleQueryMessage::Row(row) => Some(Row(row)),
         _ => None,
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_cannot_end_their_literal() {
+    fn array_literal_escapes_elements() {
         let elements = [Some(r#"a','"}\"#.to_owned()), None, Some("NULL".to_owned()), Some(bytea(&[1, 255]))];
         assert_eq!(array(elements.into_iter()), r#"E'{"a'',''\\"}\\\\",NULL,"NULL","\\\\x01ff"}'"#);
     }

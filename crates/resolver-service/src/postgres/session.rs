@@ -15,7 +15,7 @@ use crate::registry::{RegistryConfig, over_quota};
 use crate::store::StoreError;
 
 /// Timeout for reading or creating the tables on a new connection, which takes up to three statements.
-const SET_UP: Duration = Duration::from_secs(10);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SCHEMA: &str = include_str!("schema.sql");
 
@@ -29,9 +29,9 @@ const LOOK_UP: &str = include_str!("look_up.sql");
 
 /// A queued client request and its reply channel. A change is skipped if the receiver has been dropped.
 #[derive(Debug)]
-pub(super) struct Order<T> {
+pub(super) struct Request<T> {
     pub(super) client: NodeId,
-    pub(super) wanted: T,
+    pub(super) payload: T,
     /// Dropped without a reply if the database fails.
     pub(super) reply: oneshot::Sender<ResolverReply>,
 }
@@ -77,7 +77,7 @@ pub(super) struct LookUp {
 pub(super) struct Session {
     client: Client,
     /// Notified after an error or timeout to trigger a reconnect, which helps after a database failover.
-    pub(super) given_up: Notify,
+    pub(super) failed: Notify,
 }
 
 /// The numbers of registrations and meshes in the directory.
@@ -89,21 +89,21 @@ pub(super) struct Counts {
 
 /// The database status read when a connection opens.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct About {
+pub(super) struct DatabaseStatus {
     pub(super) counts: Counts,
     /// Whether a database crash may lose acknowledged commits.
-    pub(super) is_forgetful: bool,
+    pub(super) may_lose_commits: bool,
     pub(super) is_read_only: bool,
 }
 
 impl Session {
     /// Connects, and creates the tables if they do not exist.
-    pub(super) async fn open(store: &PostgresStore) -> Result<(Self, Driver, About), StoreError> {
+    pub(super) async fn open(store: &PostgresStore) -> Result<(Self, Driver, DatabaseStatus), StoreError> {
         let fault = |detail| StoreError::Database { place: store.place.clone(), detail };
         let Connection { client, mut driver, is_read_only } = connect(store).await.map_err(fault)?;
-        let about = within(SET_UP, driven(&mut driver, set_up(&client, is_read_only))).await;
+        let about = within(SETUP_TIMEOUT, driven(&mut driver, set_up(&client, is_read_only))).await;
         match about.map_err(fault)? {
-            Ok(about) => Ok((Self { client, given_up: Notify::new() }, driver, about)),
+            Ok(about) => Ok((Self { client, failed: Notify::new() }, driver, about)),
             Err(found) => Err(StoreError::Schema { place: store.place.clone(), found }),
         }
     }
@@ -112,17 +112,17 @@ impl Session {
     /// the order of the changes.
     pub(super) async fn change(
         &self,
-        orders: &[Order<Change>],
+        requests: &[Request<Change>],
         config: &RegistryConfig,
     ) -> Result<Vec<ResolverReply>, QueryError> {
-        let column = |of: fn(&Order<Change>) -> Option<String>| array(orders.iter().map(of));
+        let column = |of: fn(&Request<Change>) -> Option<String>| array(requests.iter().map(of));
         let columns = [
-            column(|order| Some(bytea(order.wanted.mesh.as_bytes()))),
-            column(|order| Some(bytea(order.client.as_bytes()))),
-            column(|order| Some(order.wanted.verb.name().to_owned())),
-            column(|order| Some(bytea(order.wanted.known?.as_bytes()))),
+            column(|request| Some(bytea(request.payload.mesh.as_bytes()))),
+            column(|request| Some(bytea(request.client.as_bytes()))),
+            column(|request| Some(request.payload.verb.name().to_owned())),
+            column(|request| Some(bytea(request.payload.known?.as_bytes()))),
             column(|_| Some(bytea(&rand::random::<[u8; 16]>()))),
-            column(|order| Some(written(&order.wanted.addresses))),
+            column(|request| Some(format_addresses(&request.payload.addresses))),
         ]
         .join(", ");
         let lifetime = i64::try_from(config.lifetime.as_millis()).unwrap_or(i64::MAX);
@@ -134,30 +134,33 @@ impl Session {
              FROM peerchannel.change({columns}, {lifetime}, {of_client}, {of_mesh}, {of_all})"
         );
         let rows = query::run(&self.client, &sql).await?;
-        let mut outcomes = vec![Outcome::default(); orders.len()];
+        let mut outcomes = vec![Outcome::default(); requests.len()];
         for row in &rows {
             if let Some(outcome) = outcomes.get_mut(place(row)?) {
                 outcome.granted = row.bytes(1)?.map(RegistrationId::from_bytes);
                 outcome.quota = row.text(2)?.map(str::to_owned);
             }
         }
-        Ok(orders
+        Ok(requests
             .iter()
             .zip(outcomes)
-            .map(|(order, outcome)| outcome.reply(order.wanted.verb, config))
+            .map(|(request, outcome)| outcome.reply(request.payload.verb, config))
             .collect())
     }
 
     /// Answers look-ups, in their order.
-    pub(super) async fn look_up(&self, orders: &[Order<LookUp>]) -> Result<Vec<ResolverReply>, QueryError> {
-        let column = |of: fn(&Order<LookUp>) -> String| array(orders.iter().map(of).map(Some));
+    pub(super) async fn look_up(
+        &self,
+        requests: &[Request<LookUp>],
+    ) -> Result<Vec<ResolverReply>, QueryError> {
+        let column = |of: fn(&Request<LookUp>) -> String| array(requests.iter().map(of).map(Some));
         let sql = LOOK_UP
-            .replace("$1", &column(|order| bytea(order.wanted.mesh.as_bytes())))
-            .replace("$2", &column(|order| bytea(order.client.as_bytes())))
+            .replace("$1", &column(|request| bytea(request.payload.mesh.as_bytes())))
+            .replace("$2", &column(|request| bytea(request.client.as_bytes())))
             .replace("$3", &column(|_| bytea(&rand::random::<[u8; 32]>())))
-            .replace("$4", &column(|order| order.wanted.nodes_max.to_string()));
+            .replace("$4", &column(|request| request.payload.nodes_max.to_string()));
         let rows = query::run(&self.client, &sql).await?;
-        let mut found = vec![Vec::new(); orders.len()];
+        let mut found = vec![Vec::new(); requests.len()];
         for row in &rows {
             if let Some(found) = found.get_mut(place(row)?) {
                 found.extend(read(row.bytes(1)?, row.text(2)?));
@@ -175,7 +178,7 @@ impl Session {
 }
 
 /// Creates the tables if they do not exist. The inner error is their format version, if it is unsupported.
-async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<About, i32>, QueryError> {
+async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<DatabaseStatus, i32>, QueryError> {
     let about = match query::run_one(client, ABOUT).await {
         Err(QueryError::Client(error)) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {
             // This fails if another instance creates the tables concurrently, in which case the next query
@@ -190,8 +193,8 @@ async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<About, i32
         return Ok(Err(format));
     }
     let counts = Counts { registrations: about.parsed(1)?, meshes: about.parsed(2)? };
-    let is_forgetful = about.text(3)? == Some("off") || about.text(4)? == Some("off");
-    Ok(Ok(About { counts, is_forgetful, is_read_only }))
+    let may_lose_commits = about.text(3)? == Some("off") || about.text(4)? == Some("off");
+    Ok(Ok(DatabaseStatus { counts, may_lose_commits, is_read_only }))
 }
 
 /// The result of one change.
@@ -229,7 +232,7 @@ fn place(row: &Row) -> Result<usize, QueryError> {
     row.parsed::<usize>(0)?.checked_sub(1).ok_or(QueryError::Malformed)
 }
 
-fn written(addresses: &[SocketAddr]) -> String {
+fn format_addresses(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 

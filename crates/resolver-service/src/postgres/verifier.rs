@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_common_name_counts_only_where_nothing_overrules_it() {
+    fn common_name_is_only_a_legacy_fallback() {
         let check = |root: &CertificateParams, rules, leaf: CertificateParams, host: &str| {
             let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
             let leaf = leaf.signed_by(&key, &Issuer::from_params(root, &root_key)).unwrap();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trusted_self_signed_certificate_still_needs_its_name_dates_and_usage() {
+    fn self_signed_root_needs_valid_name_dates_and_usage() {
         let check = |change: fn(&mut CertificateParams), host: &str| {
             let mut params = authority("db.example");
             change(&mut params);

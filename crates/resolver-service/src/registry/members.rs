@@ -28,7 +28,7 @@ pub(super) struct Entry {
 
 impl Mesh {
     /// Returns a node's registration, unless it has expired.
-    pub(super) fn living(&self, now: Instant, node: NodeId) -> Option<&Entry> {
+    pub(super) fn unexpired(&self, now: Instant, node: NodeId) -> Option<&Entry> {
         self.entries.get(*self.index.get(&node)?).filter(|entry| entry.expires > now)
     }
 
@@ -40,10 +40,10 @@ impl Mesh {
     }
 
     pub(super) fn remove(&mut self, node: NodeId) -> Option<Entry> {
-        let place = self.index.remove(&node)?;
-        let entry = self.entries.swap_remove(place);
-        if let Some(moved) = self.entries.get(place) {
-            self.index.insert(moved.node, place);
+        let position = self.index.remove(&node)?;
+        let entry = self.entries.swap_remove(position);
+        if let Some(moved) = self.entries.get(position) {
+            self.index.insert(moved.node, position);
         }
         self.order.remove(&(entry.registration, node));
         Some(entry)
@@ -94,7 +94,7 @@ impl<'a> Members<'a> {
     /// has not arrived yet.
     #[must_use]
     pub fn asker(&self) -> Option<Member<'a>> {
-        self.mesh.living(self.now, self.asker).map(|entry| Member { entry })
+        self.mesh.unexpired(self.now, self.asker).map(|entry| Member { entry })
     }
 
     /// Returns the members that registered before the requester, newest first. Returns all members if the
@@ -131,17 +131,17 @@ impl<'a> Members<'a> {
             }
             let drawn = rng.random_range(step..entries.len());
             let here = moved.get(&step).copied().unwrap_or(step);
-            let place = moved.insert(drawn, here).unwrap_or(drawn);
-            chosen.extend(entries.get(place).and_then(|entry| self.told(entry)));
+            let position = moved.insert(drawn, here).unwrap_or(drawn);
+            chosen.extend(entries.get(position).and_then(|entry| self.eligible(entry)));
         }
         chosen
     }
 
     fn other(&self, node: NodeId) -> Option<Member<'a>> {
-        self.told(self.mesh.entries.get(*self.mesh.index.get(&node)?)?)
+        self.eligible(self.mesh.entries.get(*self.mesh.index.get(&node)?)?)
     }
 
-    fn told(&self, entry: &'a Entry) -> Option<Member<'a>> {
+    fn eligible(&self, entry: &'a Entry) -> Option<Member<'a>> {
         (entry.node != self.asker && entry.expires > self.now).then_some(Member { entry })
     }
 }

@@ -70,7 +70,7 @@ impl Directory {
         for mesh in r.meshes.values() {
             assert!(!mesh.entries.is_empty());
             assert_eq!(mesh.entries.len(), mesh.index.len());
-            assert!(mesh.index.iter().all(|(node, place)| mesh.entries[*place].node == *node));
+            assert!(mesh.index.iter().all(|(node, position)| mesh.entries[*position].node == *node));
             assert_eq!(mesh.entries.len(), mesh.order.len());
             assert!(mesh.entries.iter().all(|e| mesh.order.contains(&(e.registration, e.node))));
         }
@@ -78,7 +78,7 @@ impl Directory {
 }
 
 #[test]
-fn what_is_registered_is_found_by_others_until_it_expires() {
+fn registration_resolves_until_expiry() {
     let mut directory = Directory::new(RegistryConfig::default());
     directory.register(mesh(1), node(1)).unwrap();
     assert_eq!(directory.resolve(mesh(1), node(2), 5), [node(1)]);
@@ -95,7 +95,7 @@ fn what_is_registered_is_found_by_others_until_it_expires() {
 }
 
 #[test]
-fn a_refresh_prolongs_and_needs_no_commit() {
+fn refresh_extends_lease_without_commit() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let refresh = ResolverRequest::Refresh { mesh: mesh(1), registration };
@@ -110,7 +110,7 @@ fn a_refresh_prolongs_and_needs_no_commit() {
 }
 
 #[test]
-fn nobody_touches_anothers_record() {
+fn client_cannot_modify_another_registration() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let refresh = ResolverRequest::Refresh { mesh: mesh(1), registration };
@@ -125,7 +125,7 @@ fn nobody_touches_anothers_record() {
 }
 
 #[test]
-fn an_update_replaces_the_addresses_under_the_same_id() {
+fn update_replaces_addresses_and_preserves_id() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let update = ResolverRequest::Update { mesh: mesh(1), registration, addresses: address(9) };
@@ -138,7 +138,7 @@ fn an_update_replaces_the_addresses_under_the_same_id() {
 }
 
 #[test]
-fn unregistering_removes_and_is_stored() {
+fn unregister_is_committed_and_idempotent() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let unregister = ResolverRequest::Unregister { mesh: mesh(1), registration };
@@ -149,7 +149,7 @@ fn unregistering_removes_and_is_stored() {
 }
 
 #[test]
-fn quotas_name_whose_they_are_and_replacing_is_always_allowed() {
+fn quota_refusal_names_scope_and_exempts_replacement() {
     let mut directory = Directory::new(RegistryConfig {
         client_registrations_max: 2,
         mesh_registrations_max: 3,
@@ -176,7 +176,7 @@ fn quotas_name_whose_they_are_and_replacing_is_always_allowed() {
 }
 
 #[test]
-fn a_choice_is_random_without_repetition_and_skips_the_dead() {
+fn resolve_samples_distinct_unexpired_nodes() {
     let mut directory = Directory::new(RegistryConfig::default());
     for n in 0..50 {
         directory.register(mesh(1), node(n)).unwrap();
@@ -213,7 +213,7 @@ fn restored_registrations_get_a_whole_lifetime() {
 
 proptest! {
     #[test]
-    fn the_tables_agree_after_any_requests(
+    fn invariants_hold_after_arbitrary_requests(
         steps in prop::collection::vec((0u8..6, 0u8..3, 0u16..6, 0u64..400), 1..200),
     ) {
         let mut directory = Directory::new(RegistryConfig {

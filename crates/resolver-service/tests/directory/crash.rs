@@ -142,7 +142,7 @@ fn open(disk: &Arc<Mutex<Disk>>) -> Result<DurableStore, StoreError> {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_the_power_is_cut() {
+fn acknowledged_commits_survive_power_loss() {
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_261_120);
     println!("replay with SEED={seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -183,7 +183,7 @@ fn nothing_acknowledged_is_lost_when_the_power_is_cut() {
 }
 
 #[test]
-fn a_disk_that_failed_for_a_moment_is_used_again() {
+fn store_recovers_after_transient_disk_failure() {
     let mut rng = SmallRng::seed_from_u64(1);
     let disk = Arc::new(Mutex::new(Disk::default()));
     let mut store = open(&disk).unwrap();

@@ -79,7 +79,7 @@ async fn load(
     resolver: ServiceResolver,
     node: NodeId,
     first: u32,
-    told: mpsc::Sender<(MeshKey, NodeId, u32)>,
+    acks: mpsc::Sender<(MeshKey, NodeId, u32)>,
 ) {
     // Numbers only increase, so that a rollback of acknowledged state is detected.
     for number in first.. {
@@ -88,13 +88,13 @@ async fn load(
         if resolver.register(&registration).await.is_err() {
             return;
         }
-        let _ = told.send((mesh, node, number)).await;
+        let _ = acks.send((mesh, node, number)).await;
     }
 }
 
 /// `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::` takes minutes.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_survives_sigkill() {
+async fn acknowledged_registrations_survive_sigkill() {
     let kills = std::env::var("PEERCHANNEL_KILLS").map_or(KILLS, |text| text.parse().unwrap());
     let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |text| text.parse().unwrap());
     println!("replay with SEED={seed} (the moments differ a little)");
@@ -106,13 +106,13 @@ async fn what_was_acknowledged_survives_sigkill() {
     let (mut total, mut next) = (0, 0);
     for kill in 1..=kills {
         let (mut child, uri) = start(&path);
-        let (told, mut reports) = mpsc::channel(1024);
+        let (acks, mut reports) = mpsc::channel(1024);
         let mut clients = tokio::task::JoinSet::new();
         for seed in 1..=CLIENTS {
             let (resolver, node) = client(seed, &uri);
-            clients.spawn(load(resolver, node, next, told.clone()));
+            clients.spawn(load(resolver, node, next, acks.clone()));
         }
-        drop(told);
+        drop(acks);
         // A loaded machine may delay replies, so start the kill timer only after every client has a reply in
         // the first round, and after the first reply in later rounds.
         let mut heard = BTreeSet::new();

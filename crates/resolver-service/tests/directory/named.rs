@@ -65,7 +65,7 @@ async fn refusal(member: &(ServiceResolver, Registration)) -> String {
 }
 
 #[tokio::test]
-async fn a_directory_is_known_by_the_name_in_its_certificate() {
+async fn directory_is_authenticated_by_certificate_name() {
     let (ours, foreign) = (Authority::new(), Authority::new());
     let server = serve().await;
     let at = server.local_address();

@@ -95,7 +95,7 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registration_lives_from_register_to_unregister() {
+async fn registration_lifecycle_works_end_to_end() {
     let server = serve(config(), MemoryStore).await;
     let (ann, bob) = (client(1, &uri_of(&server)), client(2, &uri_of(&server)));
     assert_eq!(ann.resolver.refresh(&ann.registration).await, Err(ResolverError::NotFound));
@@ -128,7 +128,7 @@ async fn a_registration_lives_from_register_to_unregister() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn registrations_and_clients_survive_a_restart_on_a_durable_store() {
+async fn durable_registrations_survive_restart() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("directory.redb");
     let mut config = config();
@@ -174,7 +174,7 @@ async fn registrations_and_clients_survive_a_restart_on_a_durable_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forgetful_directory_is_told_again() {
+async fn client_reregisters_after_directory_loses_state() {
     let mut config = config();
     // Refreshes happen about every two seconds, which tolerates a machine stall of the same length.
     config.registry.lifetime = Duration::from_secs(5);
@@ -259,7 +259,7 @@ async fn raw(server: &Server) -> (Endpoint, Connection) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_client_does_wrong_closes_that_client_only() {
+async fn protocol_violation_closes_only_that_client() {
     let server = serve(config(), MemoryStore).await;
     let ann = client(1, &uri_of(&server));
     ann.register().await.unwrap();
@@ -290,7 +290,7 @@ async fn what_a_client_does_wrong_closes_that_client_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_node_cannot_take_all_places() {
+async fn per_node_connection_limit_is_enforced() {
     let mut config = config();
     config.client_connections_max = 1;
     config.clients_max = 2;
@@ -307,7 +307,7 @@ async fn one_node_cannot_take_all_places() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_with_another_key_is_refused() {
+async fn directory_with_wrong_key_is_refused() {
     let server = serve(config(), MemoryStore).await;
     let other = Identity::from_seed(&[0xee; 32]).node_id();
     let ann = client(1, &format!("service:{other}@{}", server.local_address()));
@@ -323,7 +323,7 @@ async fn a_directory_with_another_key_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dead_address_is_passed_over() {
+async fn dead_address_is_skipped() {
     let server = serve(config(), MemoryStore).await;
     // A bound socket that never answers.
     let dead = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -340,7 +340,7 @@ async fn a_dead_address_is_passed_over() {
 }
 
 /// One-way delay that the UDP proxy adds.
-const WAY: Duration = Duration::from_millis(250);
+const PROXY_DELAY: Duration = Duration::from_millis(250);
 
 /// Proxies datagrams between one client and a directory, delayed and in order.
 async fn relay(place: UdpSocket, directory: SocketAddr) {
@@ -370,14 +370,14 @@ async fn relay(place: UdpSocket, directory: SocketAddr) {
                     (bytes_back[..length].to_vec(), client)
                 }
             };
-            travel.send((Instant::now() + WAY, datagram, to)).unwrap();
+            travel.send((Instant::now() + PROXY_DELAY, datagram, to)).unwrap();
         }
     };
     tokio::join!(arrive, depart);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_hangs_costs_a_time_out_and_nothing_more() {
+async fn hung_directory_times_out_once_then_fails_over() {
     let mut config = EndpointConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();
     config.alpn = RESOLVER_ALPN.to_vec();
@@ -434,7 +434,7 @@ fn lying(lie: Lie) -> (Endpoint, tokio::task::JoinHandle<()>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_lies_is_told_apart_and_another_is_asked() {
+async fn invalid_reply_is_detected_and_fails_over() {
     let lies: [(&str, Lie); 4] = [
         ("another kind", |number, _| Some(ResolverReply::Unregistered.encode(number))),
         ("another number", |number, _| Some(ResolverReply::Resolved(vec![]).encode(number + 7))),
@@ -464,7 +464,7 @@ async fn a_directory_that_lies_is_told_apart_and_another_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_vanishes_is_replaced_by_another_within_two_seconds() {
+async fn dead_directory_fails_over_within_two_seconds() {
     let first = serve(config(), MemoryStore).await;
     let place = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let port = ReservedPort::new();
@@ -487,7 +487,7 @@ async fn a_directory_that_vanishes_is_replaced_by_another_within_two_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unreachable_directory_is_an_error_in_time_and_found_when_it_comes() {
+async fn unreachable_directory_fails_in_time_then_recovers() {
     let port = ReservedPort::new();
     let place = port.address();
     let ann = client(1, &format!("service:{}@{place}", directory_identity().node_id()));
@@ -519,7 +519,7 @@ async fn many_registrations_share_a_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shaping_directory_forbids_referrals() {
+async fn directory_with_shaper_forbids_referrals() {
     let mut config = config();
     config.registry.shaper = Some(Arc::new(RandomShape));
     let server = serve(config, MemoryStore).await;
@@ -554,7 +554,7 @@ impl Store for Flaky {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_acknowledged_that_was_not_stored() {
+async fn failed_commit_is_not_acknowledged() {
     let server = serve(config(), Flaky { takes: Duration::ZERO, failures: 2 }).await;
     let ann = client(1, &uri_of(&server));
     for _ in 0..2 {
@@ -567,7 +567,7 @@ async fn nothing_is_acknowledged_that_was_not_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_leaves_before_the_directory_answers_is_not_kept() {
+async fn unregister_after_cancelled_register_removes_entry() {
     let server = serve(config(), Flaky { takes: Duration::from_millis(300), failures: 0 }).await;
     let ann = client(1, &uri_of(&server));
     tokio::select! {
@@ -579,7 +579,7 @@ async fn who_leaves_before_the_directory_answers_is_not_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drain_waits_for_requests_not_for_idle_clients() {
+async fn shutdown_does_not_wait_for_idle_clients() {
     let mut config = config();
     // With this timeout, a drain that waited for an idle client would hang the test.
     config.drain_timeout = Duration::from_hours(1);

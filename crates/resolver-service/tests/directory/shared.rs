@@ -123,8 +123,8 @@ fn skip(test: &str, reason: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_instance_acknowledged_all_know() {
-    let postgres = postgres_or_skip!("what_one_instance_acknowledged_all_know");
+async fn acknowledged_change_is_visible_to_all_instances() {
+    let postgres = postgres_or_skip!("acknowledged_change_is_visible_to_all_instances");
     // Both instances find an empty database and race to create the tables.
     let (one, two) = tokio::join!(serve(&postgres, config()), serve(&postgres, config()));
     let (ann, mut registration) = client(1, &[&one, &two]);
@@ -166,8 +166,8 @@ async fn what_one_instance_acknowledged_all_know() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_judges_as_the_registry_does() {
-    let postgres = postgres_or_skip!("a_database_judges_as_the_registry_does");
+async fn database_matches_in_memory_registry() {
+    let postgres = postgres_or_skip!("database_matches_in_memory_registry");
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_261_217);
     println!("replay with SEED={seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -241,8 +241,8 @@ async fn a_database_judges_as_the_registry_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_lease_is_never_served_and_leaves_the_database() {
-    let postgres = postgres_or_skip!("an_expired_lease_is_never_served_and_leaves_the_database");
+async fn expired_lease_is_not_served_and_is_deleted() {
+    let postgres = postgres_or_skip!("expired_lease_is_not_served_and_is_deleted");
     let mut config = config();
     config.registry.lifetime = Duration::from_secs(2);
     let (one, two) = (serve(&postgres, config.clone()).await, serve(&postgres, config).await);
@@ -273,9 +273,8 @@ async fn an_expired_lease_is_never_served_and_leaves_the_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_that_crashes_is_a_typed_answer_and_comes_back_with_everything() {
-    let mut postgres =
-        postgres_or_skip!("a_database_that_crashes_is_a_typed_answer_and_comes_back_with_everything");
+async fn database_crash_yields_unavailable_then_recovers() {
+    let mut postgres = postgres_or_skip!("database_crash_yields_unavailable_then_recovers");
     let (one, two) = (serve(&postgres, config()).await, serve(&postgres, config()).await);
     let ((ann, registration), (bob, _)) = (client(1, &[&one, &two]), client(2, &[&two, &one]));
     let _ = ann.register(&registration).await.unwrap();
@@ -306,8 +305,8 @@ async fn a_database_that_crashes_is_a_typed_answer_and_comes_back_with_everythin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instance_that_cannot_reach_its_database_is_passed_over() {
-    let postgres = postgres_or_skip!("an_instance_that_cannot_reach_its_database_is_passed_over");
+async fn instance_without_database_is_skipped() {
+    let postgres = postgres_or_skip!("instance_without_database_is_skipped");
     let mut other = Postgres::start().unwrap();
     let (cut_off, well) = (serve(&other, config()).await, serve(&postgres, config()).await);
     other.crash();
@@ -341,7 +340,7 @@ fn certificate() -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_can_ask_for_tls_and_a_password() {
+async fn database_tls_and_password_are_supported() {
     let ((certificate, key), (foreign, _)) = (certificate(), certificate());
     let prepare = |data: &std::path::Path| {
         use std::os::unix::fs::PermissionsExt as _;
@@ -355,7 +354,7 @@ async fn a_database_can_ask_for_tls_and_a_password() {
     };
     let postgres = match Postgres::start_with(&["ssl = on"], prepare) {
         Ok(postgres) => postgres,
-        Err(why) => return skip("a_database_can_ask_for_tls_and_a_password", &why),
+        Err(why) => return skip("database_tls_and_password_are_supported", &why),
     };
     postgres.sql("CREATE ROLE keeper LOGIN PASSWORD 'correct horse'");
     postgres.sql("GRANT CREATE ON DATABASE postgres TO keeper");
