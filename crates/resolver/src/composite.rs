@@ -23,7 +23,7 @@ const LINGER: Duration = Duration::from_millis(300);
 
 /// Initial delay before retrying a resolver that found no nodes while others are still pending. Doubles each
 /// time. Nodes that start together become visible a moment later.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Lease reported when only some resolvers could register. The refresh at half the lease retries the others
 /// after 30 s, the retry interval of an isolated node.
@@ -81,7 +81,7 @@ impl CompositeResolver {
     ) -> JoinSet<Answer<T>> {
         let mut calls = JoinSet::new();
         for (index, part) in self.parts.iter().enumerate() {
-            calls.spawn(in_time(index, part.describe(), call(part.clone())));
+            calls.spawn(with_timeout(index, part.describe(), call(part.clone())));
         }
         calls
     }
@@ -117,15 +117,17 @@ impl CompositeResolver {
                     missing -= usize::from(pause.is_none());
                     if found.is_empty() {
                         // A hung resolver must not prevent the others from being retried.
-                        let (part, wait) = (part.clone(), pause.map_or(AGAIN, |before: Duration| before * 2));
+                        let (part, wait) =
+                            (part.clone(), pause.map_or(RETRY_DELAY, |before: Duration| before * 2));
                         *pause = Some(wait);
                         calls.spawn(async move {
                             sleep(wait).await;
                             let what = part.describe();
-                            in_time(index, what, Box::pin(async move { part.resolve(mesh, max).await })).await
+                            with_timeout(index, what, Box::pin(async move { part.resolve(mesh, max).await }))
+                                .await
                         });
                     } else {
-                        *pause = pause.or(Some(AGAIN));
+                        *pause = pause.or(Some(RETRY_DELAY));
                         deadline.get_or_insert_with(|| Instant::now() + LINGER);
                     }
                 }
@@ -137,9 +139,9 @@ impl CompositeResolver {
             }
         }
         if missing > 0 {
-            self.late.hear_out(mesh, calls);
+            self.late.await_remaining(mesh, calls);
         }
-        if answered { Ok(shared(found, max)) } else { failures.or(Vec::new()) }
+        if answered { Ok(interleave(found, max)) } else { failures.or(Vec::new()) }
     }
 
     /// Registers with every resolver and returns the shortest lease.
@@ -165,7 +167,7 @@ impl CompositeResolver {
 }
 
 /// Awaits one resolver's answer with a timeout.
-async fn in_time<T>(
+async fn with_timeout<T>(
     index: usize,
     what: String,
     answer: BoxFuture<'static, Result<T, ResolverError>>,
@@ -269,11 +271,11 @@ fn shorter(a: Lease, b: Lease) -> Lease {
 }
 
 /// Takes up to `max` results from the lists, round-robin.
-fn shared(said: Vec<Vec<Found>>, max: usize) -> Vec<Found> {
-    let mut said: Vec<_> = said.into_iter().map(|found| sample(found, max).into_iter()).collect();
+fn interleave(results: Vec<Vec<Found>>, max: usize) -> Vec<Found> {
+    let mut results: Vec<_> = results.into_iter().map(|found| sample(found, max).into_iter()).collect();
     let mut found = Vec::new();
     while found.len() < max {
-        let next: Vec<Found> = said.iter_mut().filter_map(Iterator::next).collect();
+        let next: Vec<Found> = results.iter_mut().filter_map(Iterator::next).collect();
         if next.is_empty() {
             break;
         }
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_part_that_names_a_thousand_hides_nobody() {
+    async fn large_result_does_not_crowd_out_other_resolvers() {
         let many = (0..1000u16).map(|port| Found::at(at(5000 + port))).collect();
         let liar = Arc::new(Scripted { found: many, ..Default::default() });
         let honest = Arc::new(Scripted { found: vec![node(1, &[1])], ..Default::default() });
@@ -413,7 +415,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fast_part_that_names_the_dead_does_not_silence_a_slow_one() {
+    async fn late_result_is_included_in_next_answer() {
         let fast = Arc::new(Scripted { found: vec![node(1, &[1])], ..Default::default() });
         let takes = Duration::from_secs(2);
         let slow = Arc::new(Scripted { found: vec![node(2, &[2])], takes, ..Default::default() });
@@ -428,7 +430,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dead_and_a_hanging_part_do_not_disturb_a_live_one() {
+    async fn failed_and_hung_resolvers_do_not_block_others() {
         let dead = Arc::new(Scripted { fails: true, ..Default::default() });
         let hanging = Arc::new(Scripted { hangs: true, ..Default::default() });
         let live = Arc::new(Scripted { found: vec![node(1, &[1])], ..Default::default() });
@@ -439,7 +441,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_fails_only_if_all_parts_fail() {
+    async fn resolve_fails_only_if_all_resolvers_fail() {
         let dead = Arc::new(Scripted { fails: true, ..Default::default() });
         let hanging = Arc::new(Scripted { hangs: true, ..Default::default() });
         let error = composite(&[&hanging, &dead]).resolve(MESH, 9).await.unwrap_err();
@@ -450,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_that_ends_during_a_call_is_no_fault() {
+    fn runtime_shutdown_during_call_logs_no_error() {
         let part = Arc::new(Scripted::default());
         let resolver = composite(&[&part, &part]);
         let (found, errors) = outlive_the_runtime(resolver.resolve(MESH, 9));
@@ -463,7 +465,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_shortest_lease_counts() {
+    async fn register_returns_shortest_lease() {
         let permanent = Arc::new(Scripted::default());
         let long = Arc::new(Scripted { lifetime: Some(Duration::from_secs(600)), ..Default::default() });
         let short = Arc::new(Scripted { lifetime: Some(Duration::from_secs(100)), ..Default::default() });
@@ -472,7 +474,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_part_that_could_not_register_is_registered_at_the_next_refresh() {
+    async fn failed_registration_is_retried_at_next_refresh() {
         let lifetime = Some(Duration::from_secs(600));
         let good = Arc::new(Scripted { lifetime, ..Default::default() });
         let bad = Arc::new(Scripted { lifetime, fails: true, ..Default::default() });

@@ -24,19 +24,19 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use zeroize::Zeroizing;
 
-use crate::dht::network::{Caller, Network, WriteError};
+use crate::dht::network::{DhtHandle, Network, WriteError};
 use crate::dht::slot::{FRESH_MIN, Presence, Slot};
 use crate::ended::without_result;
 use crate::host::HostPort;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
-use crate::service::worth_registering;
+use crate::service::routable_addresses;
 
 /// Timeout for a search. The lookup continues in the background and speeds up the next search.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
 /// How long to wait for more results after the first node is found, since replicas of different slots answer
 /// from all over the world.
-const MORE_TIME: Duration = Duration::from_millis(500);
+const LINGER: Duration = Duration::from_millis(500);
 
 /// Timeout for reading a slot's versions before writing it.
 const READ_TIME: Duration = Duration::from_secs(4);
@@ -48,7 +48,7 @@ const VERSIONS_MAX: usize = 32;
 const ATTEMPTS_MAX: u8 = 4;
 
 /// Range of the random delay between attempts, in ms, so that conflicting writers do not collide again.
-const ATTEMPT_PAUSE_MS: std::ops::Range<u64> = 50..500;
+const RETRY_DELAY_MS: std::ops::Range<u64> = 50..500;
 
 /// Maximum addresses per node in a slot. More would leave space for fewer nodes.
 const ADDRESSES_MAX: usize = 4;
@@ -165,7 +165,7 @@ impl DhtResolver {
         if nodes.is_empty()
             && let Ok(caller) = self.network.call().await
         {
-            nodes = self.apart(async move { caller.nodes().await }).await.unwrap_or_default();
+            nodes = self.run_isolated(async move { caller.nodes().await }).await.unwrap_or_default();
             nodes.retain(|node| !node.ip().is_loopback());
             nodes.truncate(OBSERVERS_MAX);
         }
@@ -183,30 +183,30 @@ impl DhtResolver {
         let caller = self.network.call().await?;
         let now_s = now_s();
         let slots = slot::slots_at(&self.root(mesh), now_s);
-        let (tell, mut told) = mpsc::channel(slots.len());
+        let (sender, mut receiver) = mpsc::channel(slots.len());
         let mut searches = JoinSet::new();
         let mut versions = vec![Vec::new(); slots.len()];
         for (index, slot) in slots.into_iter().enumerate() {
-            let (caller, tell) = (caller.clone(), tell.clone());
+            let (caller, sender) = (caller.clone(), sender.clone());
             searches.spawn(async move {
                 let mut versions = caller.read(&slot.key());
                 for _ in 0..VERSIONS_MAX {
                     let Some(item) = versions.next().await else { return };
                     if let Some(content) = slot.open(&item)
-                        && tell.send((index, item.seq(), content)).await.is_err()
+                        && sender.send((index, item.seq(), content)).await.is_err()
                     {
                         return;
                     }
                 }
             });
         }
-        drop(tell);
+        drop(sender);
         let is_other = |entry: &DhtEntry| !self.registered().contains_key(&(mesh, entry.node.node()));
         let (mut deadline, mut answered) = (started + SEARCH_TIME, false);
-        while let Ok(Some((index, sequence, content))) = timeout_at(deadline, told.recv()).await {
+        while let Ok(Some((index, sequence, content))) = timeout_at(deadline, receiver.recv()).await {
             answered = true;
             if content.entries.iter().any(is_other) {
-                deadline = deadline.min(Instant::now() + MORE_TIME);
+                deadline = deadline.min(Instant::now() + LINGER);
             }
             versions[index].push((sequence, content));
         }
@@ -216,7 +216,7 @@ impl DhtResolver {
                 return Err(without_result("DHT lookup", &error));
             }
         }
-        if !answered && !self.apart(async move { caller.has_neighbors().await }).await? {
+        if !answered && !self.run_isolated(async move { caller.has_neighbors().await }).await? {
             self.network.restart().await;
             return Err(self.silence());
         }
@@ -263,7 +263,7 @@ impl DhtResolver {
             if is_settled || self.write(&caller, item, &reading).await? {
                 return Ok(self.registered().entry(key).or_default().lease_after(presence));
             }
-            sleep(Duration::from_millis(rand::random_range(ATTEMPT_PAUSE_MS))).await;
+            sleep(Duration::from_millis(rand::random_range(RETRY_DELAY_MS))).await;
         }
         Err(self.contention())
     }
@@ -281,7 +281,7 @@ impl DhtResolver {
             // A write waits for its lookup, and so for every unresponsive node on the path. Try the known
             // replicas first.
             if !replicas.is_empty()
-                && let Ok(caller) = Caller::hasty(replicas).await
+                && let Ok(caller) = DhtHandle::with_short_timeout(replicas).await
                 && self.remove(&caller, &slot, registration.node).await == Ok(true)
             {
                 continue;
@@ -293,7 +293,7 @@ impl DhtResolver {
     }
 
     /// Removes a node from a slot. Returns `false` if no replica returned the slot.
-    async fn remove(&self, caller: &Caller, slot: &Slot, node: NodeId) -> Result<bool, ResolverError> {
+    async fn remove(&self, caller: &DhtHandle, slot: &Slot, node: NodeId) -> Result<bool, ResolverError> {
         for _ in 0..ATTEMPTS_MAX {
             let reading = self.read(caller, slot).await?;
             let mut content = DhtSlot { entries: reading.entries.clone() };
@@ -309,9 +309,9 @@ impl DhtResolver {
         Err(self.contention())
     }
 
-    async fn read(&self, caller: &Caller, slot: &Slot) -> Result<Reading, ResolverError> {
+    async fn read(&self, caller: &DhtHandle, slot: &Slot) -> Result<Reading, ResolverError> {
         let (caller, key) = (caller.clone(), slot.key());
-        let found = self.apart(async move {
+        let found = self.run_isolated(async move {
             let mut versions = caller.read(&key);
             let (mut items, deadline) = (Vec::new(), Instant::now() + READ_TIME);
             let (replicas, ()) = tokio::join!(timeout_at(deadline, caller.replicas(&key)), async {
@@ -334,12 +334,17 @@ impl DhtResolver {
     }
 
     /// Writes the next version of a slot. Returns `false` if another node wrote it concurrently.
-    async fn write(&self, caller: &Caller, item: MutableItem, read: &Reading) -> Result<bool, ResolverError> {
+    async fn write(
+        &self,
+        caller: &DhtHandle,
+        item: MutableItem,
+        read: &Reading,
+    ) -> Result<bool, ResolverError> {
         // A replica that missed a write would refuse every `cas` from then on (BEP 44).
         let (caller, cas) = (caller.clone(), read.is_unanimous.then(|| read.latest.unwrap_or(0)));
-        match self.apart(async move { caller.write(item, cas).await }).await? {
+        match self.run_isolated(async move { caller.write(item, cas).await }).await? {
             Ok(()) => Ok(true),
-            Err(WriteError::Overtaken(error)) => {
+            Err(WriteError::Conflict(error)) => {
                 tracing::debug!(%error, "a slot of the DHT is written by others");
                 Ok(false)
             }
@@ -351,7 +356,7 @@ impl DhtResolver {
 
     /// Runs a call in its own task, which is aborted with this future. A panic in `mainline` becomes an
     /// error, and the next call starts a new DHT node.
-    async fn apart<T: Send + 'static>(
+    async fn run_isolated<T: Send + 'static>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, ResolverError> {
@@ -444,8 +449,12 @@ impl Reading {
 }
 
 /// Builds a node's entry, with only the addresses that are reachable from the DHT's network.
-fn entry(registration: &Registration, caller: &Caller, written_min: u32) -> Result<DhtEntry, ResolverError> {
-    let addresses = worth_registering(&registration.addresses, caller.entrance);
+fn entry(
+    registration: &Registration,
+    caller: &DhtHandle,
+    written_min: u32,
+) -> Result<DhtEntry, ResolverError> {
+    let addresses = routable_addresses(&registration.addresses, caller.bootstrap_address);
     NodeAddress::new(registration.node, addresses.into_iter().take(ADDRESSES_MAX))
         .map(|node| DhtEntry { node, written_min })
         .ok_or_else(|| ResolverError::BadRequest {

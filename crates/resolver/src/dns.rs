@@ -20,7 +20,7 @@ use tokio::time::timeout_at;
 
 use crate::dns::query::{Answer, Listed, Progress, Query};
 use crate::dns_name::DnsName;
-use crate::host::system::LATE_KEPT;
+use crate::host::system::LATE_ANSWER_TTL;
 use crate::resolver::{BoxFuture, Found, Resolver, ResolverError};
 
 /// Timeout for a call, equal to that of a host name lookup. The query continues for the next caller.
@@ -54,7 +54,7 @@ const DETACHED_MAX: usize = 8;
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let resolver = DnsResolver::new("mesh.example.org".parse()?);
 /// for place in resolver.resolve(MeshKey::from_bytes([7; 32]), 8).await? {
-///     println!("somebody may be at {:?}", place.addresses);
+///     println!("found a peer at {:?}", place.addresses);
 /// }
 /// # Ok(())
 /// # }
@@ -84,7 +84,7 @@ impl DnsResolver {
         let latest = self.with_state(|state| state.latest.clone());
         let listed = tokio::select! {
             biased;
-            listed = remembered(&latest) => listed,
+            listed = cached_answer(&latest) => listed,
             listed = self.ask(latest.clone()) => listed?,
         };
         Ok(chosen(listed, max))
@@ -126,13 +126,13 @@ impl Resolver for DnsResolver {
 }
 
 /// Waits for an answer that is within its TTL, or that came too late for its caller and is unused.
-async fn remembered(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
+async fn cached_answer(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
     let mut changes = latest.subscribe();
     loop {
         let mut usable = None;
         latest.send_if_modified(|latest| {
             if let Some(answer) = latest {
-                let is_unused = answer.late.take().is_some_and(|at| at.elapsed() < LATE_KEPT);
+                let is_unused = answer.late.take().is_some_and(|at| at.elapsed() < LATE_ANSWER_TTL);
                 usable = (is_unused || Instant::now() < answer.until).then(|| answer.listed.clone());
             }
             false

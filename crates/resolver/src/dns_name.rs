@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_wrong() {
+    fn parse_errors_name_the_cause() {
         let check = |text: &str, part: &str| {
             let error = text.parse::<DnsName>().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");

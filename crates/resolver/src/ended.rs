@@ -83,7 +83,7 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_is_a_fault_and_a_cancelled_task_is_none() {
+    async fn panic_logs_error_but_cancellation_does_not() {
         let panicked = tokio::spawn(async { panic!("scripted") }).await.unwrap_err();
         let cancelled = {
             let task = tokio::spawn(std::future::pending::<()>());

@@ -94,19 +94,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bad_host_does_not_hide_a_good_one() {
+    async fn unresolvable_host_does_not_hide_others() {
         let found = resolver(&["no-such-host.invalid:1", "127.0.0.1:2"]).resolve(MESH, 9).await.unwrap();
         assert_eq!(found, [Found::at("127.0.0.1:2".parse().unwrap())]);
     }
 
     #[tokio::test]
-    async fn it_fails_if_nothing_resolves() {
+    async fn resolve_fails_if_no_host_resolves() {
         let error = resolver(&["no-such-host.invalid:1"]).resolve(MESH, 9).await.unwrap_err();
         assert!(matches!(error, ResolverError::Unreachable { what, .. } if what == "no-such-host.invalid:1"));
     }
 
     #[test]
-    fn a_runtime_that_ends_during_a_look_up_is_no_fault() {
+    fn runtime_shutdown_during_lookup_logs_no_error() {
         let resolver = resolver(&["127.0.0.1:1", "127.0.0.1:2"]);
         let (ended, errors) = outlive_the_runtime(resolver.resolve(MESH, 9));
         assert!(matches!(ended, Err(ResolverError::Machine { .. })), "{ended:?}");
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_more_than_asked_for_are_returned() {
+    async fn results_are_limited_to_max() {
         let resolver = resolver(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         assert_eq!(resolver.resolve(MESH, 2).await.unwrap().len(), 2);
         assert_eq!(resolver.resolve(MESH, 0).await.unwrap(), []);

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_wrong() {
+    fn parse_errors_name_the_cause() {
         let check = |text: &str, part: &str| {
             let error = text.parse::<HostPort>().unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_looked_up() {
+    async fn lookup_resolves_host_name() {
         let addresses = "localhost:7".parse::<HostPort>().unwrap().lookup().await.unwrap();
         assert!(addresses.iter().all(|a| a.ip().is_loopback() && a.port() == 7), "{addresses:?}");
         let error = "no-such-host.invalid:7".parse::<HostPort>().unwrap().lookup().await.unwrap_err();

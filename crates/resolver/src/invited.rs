@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn it_names_the_nodes_of_the_ticket() {
+    fn resolve_returns_ticket_nodes() {
         let found = resolver().nodes(5, 999).unwrap();
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].node, Some(NodeId::from_bytes([3; 32])));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_expired_ticket_is_an_error_that_says_so() {
+    async fn expired_ticket_returns_ticket_expired() {
         let error = resolver().resolve(MeshKey::from_bytes([1; 32]), 5).await;
         assert_eq!(error, Err(ResolverError::TicketExpired));
     }

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_time_out_does_not_end_the_registration_and_the_end_takes_it_back() {
+    async fn timeout_is_retried_and_shutdown_unregisters() {
         let recorder = Arc::new(Recorder::default());
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let registration = Registration {

@@ -40,7 +40,7 @@ const FIRST_ANSWER: Duration = Duration::from_millis(1500);
 const MORE_ANSWERS: Duration = Duration::from_millis(250);
 
 /// Timeout for sending the mDNS goodbye, a single packet sent by the daemon's thread.
-const GOODBYE: Duration = Duration::from_millis(500);
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum registrations per resolver: the meshes of one process, times a few identities. Each needs an mDNS
 /// name that is defended on the network.
@@ -144,7 +144,7 @@ impl LanResolver {
     async fn browse(&self, mesh: MeshKey, max: usize) -> Result<Vec<Found>, ResolverError> {
         let browser = self.with_daemon(|daemon| {
             if daemon.browser.others(mesh).is_empty() {
-                daemon.browser.ask_again(&daemon.service)?;
+                daemon.browser.requery(&daemon.service)?;
             }
             Ok(daemon.browser.clone())
         })?;
@@ -168,7 +168,7 @@ impl LanResolver {
             goodbye
         };
         // The daemon's thread sends the goodbye regardless. Wait for it, since the process may exit next.
-        let _ = timeout(GOODBYE, goodbye.recv_async()).await;
+        let _ = timeout(GOODBYE_TIMEOUT, goodbye.recv_async()).await;
         Ok(())
     }
 

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_refreshed_before_half_of_it_has_passed() {
+    fn lease_is_refreshed_before_half_its_lifetime() {
         let (mut registrar, mut now) = registered();
         for _ in 0..20 {
             let next = registrar.poll_timeout().unwrap();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_retried_forever_with_growing_pauses() {
+    fn failures_are_retried_forever_with_backoff() {
         let (mut registrar, mut now) = start();
         let mut longest = Duration::ZERO;
         for attempt in 0..40 {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refresh_that_timed_out_is_tried_again_as_a_refresh() {
+    fn timed_out_refresh_is_retried_as_refresh() {
         let (mut registrar, _) = registered();
         let now = registrar.poll_timeout().unwrap();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_registration_is_made_again_at_once_but_not_in_a_storm() {
+    fn not_found_reregisters_once_then_backs_off() {
         let (mut registrar, _) = registered();
         let now = registrar.poll_timeout().unwrap();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn after_an_outage_a_directory_that_forgot_is_told_at_once() {
+    fn not_found_after_outage_reregisters_immediately() {
         let (mut registrar, _) = registered();
         let mut now = registrar.poll_timeout().unwrap();
         for _ in 0..8 {
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_addresses_are_told_at_once() {
+    fn address_change_updates_immediately() {
         let (mut registrar, now) = registered();
         registrar.set_addresses(now, vec![at(1)]);
         assert_eq!(registrar.poll(now), None, "nothing changed");
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_update_is_repeated_as_an_update() {
+    fn failed_update_is_retried_as_update() {
         let (mut registrar, now) = registered();
         registrar.set_addresses(now, vec![at(2)]);
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Update));
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn flapping_addresses_do_not_undo_the_back_off() {
+    fn flapping_addresses_do_not_reset_backoff() {
         let (mut registrar, mut now) = start();
         for _ in 0..5 {
             assert_eq!(registrar.poll(now), Some(RegistrarStep::Register));
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn without_addresses_it_rests_and_with_new_ones_it_goes_on() {
+    fn registrar_idles_until_it_has_addresses() {
         let (mut registrar, now) = registered();
         registrar.set_addresses(now, vec![]);
         assert_eq!(registrar.poll_timeout(), None);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permanent_lease_needs_nothing_more() {
+    fn permanent_lease_is_not_refreshed() {
         let (mut registrar, now) = start();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Register));
         registrar.completed(now, &Ok(Lease::PERMANENT));
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_not_hammered() {
+    fn quota_error_uses_maximum_backoff() {
         let (mut registrar, now) = start();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Register));
         registrar.completed(now, &Err(ResolverError::Quota { what: "it".into(), reason: "full".into() }));

@@ -174,7 +174,7 @@ impl ServiceResolver {
         Err(self.unexpected(&answer?))
     }
 
-    async fn prolong(&self, registration: &Registration) -> Result<Lease, ResolverError> {
+    async fn renew(&self, registration: &Registration) -> Result<Lease, ResolverError> {
         let key = (registration.mesh, registration.node);
         let Some(Known::Named(known)) = lock(&self.registrations).get(&key).copied() else {
             return Err(ResolverError::NotFound);
@@ -267,7 +267,7 @@ impl Resolver for ServiceResolver {
     }
 
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
-        Box::pin(self.prolong(registration))
+        Box::pin(self.renew(registration))
     }
 
     fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
@@ -280,7 +280,7 @@ impl Resolver for ServiceResolver {
 }
 
 /// Filters `addresses` to those that are usable from the directory's network.
-pub(crate) fn worth_registering(addresses: &[SocketAddr], directory: SocketAddr) -> Vec<SocketAddr> {
+pub(crate) fn routable_addresses(addresses: &[SocketAddr], directory: SocketAddr) -> Vec<SocketAddr> {
     let here = directory.ip().to_canonical().is_loopback();
     let useful = |address: &&SocketAddr| match address.ip().to_canonical() {
         ip if ip.is_loopback() => here,
@@ -303,19 +303,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_that_mean_something_elsewhere_are_registered() {
+    fn only_routable_addresses_are_registered() {
         let addresses: Vec<SocketAddr> =
             ["127.0.0.1:1", "[::1]:2", "169.254.1.1:3", "[fe80::1]:4", "192.0.2.7:5", "[2001:db8::7]:6"]
                 .map(|a| a.parse().unwrap())
                 .to_vec();
-        let away = worth_registering(&addresses, "198.51.100.1:9".parse().unwrap());
+        let away = routable_addresses(&addresses, "198.51.100.1:9".parse().unwrap());
         assert_eq!(away, addresses[4..]);
-        let here = worth_registering(&addresses, "[::ffff:127.0.0.1]:9".parse().unwrap());
+        let here = routable_addresses(&addresses, "[::ffff:127.0.0.1]:9".parse().unwrap());
         assert_eq!(here, [&addresses[..2], &addresses[4..]].concat());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_is_polled_too_late_has_timed_out() {
+    async fn call_polled_after_deadline_times_out() {
         let silent = [0; 2].map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
         let addresses = silent
             .each_ref()
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_registers_only_itself() {
+    async fn registering_another_node_is_rejected() {
         let resolver = ServiceResolver::new(Identity::from_seed(&[1; 32]), []);
         let registration = Registration {
             mesh: MeshKey::from_bytes([1; 32]),

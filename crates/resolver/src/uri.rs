@@ -20,7 +20,7 @@ const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns
 const KEY_DIGITS_MIN: usize = 32;
 
 /// Maximum non-hex characters in text that still counts as a mistyped node key.
-const STRANGE_DIGITS_MAX: usize = 3;
+const NON_HEX_CHARS_MAX: usize = 3;
 
 /// Which resolver to use, as given on a command line or in a configuration file.
 ///
@@ -77,9 +77,9 @@ impl DirectoryProof {
         if let Ok(key) = text.parse() {
             return Ok(Self::Key(key));
         }
-        let strange = text.bytes().filter(|byte| !byte.is_ascii_hexdigit()).count();
-        let is_slip = text.len() >= KEY_DIGITS_MIN && strange <= STRANGE_DIGITS_MAX;
-        let name = MemberName::new(text).ok().filter(|name| !is_slip && !name.as_str().is_empty());
+        let non_hex = text.bytes().filter(|byte| !byte.is_ascii_hexdigit()).count();
+        let is_mistyped_key = text.len() >= KEY_DIGITS_MIN && non_hex <= NON_HEX_CHARS_MAX;
+        let name = MemberName::new(text).ok().filter(|name| !is_mistyped_key && !name.as_str().is_empty());
         name.map(Self::Name).ok_or_else(|| ParseResolverUriError::Proof(text.to_owned()))
     }
 }
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_holds_for_the_addresses_after_it() {
+    fn node_key_applies_to_following_addresses() {
         let (one, two) = ("11".repeat(32), "22".repeat(32));
         let uri = parse_resolver_uri(&format!("service:a:1,{one}@b:2,c:3,{two}@d:4")).unwrap();
         let ResolverUri::Service(addresses) = uri else { panic!("{uri:?}") };
@@ -312,7 +312,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_typed_never_panics_and_what_is_understood_round_trips(
+        fn arbitrary_input_is_rejected_or_round_trips(
             scheme in "(lan|none|static|service|ticket|dns|dht|)",
             rest in "(:[0-9a-z.:,@\\[\\]é ]{0,60}|\\PC{0,40})",
         ) {
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_is_wrong_and_what_there_is() {
+    fn parse_errors_name_cause_and_valid_forms() {
         let check = |text: &str, part: &str| {
             let error = parse_resolver_uri(text).unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");

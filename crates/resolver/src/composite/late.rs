@@ -14,13 +14,13 @@ use crate::composite::Answer;
 use crate::resolver::{Found, sample};
 
 /// How long a late result is cached. An isolated node resolves at least this often.
-const KEPT: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// Maximum number of cached nodes. The oldest are evicted.
 const NODES_MAX: usize = 64;
 
 /// Maximum nodes cached from one answer, so that one resolver cannot evict the results of all others.
-const OF_ONE_MAX: usize = NODES_MAX / 4;
+const NODES_PER_ANSWER_MAX: usize = NODES_MAX / 4;
 
 /// Cached late results, and the tasks that await them. Dropping it aborts the tasks.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub(super) struct Late {
 
 impl Late {
     /// Awaits the remaining calls in the background and caches their results. Each call has its own timeout.
-    pub(super) fn hear_out(self: &Arc<Self>, mesh: MeshKey, mut calls: JoinSet<Answer<Vec<Found>>>) {
+    pub(super) fn await_remaining(self: &Arc<Self>, mesh: MeshKey, mut calls: JoinSet<Answer<Vec<Found>>>) {
         let late = Arc::downgrade(self);
         let mut waiting = lock(&self.waiting);
         while waiting.try_join_next().is_some() {}
@@ -46,7 +46,7 @@ impl Late {
     fn keep(&self, mesh: MeshKey, more: Vec<Found>) {
         let mut found = lock(&self.found);
         let now = Instant::now();
-        found.extend(sample(more, OF_ONE_MAX).into_iter().map(|more| (now, mesh, more)));
+        found.extend(sample(more, NODES_PER_ANSWER_MAX).into_iter().map(|more| (now, mesh, more)));
         let surplus = found.len().saturating_sub(NODES_MAX);
         found.drain(..surplus);
     }
@@ -54,7 +54,7 @@ impl Late {
     /// Removes and returns the unexpired late results for a mesh.
     pub(super) fn take(&self, mesh: MeshKey) -> Vec<Found> {
         let mut found = lock(&self.found);
-        found.retain(|(at, ..)| at.elapsed() < KEPT);
+        found.retain(|(at, ..)| at.elapsed() < CACHE_TTL);
         found.extract_if(.., |(_, of, _)| *of == mesh).map(|(.., found)| found).collect()
     }
 }

@@ -39,7 +39,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Request timeout while leaving, when the write must be sent within 1.5 s although its lookup waits for
 /// unresponsive nodes.
-const HASTY_NODE_TIMEOUT: Duration = Duration::from_millis(500);
+const SHORT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum items stored for other DHT users, which applies once the node has run long enough to become a
 /// server (a quarter of an hour). Takes a few hundred KiB instead of the usual tens of MiB.
@@ -64,7 +64,7 @@ struct State {
 
 #[derive(Debug)]
 struct Running {
-    caller: Caller,
+    caller: DhtHandle,
     used: Instant,
     /// The task that stops the node when it is idle.
     watching: AbortHandle,
@@ -72,10 +72,10 @@ struct Running {
 
 /// A handle to the running DHT node, for one call.
 #[derive(Debug, Clone)]
-pub(super) struct Caller {
+pub(super) struct DhtHandle {
     dht: AsyncDht,
     /// A bootstrap address. It is loopback only if all bootstrap addresses are.
-    pub(super) entrance: SocketAddr,
+    pub(super) bootstrap_address: SocketAddr,
 }
 
 impl Network {
@@ -93,7 +93,7 @@ impl Network {
     }
 
     /// Returns a handle to the DHT node, starting it if needed.
-    pub(super) async fn call(&self) -> Result<Caller, ResolverError> {
+    pub(super) async fn call(&self) -> Result<DhtHandle, ResolverError> {
         // Concurrent callers wait on the lock for the same startup.
         let mut state = self.state.lock().await;
         if let Some(running) = &mut state.node
@@ -102,11 +102,11 @@ impl Network {
             running.used = Instant::now();
             return Ok(running.caller.clone());
         }
-        let mut entrances = std::mem::take(&mut state.remembered);
-        if entrances.is_empty() {
-            entrances = self.entrances().await?;
+        let mut bootstrap_addresses = std::mem::take(&mut state.remembered);
+        if bootstrap_addresses.is_empty() {
+            bootstrap_addresses = self.bootstrap_addresses().await?;
         }
-        let caller = start(entrances, NODE_TIMEOUT).await?;
+        let caller = start(bootstrap_addresses, NODE_TIMEOUT).await?;
         // One task for each node, aborted with it.
         let watching = tokio::spawn(end_when_idle(self.state.clone())).abort_handle();
         state.node = Some(Running { caller: caller.clone(), used: Instant::now(), watching });
@@ -119,7 +119,7 @@ impl Network {
     }
 
     /// Resolves the bootstrap hosts to IPv4 addresses.
-    async fn entrances(&self) -> Result<Vec<SocketAddrV4>, ResolverError> {
+    async fn bootstrap_addresses(&self) -> Result<Vec<SocketAddrV4>, ResolverError> {
         let hosts = if self.bootstrap.is_empty() {
             PUBLIC.iter().filter_map(|host| host.parse().ok()).collect()
         } else {
@@ -162,11 +162,11 @@ impl Drop for Network {
     }
 }
 
-impl Caller {
+impl DhtHandle {
     /// Starts a separate DHT node with a short request timeout that bootstraps from an item's replicas. It
     /// stops when its last clone is dropped.
-    pub(super) async fn hasty(replicas: Vec<SocketAddrV4>) -> Result<Self, ResolverError> {
-        start(replicas, HASTY_NODE_TIMEOUT).await
+    pub(super) async fn with_short_timeout(replicas: Vec<SocketAddrV4>) -> Result<Self, ResolverError> {
+        start(replicas, SHORT_NODE_TIMEOUT).await
     }
 
     /// Returns a stream of the item's versions as replicas answer.
@@ -184,7 +184,7 @@ impl Caller {
     pub(super) async fn write(&self, item: MutableItem, cas: Option<i64>) -> Result<(), WriteError> {
         match self.dht.put_mutable(item, cas).await {
             Ok(_) => Ok(()),
-            Err(PutMutableError::Concurrency(error)) => Err(WriteError::Overtaken(error)),
+            Err(PutMutableError::Concurrency(error)) => Err(WriteError::Conflict(error)),
             Err(PutMutableError::Query(error)) => Err(WriteError::Failed(error.to_string())),
         }
     }
@@ -192,8 +192,9 @@ impl Caller {
     /// Returns the DHT nodes that have answered, followed by the bootstrap node.
     pub(super) async fn nodes(&self) -> Vec<SocketAddr> {
         let known = self.dht.to_bootstrap().await;
-        let others = known.iter().filter_map(|node| node.parse().ok()).filter(|node| *node != self.entrance);
-        others.chain([self.entrance]).collect()
+        let others =
+            known.iter().filter_map(|node| node.parse().ok()).filter(|node| *node != self.bootstrap_address);
+        others.chain([self.bootstrap_address]).collect()
     }
 
     /// Whether any node of the DHT ever answered.
@@ -206,7 +207,7 @@ impl Caller {
 #[derive(Debug)]
 pub(super) enum WriteError {
     /// Another node wrote concurrently, so the item must be read again.
-    Overtaken(ConcurrencyError),
+    Conflict(ConcurrencyError),
     Failed(String),
 }
 
@@ -220,13 +221,17 @@ impl Versions {
 }
 
 /// Starts a DHT node. Spawning its thread takes a few milliseconds.
-async fn start(entrances: Vec<SocketAddrV4>, request_timeout: Duration) -> Result<Caller, ResolverError> {
-    let entrance = entrances.iter().min_by_key(|address| address.ip().is_loopback()).copied();
-    let entrance = entrance.unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
+async fn start(
+    bootstrap_addresses: Vec<SocketAddrV4>,
+    request_timeout: Duration,
+) -> Result<DhtHandle, ResolverError> {
+    let bootstrap_address =
+        bootstrap_addresses.iter().min_by_key(|address| address.ip().is_loopback()).copied();
+    let bootstrap_address = bootstrap_address.unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
     let config = Config {
-        bootstrap: Some(entrances),
+        bootstrap: Some(bootstrap_addresses),
         port: Some(0),
-        bind_address: entrance.ip().is_loopback().then_some(Ipv4Addr::LOCALHOST),
+        bind_address: bootstrap_address.ip().is_loopback().then_some(Ipv4Addr::LOCALHOST),
         request_timeout,
         server_settings: ServerSettings {
             max_info_hashes: SERVED_MAX,
@@ -238,7 +243,7 @@ async fn start(entrances: Vec<SocketAddrV4>, request_timeout: Duration) -> Resul
         ..Config::default()
     };
     match spawn_blocking(move || Dht::new(config)).await {
-        Ok(Ok(dht)) => Ok(Caller { dht: dht.as_async(), entrance: entrance.into() }),
+        Ok(Ok(dht)) => Ok(DhtHandle { dht: dht.as_async(), bootstrap_address: bootstrap_address.into() }),
         Ok(Err(error)) => Err(ResolverError::Machine { reason: format!("no socket for the DHT: {error}") }),
         Err(error) => Err(without_result("DHT node startup", &error)),
     }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_response_to_our_ping_tells_the_address() {
+    fn truncated_or_foreign_response_is_ignored() {
         let response = b"d2:ip6:\xc0\x00\x02\x07\x0f\xa01:rd2:id20:01234567890123456789e1:t4:abcd1:y1:re";
         assert_eq!(parse(response, *b"abcd"), "192.0.2.7:4000".parse().ok());
         assert_eq!(parse(response, *b"abce"), None);

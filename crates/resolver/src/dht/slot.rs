@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_read_a_slot() {
+    fn only_members_can_decrypt_a_slot() {
         let slot = Slot::new(&open_root(), 1, 0);
         let content = DhtSlot { entries: vec![entry(1, 0)] };
         let item = slot.seal(&content, 1).unwrap();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_stay_where_they_are() {
+    fn slot_key_matches_golden_value() {
         // Golden: nodes of different releases must meet.
         let key: String =
             Slot::new(&open_root(), 20_000, 2).key().iter().map(|b| format!("{b:02x}")).collect();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_finds_who_wrote_hours_ago_or_with_a_wrong_clock() {
+    fn search_tolerates_hours_of_clock_skew() {
         let (root, node) = (open_root(), NodeId::from_bytes([9; 32]));
         let check = |search_s: u64, write_s: u64, finds: bool| {
             let written = slot_of(&root, &node, write_s, 0).key();
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_written_when_it_is_missing_old_or_wrong() {
+    fn missing_old_or_changed_entry_needs_rewrite() {
         let me = entry(1, 0);
         assert_eq!(presence(&[entry(2, 5)], &me), Presence::Missing);
         assert_eq!(presence(&[entry(2, 5), entry(1, REWRITE_MIN - 1)], &me), Presence::Current);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_be_kept_out_by_a_number_without_being_noticed() {
+    fn exhausted_sequence_number_is_detected() {
         assert_eq!(next_sequence(None), Some(1));
         assert_eq!(next_sequence(Some(7)), Some(8));
         assert_eq!(next_sequence(Some(SEQUENCE_MAX)), None);

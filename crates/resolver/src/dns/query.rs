@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_text_record_says_makes_sense_or_is_left_out() {
+    fn txt_record_parsing_skips_invalid_values() {
         let key = "02".repeat(32);
         let node = format!("n={key}");
         let read = |strings: &[&str]| node_of(strings.iter().copied());

@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 const SLOW: Duration = Duration::from_secs(1);
 
 /// How long a late answer is cached. Equal to the longest interval between a node's resolve attempts.
-pub(crate) const LATE_KEPT: Duration = Duration::from_secs(60);
+pub(crate) const LATE_ANSWER_TTL: Duration = Duration::from_secs(60);
 
 /// The time and addresses of late answers, by name and port. Only configured names get here.
 type Late = BTreeMap<(String, u16), (Instant, Vec<SocketAddr>)>;
@@ -32,7 +32,7 @@ pub(super) async fn lookup(name: &str, port: u16) -> io::Result<Vec<SocketAddr>>
         let mut late = LATE.subscribe();
         loop {
             if let Some((at, addresses)) = late.borrow_and_update().get(&host)
-                && at.elapsed() < LATE_KEPT
+                && at.elapsed() < LATE_ANSWER_TTL
             {
                 return addresses.clone();
             }
@@ -59,7 +59,7 @@ fn ask(host: (String, u16), reply: oneshot::Sender<io::Result<Vec<SocketAddr>>>)
         && started.elapsed() >= SLOW
     {
         LATE.send_modify(|late| {
-            late.retain(|_, (at, _)| at.elapsed() < LATE_KEPT);
+            late.retain(|_, (at, _)| at.elapsed() < LATE_ANSWER_TTL);
             late.insert(host, (Instant::now(), addresses));
         });
     }

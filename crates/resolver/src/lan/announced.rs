@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn every_interface_is_announced_whatever_is_advertised() {
+    fn wildcard_listener_announces_every_interface() {
         let bridges = (0..20).map(|bridge| IpAddr::from([172, 17 + bridge, 0, 1]));
         let interfaces: Vec<IpAddr> =
             bridges.chain([[192, 168, 178, 10], [127, 0, 0, 1]].map(IpAddr::from)).collect();

@@ -21,11 +21,11 @@ use crate::lan::{SERVICE_TYPE, machine};
 use crate::resolver::{Found, ResolverError};
 
 /// Delay before resubscribing after a subscription has ended.
-const AGAIN: Duration = Duration::from_secs(1);
+const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
 
 /// Minimum interval between queries. RFC 6762 section 5.2 requires one second, and answers take at most half
 /// a second.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 
 /// This process's announcements, by mesh and node.
 pub(super) type Announced = BTreeMap<(MeshKey, NodeId), ServiceInfo>;
@@ -73,9 +73,9 @@ impl Browser {
 
     /// Sends a new query unless the last one is recent. An interface may have come up or an answer been lost,
     /// and the daemon's own queries back off quickly.
-    pub(super) fn ask_again(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
+    pub(super) fn requery(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
         if let Some(tasks) = &mut *lock(&self.tasks)
-            && tasks.asked.elapsed() >= ASK_AGAIN
+            && tasks.asked.elapsed() >= QUERY_INTERVAL_MIN
         {
             tasks.browsing.abort();
             tasks.browsing = self.browse(service)?;
@@ -181,7 +181,7 @@ async fn follow(service: ServiceDaemon, mut events: mdns_sd::Receiver<ServiceEve
             }
             shared.changed.notify_waiters();
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RESUBSCRIBE_DELAY).await;
         match service.browse(SERVICE_TYPE) {
             Ok(again) => events = again,
             Err(mdns_sd::Error::DaemonShutdown) => return,
@@ -216,6 +216,6 @@ async fn reannounce(service: ServiceDaemon, shared: Arc<Shared>) {
             Err(mdns_sd::Error::DaemonShutdown) => return,
             Err(error) => tracing::debug!(%error, "watching the interfaces is tried again"),
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RESUBSCRIBE_DELAY).await;
     }
 }

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_heard_again_replaces_and_a_goodbye_removes() {
+    fn reannouncement_replaces_and_removal_deletes() {
         let mut cache = Cache::default();
         cache.insert("a", tag(1), at(1));
         cache.insert("a", tag(1), at(2));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_names_takes_bounded_memory_and_newcomers_are_seen() {
+    fn name_flood_is_bounded_and_admits_newcomers() {
         let mut cache = Cache::default();
         for i in 0..3 * INSTANCES_MAX {
             cache.insert(&i.to_string(), tag(1), at(1));

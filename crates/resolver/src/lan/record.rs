@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_is_read_as_it_was_meant() {
+    fn announcement_round_trips() {
         let registration =
             registration(&["192.0.2.7:4000", "[2001:db8::7]:4000", "198.51.100.1:9", "0.0.0.0:4"]);
         let service = service_of(&registration).unwrap().as_resolved_service();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_the_mesh_key_nor_the_node_is_in_the_name() {
+    fn instance_name_and_tag_hide_node_and_mesh_key() {
         let service = service_of(&registration(&["192.0.2.7:4000"])).unwrap();
         assert!(!service.get_fullname().contains("0202"), "{}", service.get_fullname());
         let key = data_encoding::HEXLOWER.encode(&[1; 32]);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_ignored() {
+    fn invalid_announcement_is_ignored() {
         let node = "02".repeat(32);
         let tag = "ab".repeat(16);
         let check = |properties: &[(&str, &str)], port: u16, good: bool| {
@@ -195,7 +195,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_announced_never_panics_and_what_is_kept_can_be_dialed(
+        fn arbitrary_announcement_yields_only_dialable_addresses(
             properties in prop::collection::vec(("[vmna]", "[ -~]{0,80}"), 0..6),
             further in "[0-9a-f:.,\\[\\]%]{0,120}",
             port: u16,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn many_further_addresses_are_cut_to_one_string() {
+    fn extra_addresses_are_truncated_to_one_txt_string() {
         let addresses: Vec<String> = (1..=16).map(|i| format!("[2001:db8:1:2:3:4:5:{i:x}]:{i}")).collect();
         let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
         let service = service_of(&registration(&addresses)).unwrap().as_resolved_service();

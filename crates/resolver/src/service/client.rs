@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::resolver::ResolverError;
 use crate::service::connect::{Connector, Directory};
-use crate::service::{REQUEST_TIMEOUT, Setup, worth_registering};
+use crate::service::{REQUEST_TIMEOUT, Setup, routable_addresses};
 
 /// Idle time after which the connection is closed. Keep-alives cost packets, whereas reconnecting costs one
 /// round trip.
@@ -21,15 +21,15 @@ const IDLE: Duration = Duration::from_secs(15);
 
 /// Reply timeout on a reused connection, which may be dead. Leaves time to reconnect, and is longer than an
 /// fsync on a busy disk.
-const STALE_REPLY: Duration = Duration::from_secs(2);
+const REUSED_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reply timeout on a reused connection if the directory has other addresses. Including the new handshake,
 /// failover completes within 2 s.
-const STALE_REPLY_OF_SEVERAL: Duration = Duration::from_secs(1);
+const REUSED_REPLY_FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for the first reply on a new connection if the directory has other addresses. The handshake has
 /// shown that the server is alive, but it may be waiting for a database.
-const FIRST_REPLY_OF_SEVERAL: Duration = Duration::from_secs(3);
+const FIRST_REPLY_FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Request number of the settings request that starts each connection.
 const SETTINGS: u64 = 0;
@@ -102,9 +102,15 @@ impl Client {
     async fn ask(&mut self, request: ResolverRequest) -> Result<ResolverReply, ResolverError> {
         let mut failed = None;
         if self.open.is_some() {
-            let patience = if self.connector.has_several() { STALE_REPLY_OF_SEVERAL } else { STALE_REPLY };
-            match timeout(patience, self.exchange(&request)).await {
-                Ok(Ok(reply)) if is_settled(&reply) || !self.connector.has_several() => return Ok(reply),
+            let reply_timeout = if self.connector.has_alternatives() {
+                REUSED_REPLY_FAILOVER_TIMEOUT
+            } else {
+                REUSED_REPLY_TIMEOUT
+            };
+            match timeout(reply_timeout, self.exchange(&request)).await {
+                Ok(Ok(reply)) if is_settled(&reply) || !self.connector.has_alternatives() => {
+                    return Ok(reply);
+                }
                 Ok(Ok(reply)) => {
                     self.close(CloseReason::Abandoned);
                     failed = Some(Ok(reply));
@@ -123,13 +129,13 @@ impl Client {
                 Ok(directory) => directory,
                 Err(error) => return failed.unwrap_or(Err(error)),
             };
-            let is_last = failed.is_some() || !self.connector.has_several();
-            let reply = self.ask_anew(directory, &request, is_last).await;
+            let is_last = failed.is_some() || !self.connector.has_alternatives();
+            let reply = self.ask_on_new_connection(directory, &request, is_last).await;
             let is_final = match &reply {
                 Ok(reply) => is_settled(reply),
                 Err(error) => matches!(error, ResolverError::BadRequest { .. }),
             };
-            if !is_final && self.connector.has_several() {
+            if !is_final && self.connector.has_alternatives() {
                 self.close(CloseReason::Abandoned);
                 if !is_last {
                     failed = Some(reply);
@@ -142,7 +148,7 @@ impl Client {
     }
 
     /// Sends a request on a new connection, which stays open unless it fails.
-    async fn ask_anew(
+    async fn ask_on_new_connection(
         &mut self,
         directory: Directory,
         request: &ResolverRequest,
@@ -158,20 +164,20 @@ impl Client {
         };
         let unreachable = |reason| ResolverError::Unreachable { what: what.clone(), reason };
         let stream = opened.await.map_err(|reason| {
-            self.connector.distrust(address);
+            self.connector.mark_failed(address);
             unreachable(reason)
         })?;
         self.open = Some(Open { directory, stream });
         // The last attempt gets all of the caller's remaining time.
-        let patience = if is_last { REQUEST_TIMEOUT } else { FIRST_REPLY_OF_SEVERAL };
+        let reply_timeout = if is_last { REQUEST_TIMEOUT } else { FIRST_REPLY_FAILOVER_TIMEOUT };
         let proved_and_asked = async {
             self.prove_name().await?;
             self.exchange(request).await
         };
-        let failed = match timeout(patience, proved_and_asked).await {
+        let failed = match timeout(reply_timeout, proved_and_asked).await {
             Ok(Ok(reply)) => {
                 if is_settled(&reply) {
-                    self.connector.trust(address);
+                    self.connector.mark_healthy(address);
                 }
                 return Ok(reply);
             }
@@ -263,7 +269,7 @@ impl Client {
         if let Some(address) = self.drop_connection(reason)
             && reason != CloseReason::Unused
         {
-            self.connector.distrust(address);
+            self.connector.mark_failed(address);
         }
     }
 
@@ -300,7 +306,7 @@ fn prepared(request: &ResolverRequest, directory: &Directory) -> Result<Resolver
     if let ResolverRequest::Register { addresses, .. } | ResolverRequest::Update { addresses, .. } =
         &mut request
     {
-        *addresses = worth_registering(addresses, directory.connection.remote_address());
+        *addresses = routable_addresses(addresses, directory.connection.remote_address());
         addresses.retain(peerchannel_wire::is_dialable);
         if addresses.is_empty() {
             let reason = format!("none of the addresses is reachable from {}", directory.what);

@@ -35,7 +35,7 @@ const LOOKUP_LINGER: Duration = Duration::from_secs(2);
 const BUSY_DIALS_MAX: u32 = 8;
 
 /// Range of the random delay between dials to a busy directory, in ms. The jitter spreads out clients.
-const BUSY_PAUSE_MS: std::ops::Range<u64> = 50..250;
+const BUSY_RETRY_DELAY_MS: std::ops::Range<u64> = 50..250;
 
 /// Most addresses dialed for one connection; several hosts with several addresses each.
 const CANDIDATES_MAX: usize = HOST_ADDRESSES_MAX;
@@ -129,17 +129,17 @@ impl Connector {
     }
 
     /// Returns whether the directory has several addresses, either configured or resolved from its name.
-    pub(super) const fn has_several(&self) -> bool {
+    pub(super) const fn has_alternatives(&self) -> bool {
         self.places > 1
     }
 
     /// Clears an address's failure record after it has answered a request.
-    pub(super) fn trust(&mut self, address: SocketAddr) {
+    pub(super) fn mark_healthy(&mut self, address: SocketAddr) {
         self.bad.retain(|bad| *bad != address);
     }
 
     /// Records that an address accepted a connection and then failed.
-    pub(super) fn distrust(&mut self, address: SocketAddr) {
+    pub(super) fn mark_failed(&mut self, address: SocketAddr) {
         self.last_good = self.last_good.filter(|good| *good != address);
         self.bad.retain(|bad| *bad != address);
         if self.bad.len() >= CANDIDATES_MAX {
@@ -177,7 +177,7 @@ impl Connector {
             match dial {
                 Ok((Ok(connection), candidate)) => return Ok(candidate.into_directory(connection, None)),
                 Ok((Err(error), candidate)) => {
-                    let error = blame(error, candidate);
+                    let error = classify_error(error, candidate);
                     // A wrong key is worth more attention than a closed port.
                     if worst.is_none() || matches!(error, ResolverError::WrongDirectory { .. }) {
                         worst = Some(error);
@@ -288,7 +288,7 @@ async fn race_websockets(endpoint: &Endpoint, services: &[ServiceAddress]) -> Op
     None
 }
 
-fn blame(error: ConnectError, candidate: Candidate) -> ResolverError {
+fn classify_error(error: ConnectError, candidate: Candidate) -> ResolverError {
     let (node, what) = (candidate.node(), candidate.what);
     match (error, node) {
         (ConnectError::WrongNode { .. }, Some(expected)) => ResolverError::WrongDirectory { what, expected },
@@ -309,7 +309,7 @@ async fn dial(endpoint: &Endpoint, candidate: &Candidate) -> Result<Connection, 
     for _ in 1..BUSY_DIALS_MAX {
         match endpoint.connect(candidate.address, candidate.node()).await {
             Err(ConnectError::Busy { .. }) => {
-                sleep(Duration::from_millis(rand::random_range(BUSY_PAUSE_MS))).await;
+                sleep(Duration::from_millis(rand::random_range(BUSY_RETRY_DELAY_MS))).await;
             }
             dialed => return dialed,
         }
@@ -340,22 +340,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_that_failed_are_tried_last_and_the_latest_of_them_at_the_end() {
+    async fn failed_addresses_are_tried_last_in_failure_order() {
         let mut connector = connector(&["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
         let places: Vec<SocketAddr> = (1..=3).map(|port| ([127, 0, 0, 1], port).into()).collect();
         for failed in [0, 1] {
-            connector.distrust(places[failed]);
+            connector.mark_failed(places[failed]);
         }
         let order =
             |found: Vec<Candidate>| found.iter().map(|found| found.address.port()).collect::<Vec<_>>();
         assert_eq!(order(connector.candidates().await.unwrap()), [3, 1, 2]);
-        connector.distrust(places[0]);
-        connector.trust(places[1]);
+        connector.mark_failed(places[0]);
+        connector.mark_healthy(places[1]);
         assert_eq!(order(connector.candidates().await.unwrap()), [2, 3, 1]);
     }
 
     #[test]
-    fn a_runtime_that_ends_during_a_connect_is_no_fault() {
+    fn runtime_shutdown_during_connect_logs_no_error() {
         // The runtime shuts down during the name lookup, which is the first await.
         let mut connector = connector(&["127.0.0.1:1", "127.0.0.1:2"]);
         let (ended, errors) = outlive_the_runtime(connector.connect());

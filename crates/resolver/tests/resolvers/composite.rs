@@ -37,7 +37,7 @@ impl Resolver for Hanging {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_hangs_does_not_keep_another_from_being_asked_again() {
+async fn hung_resolver_does_not_block_retries_of_others() {
     let late = Arc::new(Late::default());
     let both = CompositeResolver::new([Arc::new(Hanging) as Arc<dyn Resolver>, late.clone()]);
     let started = Instant::now();

@@ -54,7 +54,7 @@ async fn wait_found(resolver: &DhtResolver, expected: &[Found]) {
 }
 
 #[tokio::test]
-async fn who_registered_is_found_until_it_leaves() {
+async fn registered_node_is_found_until_it_unregisters() {
     let (_dht, entrances) = dht();
     let resolvers: Vec<DhtResolver> = (0..4).map(|_| DhtResolver::new(entrances.clone())).collect();
     assert_eq!(resolvers[0].resolve(MESH, 16).await, Ok(vec![]), "an empty mesh is no error");
@@ -84,7 +84,7 @@ async fn who_registered_is_found_until_it_leaves() {
 }
 
 #[tokio::test]
-async fn only_who_knows_the_secret_finds_a_mesh_with_a_password() {
+async fn password_mesh_is_found_only_with_its_secret() {
     let (_dht, entrances) = dht();
     let with = |byte| DhtResolver::new(entrances.clone()).with_secret(ResolverSecret::from_bytes([byte; 32]));
     let (member, other, stranger) = (with(1), with(1), with(2));
@@ -95,7 +95,7 @@ async fn only_who_knows_the_secret_finds_a_mesh_with_a_password() {
 }
 
 #[tokio::test]
-async fn a_dht_that_is_not_there_is_named_within_seconds() {
+async fn unreachable_dht_fails_within_seconds() {
     let port = crate::port::ReservedPort::new();
     let closed = port.address();
     let resolver = DhtResolver::new([closed.into()]);
@@ -109,7 +109,7 @@ async fn a_dht_that_is_not_there_is_named_within_seconds() {
 }
 
 #[tokio::test]
-async fn a_node_of_the_dht_whose_name_nobody_knows_is_named() {
+async fn unresolvable_bootstrap_host_is_named_in_error() {
     let resolver = DhtResolver::new(["no-such-host.invalid:6881".parse().unwrap()]);
     let error = resolver.resolve(MESH, 16).await.unwrap_err();
     assert!(matches!(error, ResolverError::Unreachable { .. }), "{error}");
@@ -117,7 +117,7 @@ async fn a_node_of_the_dht_whose_name_nobody_knows_is_named() {
 }
 
 #[tokio::test]
-async fn nothing_is_registered_that_nobody_could_dial() {
+async fn undialable_addresses_are_not_registered() {
     let (_dht, entrances) = dht();
     let mut registration = registration(1);
     registration.addresses = vec!["0.0.0.0:4000".parse().unwrap(), "[fe80::1]:4000".parse().unwrap()];

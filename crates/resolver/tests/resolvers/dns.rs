@@ -32,7 +32,7 @@ async fn resolve(resolver: &DnsResolver) -> Result<Vec<Found>, ResolverError> {
 }
 
 #[tokio::test]
-async fn srv_and_txt_records_name_nodes() {
+async fn srv_and_txt_records_resolve_to_nodes() {
     let server = DnsServer::start();
     let key = "02".repeat(32);
     server.serve([
@@ -57,7 +57,7 @@ async fn srv_and_txt_records_name_nodes() {
 }
 
 #[tokio::test]
-async fn with_a_port_each_address_of_the_name_is_a_node() {
+async fn name_with_port_yields_one_node_per_address() {
     let server = DnsServer::start();
     server.serve((1..=20).map(|last| a("nodes.test.", LONG, last)));
     let found = resolve(&resolver(&server, "nodes.test:4000")).await.unwrap();
@@ -66,7 +66,7 @@ async fn with_a_port_each_address_of_the_name_is_a_node() {
 }
 
 #[tokio::test]
-async fn an_answer_is_used_for_its_ttl_and_no_longer() {
+async fn answer_is_cached_until_ttl_expires() {
     let server = DnsServer::start();
     let resolver = resolver(&server, "mesh.test");
     server.serve([srv(SERVICE, LONG, 0, 4000, "one.mesh.test."), a("one.mesh.test.", 1, 1)]);
@@ -87,7 +87,7 @@ async fn an_answer_is_used_for_its_ttl_and_no_longer() {
 }
 
 #[tokio::test]
-async fn a_name_that_does_not_exist_is_named_and_asked_for_again() {
+async fn missing_name_is_reported_and_not_cached() {
     let server = DnsServer::start();
     let resolver = resolver(&server, "mesh.test");
     let error = resolve(&resolver).await.unwrap_err();
@@ -102,7 +102,7 @@ async fn a_name_that_does_not_exist_is_named_and_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_host_without_an_address_is_asked_for_again() {
+async fn answer_with_unresolved_host_is_not_cached() {
     let server = DnsServer::start();
     let resolver = resolver(&server, "mesh.test");
     let zone = [
@@ -117,7 +117,7 @@ async fn a_host_without_an_address_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_is_asked_again() {
+async fn server_timeout_is_not_cached() {
     let server = DnsServer::start();
     let resolver = resolver(&server, "mesh.test:4000");
     server.serve([a("mesh.test.", LONG, 1)]);
@@ -129,7 +129,7 @@ async fn a_server_that_does_not_answer_is_asked_again() {
 }
 
 #[tokio::test]
-async fn absurd_answers_are_bounded_and_what_makes_sense_in_them_is_used() {
+async fn invalid_records_are_skipped_and_results_bounded() {
     let server = DnsServer::start();
     // Invalid SRV records: a root target, port zero, and a target that loops back to the service name.
     let mut zone = vec![
@@ -151,7 +151,7 @@ async fn absurd_answers_are_bounded_and_what_makes_sense_in_them_is_used() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_server_or_a_closed_port_is_an_error_within_seconds() {
+async fn silent_server_or_closed_port_fails_within_seconds() {
     let (server, port) = (DnsServer::start(), crate::port::ReservedPort::new());
     server.set_silent(true);
     let closed = DnsResolver::new(format!("mesh.test@{}", port.address()).parse().unwrap());

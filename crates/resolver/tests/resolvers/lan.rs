@@ -63,7 +63,7 @@ fn multicast_on_loopback() -> std::io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_on_loopback_find_each_other_and_a_goodbye_is_heard() {
+async fn loopback_nodes_are_found_until_unregistered() {
     let (ann, bob) = (on("lo"), on("lo"));
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let (of_ann, of_bob) = (registration(1, &[address(4001)]), registration(2, &[address(4002)]));
@@ -72,7 +72,7 @@ async fn nodes_on_loopback_find_each_other_and_a_goodbye_is_heard() {
 
     if let Err(error) = multicast_on_loopback() {
         let reason = format!("no multicast on loopback here ({error})");
-        return skip("nodes_on_loopback_find_each_other_and_a_goodbye_is_heard", &reason);
+        return skip("loopback_nodes_are_found_until_unregistered", &reason);
     }
     let found = resolve_until(&ann, |found| !found.is_empty()).await.unwrap();
     assert_eq!(found, [Found { node: Some(of_bob.node), addresses: vec![address(4002)] }], "not ourselves");
@@ -183,12 +183,12 @@ mod two_hosts {
     }
 
     #[test]
-    fn find_each_other_over_a_cable() {
+    fn nodes_find_each_other_over_veth_pair() {
         let namespaces = match Namespaces::create() {
             Ok(namespaces) => namespaces,
             Err(reason) => {
                 return skip(
-                    "find_each_other_over_a_cable",
+                    "nodes_find_each_other_over_veth_pair",
                     &format!("no network namespaces here ({reason})"),
                 );
             }

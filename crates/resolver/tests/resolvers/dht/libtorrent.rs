@@ -203,7 +203,7 @@ async fn check_catching_up(stale: usize, writer: u8, expected: &[Found]) {
 }
 
 #[tokio::test]
-async fn replica_that_missed_a_write_takes_the_next() {
+async fn stale_replica_accepts_next_write() {
     check_catching_up(1, 7, &[1, 4, 7].map(found)).await;
 }
 

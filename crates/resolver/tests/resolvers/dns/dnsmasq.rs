@@ -160,7 +160,7 @@ fn name_that_only_the_second_server_knows_is_found() {
 }
 
 #[test]
-fn first_server_decides_between_two_views() {
+fn first_server_wins_when_answers_differ() {
     isolate(async {
         let public = ["--host-record=one.mesh.test,127.0.0.99"];
         let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &public, |_| Some(0))];
@@ -181,7 +181,7 @@ fn slow_answers_arrive() {
 }
 
 #[test]
-fn answer_that_outlasts_a_lookup_serves_the_next() {
+fn late_answer_serves_next_lookup() {
     isolate(async {
         let _server = Server::start(0, PRIVATE, |_| Some(3300));
         check(dns("mesh.test"), 2).await;
@@ -189,7 +189,7 @@ fn answer_that_outlasts_a_lookup_serves_the_next() {
 }
 
 #[test]
-fn silent_first_server_is_passed_over() {
+fn silent_first_server_is_skipped() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(0))];
         check(dns("mesh.test"), 1).await;
@@ -197,7 +197,7 @@ fn silent_first_server_is_passed_over() {
 }
 
 #[test]
-fn static_name_resolves_after_the_system_gave_up_on_its_first_server() {
+fn static_name_resolves_after_first_server_times_out() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(200))];
         check(fixed("one.mesh.test:4000"), 2).await;
