@@ -221,12 +221,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_valid() {
+    fn default_config_is_valid() {
         assert_eq!(EndpointConfig::default().validate(), Ok(()));
     }
 
     #[test]
-    fn settings_that_cannot_work_are_named() {
+    fn validation_error_names_invalid_field() {
         let check = |change: fn(&mut EndpointConfig), field: &str| {
             let mut config = EndpointConfig::default();
             change(&mut config);

@@ -251,8 +251,8 @@ impl Connection {
         self.losses().lost(error)
     }
 
-    pub(crate) fn losses(&self) -> Losses {
-        Losses(self.inner.closed_locally.clone())
+    pub(crate) fn losses(&self) -> LossMapper {
+        LossMapper(self.inner.closed_locally.clone())
     }
 }
 
@@ -266,9 +266,9 @@ impl Drop for Inner {
 
 /// Converts quinn's errors to `ConnectionLost` without keeping the connection open.
 #[derive(Debug, Clone)]
-pub(crate) struct Losses(Arc<OnceLock<CloseReason>>);
+pub(crate) struct LossMapper(Arc<OnceLock<CloseReason>>);
 
-impl Losses {
+impl LossMapper {
     pub(crate) fn lost(&self, error: &quinn::ConnectionError) -> ConnectionLost {
         ConnectionLost::new(error, self.0.get().copied())
     }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_recognises_its_own_ids_and_no_others() {
+    fn only_own_connection_ids_validate() {
         let (mut ours, mut theirs) = (ConnectionIds::new([1; 32]), ConnectionIds::new([2; 32]));
         // A foreign id passes by chance once in 65,536, so hardly any of a hundred should.
         let known = (0..100).filter(|_| ours.validate(&theirs.generate_cid()).is_ok()).count();
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_of_another_length_is_not_ours() {
+    fn connection_id_of_wrong_length_is_rejected() {
         let mut ours = ConnectionIds::new([1; 32]);
         let id = ours.generate_cid();
         for other in [&id[..0], &id[..2], &id[..4], &[&id[..], &[0; 3]].concat()[..]] {

@@ -29,7 +29,7 @@ use crate::routed_socket::in_family_of;
 /// use peerchannel_transport::DatagramSocket;
 /// use tokio::io::ReadBuf;
 ///
-/// /// The system's socket again, which counts nothing, delays nothing.
+/// /// A plain wrapper around a UDP socket.
 /// #[derive(Debug)]
 /// struct Plain(tokio::net::UdpSocket);
 ///
@@ -39,7 +39,7 @@ use crate::routed_socket::in_family_of;
 ///     }
 ///
 ///     fn send(&self, to: SocketAddr, datagram: &[u8]) {
-///         let _ = self.0.try_send_to(datagram, to); // lost if there is no room
+///         let _ = self.0.try_send_to(datagram, to); // dropped if the buffer is full
 ///     }
 ///
 ///     fn poll_recv(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<(usize, SocketAddr)>> {
@@ -69,19 +69,19 @@ pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
 
 /// Adapts a `DatagramSocket` to quinn's socket trait.
 #[derive(Debug)]
-pub(crate) struct Given {
+pub(crate) struct CustomSocket {
     socket: Arc<dyn DatagramSocket>,
     address: SocketAddr,
 }
 
-impl Given {
+impl CustomSocket {
     pub(crate) fn new(socket: Arc<dyn DatagramSocket>) -> io::Result<Self> {
         let address = socket.local_address()?;
         Ok(Self { socket, address })
     }
 }
 
-impl AsyncUdpSocket for Given {
+impl AsyncUdpSocket for CustomSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(AlwaysWritable)
     }

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::accept;
 use crate::config::{EndpointConfig, InvalidConfig};
 use crate::connection::{Connection, Setup};
-use crate::datagram_socket::{DatagramSocket, Given, Released};
+use crate::datagram_socket::{CustomSocket, DatagramSocket, Released};
 use crate::dial::{Dial, Target};
 use crate::gate::{Gate, GatedRuntime, GatedSocket};
 use crate::reason::{CloseReason, ConnectionLost};
@@ -208,7 +208,7 @@ impl Endpoint {
         socket: Arc<dyn DatagramSocket>,
     ) -> Result<Self, BindError> {
         let address = config.listen;
-        Self::over(identity, config, || match Given::new(socket) {
+        Self::over(identity, config, || match CustomSocket::new(socket) {
             Ok(given) => Ok((Arc::new(given), None)),
             Err(source) => Err(BindError::Socket { address, source }),
         })

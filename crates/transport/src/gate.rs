@@ -45,7 +45,7 @@ struct State {
     // A duplicate of the OS socket, for peeking. `None` for a caller-provided socket.
     probe: Option<UdpSocket>,
     // When the socket was last polled.
-    looked: Instant,
+    last_polled: Instant,
     closed_since: Option<Instant>,
     // Whether the socket will never be read again.
     ended: bool,
@@ -59,7 +59,7 @@ impl Gate {
     pub(crate) fn new(probe: Option<UdpSocket>) -> Arc<Self> {
         let state = State {
             probe,
-            looked: Instant::now(),
+            last_polled: Instant::now(),
             closed_since: None,
             ended: false,
             reader: None,
@@ -82,14 +82,14 @@ impl Gate {
         match state.closed_since {
             _ if state.ended => return true,
             Some(since) if now.saturating_duration_since(since) > CLOSED_MAX => {
-                state.looked = now;
+                state.last_polled = now;
                 open(state);
                 return true;
             }
             Some(_) => {}
-            None if now.saturating_duration_since(state.looked) <= RECENT => return true,
+            None if now.saturating_duration_since(state.last_polled) <= RECENT => return true,
             None if state.holds_datagrams() == Some(false) => {
-                state.looked = now;
+                state.last_polled = now;
                 return true;
             }
             None => {
@@ -112,9 +112,9 @@ impl Gate {
         if !state.reader.as_ref().is_some_and(|known| known.will_wake(reader)) {
             state.reader = Some(reader.clone());
         }
-        let looked = std::mem::replace(&mut state.looked, now);
+        let last_polled = std::mem::replace(&mut state.last_polled, now);
         match state.closed_since {
-            None if now.saturating_duration_since(looked) > RECENT => state.closed_since = Some(now),
+            None if now.saturating_duration_since(last_polled) > RECENT => state.closed_since = Some(now),
             Some(since) if now.saturating_duration_since(since) > CLOSED_MAX => {
                 open(state);
                 return false;
@@ -338,7 +338,7 @@ mod tests {
     const STOP: Duration = Duration::from_secs(5);
 
     #[test]
-    fn a_connection_waits_for_what_came_during_a_stop() {
+    fn connection_waits_for_socket_drain_after_suspend() {
         let mut tasks = Tasks::new(None);
         assert!(!tasks.reads() && tasks.passes());
         assert!(!tasks.after(STOP).passes());
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_runs_first_after_a_stop_closes_the_gate_itself() {
+    fn first_read_after_suspend_closes_gate() {
         let mut tasks = Tasks::new(None);
         assert!(tasks.after(STOP).reads());
         assert!(!tasks.passes());
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_datagrams_without_end_does_not_hold_connections_back_for_long() {
+    fn gate_reopens_despite_continuous_traffic() {
         let mut tasks = Tasks::new(None);
         assert!(!tasks.after(STOP).passes());
         for _ in 0..5 {
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gate_whose_socket_is_read_no_more_is_open() {
+    fn ended_gate_stays_open() {
         let mut tasks = Tasks::new(None);
         assert!(!tasks.after(STOP).passes());
         tasks.gate.end();
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_socket_is_asked_whether_anything_waits() {
+    fn gate_peeks_os_socket_for_pending_datagrams() {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         socket.set_nonblocking(true).unwrap();
         let mut tasks = Tasks::new(Some(socket.try_clone().unwrap()));

@@ -85,7 +85,7 @@ impl InLane {
             budget_max,
             over: false,
         };
-        lane.cut();
+        lane.decode_frames();
         lane
     }
 
@@ -103,7 +103,7 @@ impl InLane {
     pub(crate) async fn step(&mut self) -> Step {
         loop {
             if !self.ready.is_empty() {
-                return self.hand_out().await;
+                return self.take_ready_frames().await;
             }
             if let Some(end) = self.end.take() {
                 self.over = true;
@@ -151,12 +151,12 @@ impl InLane {
         self.busy = count.is_some_and(|count| count >= READ_CHUNKS_QUIET);
         for chunk in chunks.iter().flatten().take(count.unwrap_or(0)) {
             self.decoder.push(chunk);
-            self.cut();
+            self.decode_frames();
         }
         Poll::Ready(Ok(count.is_some()))
     }
 
-    fn cut(&mut self) {
+    fn decode_frames(&mut self) {
         loop {
             match self.decoder.next_frame() {
                 Ok(Some(frame)) => self.ready.push_back(frame),
@@ -170,7 +170,7 @@ impl InLane {
     }
 
     /// Returns as many ready frames as the budget allows, waiting until at least one fits.
-    async fn hand_out(&mut self) -> Step {
+    async fn take_ready_frames(&mut self) -> Step {
         let first = self.ready.front().map_or(0, |frame| self.cost(frame));
         // The semaphore is never closed.
         let mut permit = self.budget.clone().acquire_many_owned(first).await.ok();

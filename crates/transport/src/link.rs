@@ -21,7 +21,7 @@ use quinn::{RecvStream, SendDatagramError, SendStream};
 use thiserror::Error;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::connection::{Connection, Losses};
+use crate::connection::{Connection, LossMapper};
 use crate::lane::Lane;
 use crate::queue::{LaneQueue, PushError, QueueLevel};
 use crate::reader::{LinkReader, Unread, ends_at_once};
@@ -244,7 +244,7 @@ impl Link {
         if last.len() > limit {
             return Err(PushError::TooLong { length: last.len(), limit });
         }
-        self.inner.shared.finish(Goodbye { last, connection: self.inner.connection.clone() })
+        self.inner.shared.finish(FinalFrame { last, connection: self.inner.connection.clone() })
     }
 
     /// Resets all of the link's streams immediately. Only the first reason is used.
@@ -294,10 +294,10 @@ pub(crate) fn start(
         established: AtomicBool::new(false),
         drained: AtomicU8::new(0),
         notice: Notify::new(),
-        goodbye: Mutex::new(GoodbyeState::None),
+        final_frame: Mutex::new(FinalFrameState::None),
         registration: Mutex::new(None),
         unread: Mutex::new(None),
-        farewell: watch::Sender::new(Farewell::default()),
+        finish_progress: watch::Sender::new(FinishProgress::default()),
         control_started: watch::Sender::new(false),
         meter: Meter::below(&connection.registry().meter),
         losses: connection.losses(),
@@ -335,37 +335,37 @@ pub(crate) struct LinkShared {
     drained: AtomicU8,
     // Wakes the reader: a lane drained, or the link was established or is over.
     pub(crate) notice: Notify,
-    goodbye: Mutex<GoodbyeState>,
+    final_frame: Mutex<FinalFrameState>,
     // Held until the reader is done, since a lane may be routed after the peer has closed its end.
     registration: Mutex<Option<Registration>>,
     // The streams of a reader that was dropped during a graceful close. Stopping them now would make the peer
     // see a reset before the final frame.
     unread: Mutex<Option<Unread>>,
-    pub(crate) farewell: watch::Sender<Farewell>,
+    pub(crate) finish_progress: watch::Sender<FinishProgress>,
     // Whether QUIC has taken the first frames of the control lane.
     pub(crate) control_started: watch::Sender<bool>,
     pub(crate) meter: Meter,
-    pub(crate) losses: Losses,
+    pub(crate) losses: LossMapper,
 }
 
 /// The last frame of a link. Keeps the connection open until it is sent.
 #[derive(Debug)]
-pub(crate) struct Goodbye {
+pub(crate) struct FinalFrame {
     pub(crate) last: EncodedFrame,
     #[expect(dead_code, reason = "held, not used")]
     connection: Connection,
 }
 
 #[derive(Debug)]
-enum GoodbyeState {
+enum FinalFrameState {
     None,
-    Ready(Box<Goodbye>),
+    Ready(Box<FinalFrame>),
     Taken,
 }
 
 /// Progress of a graceful close.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Farewell {
+pub(crate) struct FinishProgress {
     pub(crate) begun: bool,
     /// Data lanes whose FIN was written.
     pub(crate) ended: usize,
@@ -393,8 +393,8 @@ impl LinkShared {
             }
             self.notice.notify_one();
             // Dropped outside of the lock: it may hold the last handle of the connection.
-            let goodbye = std::mem::replace(&mut *self.goodbye(), GoodbyeState::Taken);
-            drop(goodbye);
+            let final_frame = std::mem::replace(&mut *self.final_frame(), FinalFrameState::Taken);
+            drop(final_frame);
             let unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(unread) = unread {
                 drop(unread);
@@ -436,32 +436,32 @@ impl LinkShared {
     }
 
     pub(crate) fn is_finishing(&self) -> bool {
-        self.farewell.borrow().begun
+        self.finish_progress.borrow().begun
     }
 
-    fn finish(&self, goodbye: Goodbye) -> Result<(), PushError> {
-        let mut slot = self.goodbye();
-        if self.is_over() || !matches!(*slot, GoodbyeState::None) {
+    fn finish(&self, final_frame: FinalFrame) -> Result<(), PushError> {
+        let mut slot = self.final_frame();
+        if self.is_over() || !matches!(*slot, FinalFrameState::None) {
             return Err(PushError::Closed);
         }
-        *slot = GoodbyeState::Ready(Box::new(goodbye));
+        *slot = FinalFrameState::Ready(Box::new(final_frame));
         drop(slot);
-        self.farewell.send_modify(|farewell| farewell.begun = true);
+        self.finish_progress.send_modify(|finish_progress| finish_progress.begun = true);
         for queue in &self.queues {
             queue.finish();
         }
         Ok(())
     }
 
-    pub(crate) fn take_goodbye(&self) -> Option<Box<Goodbye>> {
-        match std::mem::replace(&mut *self.goodbye(), GoodbyeState::Taken) {
-            GoodbyeState::Ready(goodbye) => Some(goodbye),
-            GoodbyeState::None | GoodbyeState::Taken => None,
+    pub(crate) fn take_final_frame(&self) -> Option<Box<FinalFrame>> {
+        match std::mem::replace(&mut *self.final_frame(), FinalFrameState::Taken) {
+            FinalFrameState::Ready(final_frame) => Some(final_frame),
+            FinalFrameState::None | FinalFrameState::Taken => None,
         }
     }
 
-    fn goodbye(&self) -> std::sync::MutexGuard<'_, GoodbyeState> {
-        self.goodbye.lock().unwrap_or_else(PoisonError::into_inner)
+    fn final_frame(&self) -> std::sync::MutexGuard<'_, FinalFrameState> {
+        self.final_frame.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Schedules a `Drained` event for `lane` and wakes the reader.

@@ -29,7 +29,7 @@ const FRAME_COST: usize = 64;
 
 /// A fast lane's queue may grow to hold this much time's worth of throughput. Bursts then need no repair, and
 /// queueing delay stays within this bound (a guess).
-const AHEAD: Duration = Duration::from_millis(100);
+const THROUGHPUT_WINDOW: Duration = Duration::from_millis(100);
 
 /// How full a lane's queue is after a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,8 +69,8 @@ pub enum PushError {
 pub(crate) struct LaneQueue {
     lane: Lane,
     // Lower and upper bounds of the adaptive capacity, in bytes.
-    least: usize,
-    most: usize,
+    capacity_min: usize,
+    capacity_max: usize,
     state: Mutex<State>,
     // One consumer: a stored permit is enough.
     wake: Notify,
@@ -86,14 +86,14 @@ struct State {
     capacity: usize,
     // The capacity at the last `room` call. The next push may use it even if the capacity has shrunk since.
     promised: usize,
-    pace: Pace,
+    throughput: Throughput,
     // Whether a drain notification is armed: set above half full, and fired below a quarter.
     armed: bool,
 }
 
 /// Recent write throughput of a lane.
 #[derive(Debug, Clone, Copy)]
-struct Pace {
+struct Throughput {
     since: Instant,
     bytes: usize,
     // Bytes written in each of the two preceding windows.
@@ -123,18 +123,18 @@ enum Taken {
 }
 
 impl LaneQueue {
-    pub(crate) fn new(lane: Lane, least: usize) -> Self {
+    pub(crate) fn new(lane: Lane, capacity_min: usize) -> Self {
         let state = State {
             frames: VecDeque::new(),
             bytes: 0,
             phase: Phase::Shut,
-            capacity: least,
+            capacity: capacity_min,
             promised: 0,
-            pace: Pace { since: Instant::now(), bytes: 0, before: [0; 2] },
+            throughput: Throughput { since: Instant::now(), bytes: 0, before: [0; 2] },
             armed: false,
         };
-        let most = least.saturating_mul(lane.queue_growth());
-        Self { lane, least, most, state: Mutex::new(state), wake: Notify::new() }
+        let capacity_max = capacity_min.saturating_mul(lane.queue_growth());
+        Self { lane, capacity_min, capacity_max, state: Mutex::new(state), wake: Notify::new() }
     }
 
     pub(crate) fn open(&self) {
@@ -221,7 +221,8 @@ impl LaneQueue {
         let mut state = self.lock();
         let cost = batch.bytes + batch.frames * FRAME_COST;
         state.bytes = state.bytes.saturating_sub(cost);
-        state.capacity = state.pace.note(cost, Instant::now()).clamp(self.least, self.most);
+        state.capacity =
+            state.throughput.note(cost, Instant::now()).clamp(self.capacity_min, self.capacity_max);
         // If the capacity has shrunk, the queue may now be above the high watermark.
         state.armed |= state.bytes > state.capacity / 2;
         let due = state.armed && state.bytes < state.capacity / 4 && state.phase == Phase::Open;
@@ -247,13 +248,13 @@ impl LaneQueue {
     }
 }
 
-impl Pace {
-    /// Records written bytes and returns the sustained throughput per [`AHEAD`], as the minimum of the last
+impl Throughput {
+    /// Records written bytes and returns the sustained throughput per [`THROUGHPUT_WINDOW`], as the minimum of the last
     /// two windows. One window is not enough, since QUIC's send buffer absorbs a burst even on a slow link.
     fn note(&mut self, bytes: usize, now: Instant) -> usize {
         let counted = now.saturating_duration_since(self.since);
-        if counted >= AHEAD {
-            let before = if counted < 2 * AHEAD { [self.bytes, self.before[0]] } else { [0; 2] };
+        if counted >= THROUGHPUT_WINDOW {
+            let before = if counted < 2 * THROUGHPUT_WINDOW { [self.bytes, self.before[0]] } else { [0; 2] };
             *self = Self { since: now, bytes: 0, before };
         }
         self.bytes += bytes;
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_notice_comes_once_below_a_quarter() {
+    async fn drain_notification_fires_once_below_a_quarter() {
         let queue = queue(100_000);
         assert_eq!(queue.push(frame(49_000)), Ok(QueueLevel::Low));
         assert_eq!(queue.push(frame(30_000)), Ok(QueueLevel::High));
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fast_lane_may_hold_what_it_writes_in_a_moment() {
+    async fn queue_capacity_tracks_lane_throughput() {
         let queue = queue(100_000);
         let write = async |millis| {
             queue.push(frame(60_000)).unwrap();
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_batch_is_bounded_and_keeps_the_order() {
+    async fn batch_is_bounded_and_ordered() {
         let queue = queue(1 << 20);
         for length in [40_000, 20_000, 20_000, 2] {
             queue.push(frame(length)).unwrap();
@@ -374,7 +375,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_finishing_queue_gives_what_it_has_and_takes_no_more() {
+    async fn finishing_queue_drains_and_rejects_pushes() {
         let queue = queue(1000);
         queue.push(frame(10)).unwrap();
         queue.finish();
@@ -384,13 +385,13 @@ mod tests {
     }
 
     #[test]
-    fn frames_above_the_lanes_limit_are_the_callers_mistake() {
+    fn oversized_frame_is_rejected_as_too_long() {
         let queue = queue(1 << 20);
         assert!(matches!(queue.push(frame(200_000)), Err(PushError::TooLong { length: 200_000, .. })));
     }
 
     #[test]
-    fn data_lanes_are_shut_at_first() {
+    fn data_lane_rejects_push_before_establish() {
         let queue = LaneQueue::new(Lane::Bulk, 1 << 20);
         assert_eq!(queue.push(frame(10)), Err(PushError::NotEstablished));
         assert_eq!(queue.room(), 0);

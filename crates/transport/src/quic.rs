@@ -30,7 +30,7 @@ const INCOMING_BYTES_EACH: u64 = 16 * 1024;
 /// keep-alive would reach the dialer just as the dialer's own is due, so both would be sent and acknowledged
 /// (measured: twice the packets). With a 300 ms difference, the acceptor's timer never fires while the dialer
 /// is alive, for round trips up to 275 ms.
-const DIALER_KEEPS_ALIVE: f64 = 0.9;
+const DIALER_KEEP_ALIVE_FACTOR: f64 = 0.9;
 
 /// Minimum MTU increase worth a probe. One more than half the range between QUIC's minimum, 1200, and the
 /// largest size tried, 1452, so that the largest is probed first.
@@ -94,7 +94,8 @@ pub(crate) fn client_config(
 ) -> Result<(quinn::ClientConfig, peerchannel_security::PresentedNode), SetupError> {
     let (crypto, presented) = tls.client(expected)?;
     let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(crypto)?));
-    let transport = transport_config(config, config.keep_alive.mul_f64(DIALER_KEEPS_ALIVE), remote, windows);
+    let transport =
+        transport_config(config, config.keep_alive.mul_f64(DIALER_KEEP_ALIVE_FACTOR), remote, windows);
     client.transport_config(Arc::new(transport));
     Ok((client, presented))
 }
@@ -163,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reset_key_verifies_its_own_signatures_only() {
+    fn reset_key_verifies_only_its_own_signatures() {
         let (key, other) = (ResetKey([1; 32]), ResetKey([2; 32]));
         let mut signature = vec![0; key.signature_len()];
         key.sign(b"connection id", &mut signature);

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pending_source_is_polled_again_only_after_it_woke() {
+    fn pending_source_is_repolled_only_after_wake() {
         let (readiness, context) = (Readiness::new(), Context::from_waker(Waker::noop()));
         let mut kept = None;
         let pending = readiness.poll(&context, |context| {

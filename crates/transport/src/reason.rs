@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_has_one_reason() {
+    fn close_codes_round_trip() {
         for code in 0..20 {
             assert_eq!(CloseReason::from_code(code).code(), code);
         }

@@ -29,7 +29,7 @@ pub(crate) const PARKED_MAX: u32 = 4;
 const PARKED_FOR: Duration = Duration::from_secs(10);
 
 /// Timeout for a new stream's lane header.
-const HEADER_WITHIN: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum bytes per read while waiting for a lane header. Data after the header is retained.
 const HEADER_READ_MAX: usize = 2 * 1024;
@@ -138,7 +138,7 @@ impl Registry {
     }
 
     /// Reads a new stream's lane header, then hands the lane to its link, parks it or refuses it.
-    pub(crate) async fn place(self: Arc<Self>, stream: RecvStream) {
+    pub(crate) async fn route_lane(self: Arc<Self>, stream: RecvStream) {
         let Some(lane) = self.read_header(stream).await else {
             return self.meter.count(|c| c.lanes_refused.add(1));
         };
@@ -150,7 +150,7 @@ impl Registry {
 
     async fn read_header(&self, mut stream: RecvStream) -> Option<Box<IncomingLane>> {
         let mut decoder = FrameDecoder::new(LaneHeader::LIMIT);
-        let reading = timeout(HEADER_WITHIN, async {
+        let reading = timeout(HEADER_TIMEOUT, async {
             loop {
                 match decoder.next_frame() {
                     Ok(Some(body)) => {
@@ -305,7 +305,7 @@ pub(crate) async fn serve(registry: Arc<Registry>) {
     loop {
         tokio::select! {
             stream = quic.accept_uni() => match stream {
-                Ok(stream) => { placing.spawn(registry.clone().place(stream)); }
+                Ok(stream) => { placing.spawn(registry.clone().route_lane(stream)); }
                 Err(_) => break,
             },
             datagram = quic.read_datagram(), if !datagrams_over => match datagram {

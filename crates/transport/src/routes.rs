@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_in_direct_use_does_not_become_an_alias() {
+    fn pinned_address_does_not_become_alias() {
         let (routes, _) = Routes::new();
         let tunnel = routes.open_tunnel(at(1));
         let (dialed, pinned) = routes.begin_dial(at(1));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_moves_to_the_tunnel_that_validated_it_last() {
+    fn alias_moves_to_last_validating_tunnel() {
         let (routes, _) = Routes::new();
         let (old, new) = (routes.open_tunnel(at(1)), routes.open_tunnel(at(1)));
         assert!(old.accept_direct(at(1)) && new.accept_direct(at(1)));
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_direct_address_is_free_for_another_process() {
+    fn abandoning_direct_address_removes_alias() {
         let (routes, _) = Routes::new();
         let tunnel = routes.open_tunnel(at(1));
         assert!(tunnel.accept_direct(at(1)));
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_keeps_only_its_newest_aliases() {
+    fn tunnel_evicts_oldest_aliases() {
         let (routes, _) = Routes::new();
         let tunnel = routes.open_tunnel(at(1));
         assert!((1..=100).all(|port| tunnel.accept_direct(at(port))));

@@ -25,8 +25,8 @@ pub(crate) async fn write_control(link: Arc<LinkShared>, stream: SendStream, fin
     let lost = tokio::select! {
         biased;
         _ = link.over() => return,
-        lost = unasked_end(&link, stopped) => lost,
-        () = goodbye_deadline(&link, finish_timeout) => LinkLost::FinishTimedOut,
+        lost = unexpected_close(&link, stopped) => lost,
+        () = finish_deadline(&link, finish_timeout) => LinkLost::FinishTimedOut,
         done = control(OutStream::new(link.clone(), stream)) => match done {
             Ok(()) => LinkLost::Finished,
             Err(lost) => lost,
@@ -38,25 +38,25 @@ pub(crate) async fn write_control(link: Arc<LinkShared>, stream: SendStream, fin
 async fn control(mut out: OutStream) -> Result<(), LinkLost> {
     out.pump(Lane::Control).await?;
     let link = out.link.clone();
-    let Some(goodbye) = link.take_goodbye() else { return Err(LinkLost::Finished) };
+    let Some(final_frame) = link.take_final_frame() else { return Err(LinkLost::Finished) };
     let lanes = if link.established.load(Ordering::Acquire) { DATA_LANES } else { 0 };
-    let mut farewell = link.farewell.subscribe();
+    let mut finish_progress = link.finish_progress.subscribe();
     // "Disconnect takes effect after the data streams' FIN" (docs/protocol.md section 1).
-    let _ = farewell.wait_for(|farewell| farewell.ended >= lanes).await;
-    let bytes = goodbye.last.len() as u64;
-    out.write(&mut [goodbye.last.head.clone(), goodbye.last.body.clone()]).await?;
+    let _ = finish_progress.wait_for(|finish_progress| finish_progress.ended >= lanes).await;
+    let bytes = final_frame.last.len() as u64;
+    out.write(&mut [final_frame.last.head.clone(), final_frame.last.body.clone()]).await?;
     link.meter.count(|c| {
         c.frames_sent.add(1);
         c.bytes_sent.add(bytes);
     });
     out.finish().await?;
-    let _ = farewell.wait_for(|farewell| farewell.acknowledged >= lanes).await;
+    let _ = finish_progress.wait_for(|finish_progress| finish_progress.acknowledged >= lanes).await;
     Ok(())
 }
 
 /// Completes when the connection is lost or the peer stops reading, which an idle writer would otherwise
 /// miss. During a graceful close, a stop is expected and `control` handles it.
-async fn unasked_end(
+async fn unexpected_close(
     link: &LinkShared,
     stopped: impl Future<Output = Result<Option<VarInt>, StoppedError>>,
 ) -> LinkLost {
@@ -69,8 +69,8 @@ async fn unasked_end(
     }
 }
 
-async fn goodbye_deadline(link: &LinkShared, finish_timeout: Duration) {
-    let _ = link.farewell.subscribe().wait_for(|farewell| farewell.begun).await;
+async fn finish_deadline(link: &LinkShared, finish_timeout: Duration) {
+    let _ = link.finish_progress.subscribe().wait_for(|finish_progress| finish_progress.begun).await;
     tokio::time::sleep(finish_timeout).await;
 }
 
@@ -100,11 +100,11 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
             return Err(lost);
         }
         out.end();
-        link.farewell.send_modify(|farewell| farewell.ended += 1);
+        link.finish_progress.send_modify(|finish_progress| finish_progress.ended += 1);
         out.finish().await
     };
     match written.await {
-        Ok(()) => link.farewell.send_modify(|farewell| farewell.acknowledged += 1),
+        Ok(()) => link.finish_progress.send_modify(|finish_progress| finish_progress.acknowledged += 1),
         Err(lost) => return lost,
     }
     pending().await

@@ -24,7 +24,7 @@ async fn both_ends_prove_their_identity() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_exporter_gives_both_ends_the_same_secret() {
+async fn exporter_gives_both_ends_the_same_secret() {
     let pair = pair().await;
     let export = |label: &[u8], context: &[u8]| {
         let a = pair.at_a.export_keying_material(label, context).unwrap();
@@ -37,7 +37,7 @@ async fn the_exporter_gives_both_ends_the_same_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_node_than_expected_is_refused_and_named() {
+async fn unexpected_node_id_fails_with_wrong_node() {
     let pair = pair().await;
     let expected = Identity::generate().node_id();
     let address = pair.b.local_address();
@@ -49,7 +49,7 @@ async fn another_node_than_expected_is_refused_and_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_protocol_version_is_told_apart() {
+async fn different_alpn_fails_with_protocol_mismatch() {
     let mut other = config();
     other.alpn = b"peerchannel/2".to_vec();
     let b = Endpoint::bind(&Identity::generate(), other).unwrap();
@@ -60,7 +60,7 @@ async fn another_protocol_version_is_told_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_is_named_with_what_to_do() {
+async fn port_in_use_error_names_address_and_remedy() {
     let first = Endpoint::bind(&Identity::generate(), config()).unwrap();
     let mut same = config();
     same.listen = first.local_address();
@@ -71,7 +71,7 @@ async fn a_port_in_use_is_named_with_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_foreign_address_and_a_bad_setting_are_named() {
+async fn bind_rejects_nonlocal_address_and_invalid_config() {
     let mut foreign = config();
     foreign.listen = "192.0.2.1:0".parse().unwrap();
     let error = Endpoint::bind(&Identity::generate(), foreign).unwrap_err();
@@ -88,7 +88,7 @@ fn binding_outside_of_a_runtime_is_an_error_not_a_panic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_default_listens_on_every_address() {
+async fn default_config_listens_on_all_addresses() {
     let b = Endpoint::bind(&Identity::generate(), EndpointConfig::default()).unwrap();
     let a = Endpoint::bind(&Identity::generate(), EndpointConfig::default()).unwrap();
     let address = (Ipv4Addr::LOCALHOST, b.local_address().port()).into();
@@ -97,7 +97,7 @@ async fn the_default_listens_on_every_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_where_nobody_listens_does_not_answer() {
+async fn dial_to_silent_or_invalid_address_fails() {
     let silent = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let mut hasty = config();
     hasty.handshake_timeout = Duration::from_millis(200);
@@ -111,7 +111,7 @@ async fn an_address_where_nobody_listens_does_not_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_close_reason_reaches_the_other_end() {
+async fn close_reason_reaches_peer() {
     let pair = pair().await;
     pair.at_a.close(CloseReason::Duplicate);
     let lost = within("close", pair.at_b.closed()).await;
@@ -121,7 +121,7 @@ async fn a_close_reason_reaches_the_other_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closing_an_endpoint_tells_everyone_and_ends_accept() {
+async fn endpoint_close_notifies_peers_and_ends_accept() {
     let pair = pair().await;
     let accepting = tokio::spawn({
         let b = pair.b.clone();
@@ -137,7 +137,7 @@ async fn closing_an_endpoint_tells_everyone_and_ends_accept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closing_an_endpoint_frees_its_port_while_an_unanswered_dial_is_given_up() {
+async fn endpoint_close_frees_port_despite_cancelled_dial() {
     // With this timeout, a close that waited for the dial would hang.
     let mut patient = config();
     patient.handshake_timeout = Duration::from_secs(3600);
@@ -158,7 +158,7 @@ async fn closing_an_endpoint_frees_its_port_while_an_unanswered_dial_is_given_up
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_handle_of_a_connection_closes_it() {
+async fn dropping_last_handle_closes_connection() {
     let pair = pair().await;
     let (control, _other) = control(&pair.at_a, &pair.at_b).await;
     drop(pair.at_a);
@@ -169,7 +169,7 @@ async fn the_last_handle_of_a_connection_closes_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rejected_control_stream_says_why_and_leaves_the_connection() {
+async fn stream_reject_sends_reason_and_spares_connection() {
     let pair = pair().await;
     let (mut a, b) = control(&pair.at_a, &pair.at_b).await;
     b.reject(CloseReason::Busy);
@@ -178,7 +178,7 @@ async fn a_rejected_control_stream_says_why_and_leaves_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_finished_control_stream_delivers_its_last_frame() {
+async fn finished_control_stream_delivers_last_frame() {
     let pair = pair().await;
     let (mut a, mut b) = control(&pair.at_a, &pair.at_b).await;
     b.send(framed(b"refused: wrong password")).await.unwrap();
@@ -189,7 +189,7 @@ async fn a_finished_control_stream_delivers_its_last_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_admission_frame_above_the_limit_is_an_error() {
+async fn oversized_admission_frame_is_an_error() {
     let pair = pair().await;
     let (mut a, mut b) = control(&pair.at_a, &pair.at_b).await;
     a.send(framed(&[0; 2000])).await.unwrap();
@@ -197,7 +197,7 @@ async fn an_admission_frame_above_the_limit_is_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn under_load_addresses_are_proved_and_the_rest_is_turned_away() {
+async fn handshake_overload_triggers_retry_then_refusal() {
     let mut small = config();
     small.handshakes_max = 4;
     let b = Endpoint::bind(&Identity::generate(), small).unwrap();

@@ -23,7 +23,7 @@ async fn kill(runtime: Runtime) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_vanishes_is_noticed() {
+async fn unreachable_peer_triggers_idle_timeout() {
     let (a_identity, b_identity) = (Identity::generate(), Identity::generate());
     let a = Endpoint::bind(&a_identity, config()).unwrap();
     let b = Endpoint::bind(&b_identity, config()).unwrap();
@@ -44,7 +44,7 @@ async fn a_peer_that_vanishes_is_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_survives_a_peer_that_moves_to_another_address() {
+async fn link_survives_peer_address_migration() {
     let b_identity = Identity::generate();
     let a = Endpoint::bind(&Identity::generate(), config()).unwrap();
     let b = Endpoint::bind(&b_identity, config()).unwrap();
@@ -60,7 +60,7 @@ async fn a_link_survives_a_peer_that_moves_to_another_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_peer_resets_the_stale_connection_at_once() {
+async fn restarted_peer_resets_stale_connection() {
     let (a_identity, b_identity) = (Identity::generate(), Identity::generate());
     let a = Endpoint::bind(&a_identity, config()).unwrap();
     let first_life = runtime();
@@ -97,7 +97,7 @@ async fn a_restarted_peer_resets_the_stale_connection_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_arrived_before_the_end_of_the_connection_is_delivered() {
+async fn frames_received_before_close_are_delivered() {
     let b = Endpoint::bind(&Identity::generate(), config()).unwrap();
     let (_endpoint, quic) = raw_peer(b.local_address()).await;
     let at_b = within("accept", b.accept()).await.unwrap();
@@ -124,7 +124,7 @@ async fn what_arrived_before_the_end_of_the_connection_is_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_connection_is_noticed_by_a_link_that_nobody_reads() {
+async fn unread_link_detects_connection_loss() {
     let pair = pair().await;
     let ((_a, _at_a), (b, _at_b)) = link(&pair.at_a, &pair.at_b).await;
     pair.at_a.close(CloseReason::Busy);

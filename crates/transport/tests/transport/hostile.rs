@@ -61,7 +61,7 @@ impl Raw {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_oversize_frame_ends_only_its_link() {
+async fn oversized_frame_ends_only_its_link() {
     for (lane, data) in [(Lane::Interactive, DataLane::Interactive), (Lane::Bulk, DataLane::Bulk)] {
         let raw = raw().await;
         let mut stream = raw.lane(data).await;
@@ -78,7 +78,7 @@ async fn an_oversize_frame_ends_only_its_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_length_that_is_none_ends_only_its_link() {
+async fn invalid_length_prefix_ends_only_its_link() {
     let mut raw = raw().await;
     raw.control.write_all(&[0xff; 64]).await.unwrap();
     let violation = Violation::Frame { lane: Lane::Control, error: DecodeError::BadLength };
@@ -96,7 +96,7 @@ async fn frames_before_a_bad_one_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lane_that_ends_inside_a_frame_is_a_violation() {
+async fn truncated_frame_is_a_violation() {
     let raw = raw().await;
     let mut stream = raw.lane(DataLane::Interactive).await;
     stream.write_all(&framed(b"cut off")[..4]).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_lane_that_ends_inside_a_frame_is_a_violation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_stream_for_a_lane_is_a_violation() {
+async fn duplicate_lane_stream_is_a_violation() {
     let raw = raw().await;
     let _first = raw.lane(DataLane::Interactive).await;
     let _second = raw.lane(DataLane::Interactive).await;
@@ -113,7 +113,7 @@ async fn a_second_stream_for_a_lane_is_a_violation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_reads_no_more_is_noticed_without_a_push() {
+async fn stop_sending_is_detected_by_idle_writer() {
     let mut raw = raw().await;
     raw.control_in.stop(VarInt::from_u64(CloseReason::TooSlow.code()).unwrap()).unwrap();
     let lost = within("over", raw.link.over()).await;
@@ -132,7 +132,7 @@ async fn lanes_of_unknown_links_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_that_are_no_lanes_are_refused() {
+async fn stream_with_invalid_lane_header_is_refused() {
     let raw = raw().await;
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 40], &[2, 0, 0], &[0]] {
         let mut stream = raw.quic.open_uni().await.unwrap();
@@ -144,7 +144,7 @@ async fn streams_that_are_no_lanes_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_says_nothing_is_stopped_in_time() {
+async fn incomplete_lane_header_times_out() {
     let raw = raw().await;
     let mut stream = raw.quic.open_uni().await.unwrap();
     stream.write_all(&[4]).await.unwrap();
@@ -154,7 +154,7 @@ async fn a_stream_that_says_nothing_is_stopped_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disconnect_waits_for_the_data_lanes_but_not_for_ever() {
+async fn disconnect_waits_for_data_lanes_until_timeout() {
     let mut raw = raw().await;
     let mut stream = raw.lane(DataLane::Interactive).await;
     stream.write_all(&framed(b"data")).await.unwrap();
@@ -166,7 +166,7 @@ async fn a_disconnect_waits_for_the_data_lanes_but_not_for_ever() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lanes_are_parked_for_pending_links_only_and_only_a_few() {
+async fn lane_parking_is_bounded_and_needs_pending_link() {
     let raw = raw().await;
     // A control stream that may still become a link.
     let (mut control, _in) = raw.quic.open_bi().await.unwrap();

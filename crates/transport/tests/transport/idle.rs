@@ -51,7 +51,7 @@ impl Idle {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_connection_costs_a_packet_each_way_per_keep_alive() {
+async fn idle_peers_send_one_packet_per_keep_alive() {
     for rtt in [2, 40, 100, 200] {
         let idle = Idle::new(Duration::from_millis(rtt), Conditions::default()).await;
         for sent in idle.five_minutes().await {
@@ -63,7 +63,7 @@ async fn an_idle_connection_costs_a_packet_each_way_per_keep_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_connection_costs_ten_kilobytes_and_finds_the_path_mtu() {
+async fn new_connection_costs_10_kb_and_discovers_mtu() {
     let ethernet = Idle::new(Duration::from_millis(80), Conditions::default()).await;
     let sent = [ethernet.dialer, ethernet.acceptor].map(|address| ethernet.network.sent(address));
     let bytes = sent.each_ref().map(|sent| sent.bytes);
@@ -81,7 +81,7 @@ async fn a_new_connection_costs_ten_kilobytes_and_finds_the_path_mtu() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_peer_is_noticed_at_either_end_within_nine_and_a_half_seconds() {
+async fn dead_peer_is_detected_within_9500_ms() {
     for rtt in [2, 100, 350] {
         for dies in [DIALER, ACCEPTOR] {
             for after in 0..8 {
@@ -99,7 +99,7 @@ async fn a_dead_peer_is_noticed_at_either_end_within_nine_and_a_half_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_other_end_of_a_peer_that_is_silent_for_five_seconds_keeps_the_connection() {
+async fn connection_survives_five_seconds_of_silence() {
     for rtt in [2, 200] {
         for pauses in [DIALER, ACCEPTOR] {
             for after in 0..8 {

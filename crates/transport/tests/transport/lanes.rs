@@ -57,7 +57,7 @@ async fn many_frames_arrive_in_order_on_each_lane() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn receiving_can_be_cancelled_at_any_moment() {
+async fn recv_is_cancel_safe() {
     const COUNT: u64 = 3000;
     let pair = pair().await;
     let ((link, mut own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
@@ -88,7 +88,7 @@ async fn receiving_can_be_cancelled_at_any_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_overflow_comes_back_and_one_notice_follows() {
+async fn full_queue_returns_frame_and_notifies_once() {
     let pair = pair().await;
     let ((link, mut own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     let (mut pushed, mut high) = (0, false);
@@ -112,7 +112,7 @@ async fn an_overflow_comes_back_and_one_notice_follows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_reader_blocks_neither_its_control_lane_nor_another_link() {
+async fn slow_reader_blocks_neither_control_nor_other_links() {
     let pair = pair().await;
     let ((slow, _own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     let ((brisk, _own2), (_other2, mut brisk_reader)) = link(&pair.at_a, &pair.at_b).await;
@@ -149,7 +149,7 @@ async fn a_slow_reader_blocks_neither_its_control_lane_nor_another_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_goodbye_comes_after_everything_that_was_pushed() {
+async fn disconnect_arrives_after_all_pushed_frames() {
     let pair = pair().await;
     let ((link, mut own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     for index in 0..200 {
@@ -183,7 +183,7 @@ async fn a_goodbye_comes_after_everything_that_was_pushed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_goodbye_survives_the_handles() {
+async fn finish_completes_after_handles_are_dropped() {
     let pair = pair().await;
     let ((link, own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     for index in 0..100 {
@@ -208,7 +208,7 @@ async fn a_goodbye_survives_the_handles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_may_say_goodbye_at_once() {
+async fn simultaneous_finish_closes_cleanly() {
     let pair = pair().await;
     let ((a, mut at_a), (b, mut at_b)) = link(&pair.at_a, &pair.at_b).await;
     a.push(Lane::Interactive, frame(b"from a")).unwrap();
@@ -226,7 +226,7 @@ async fn both_may_say_goodbye_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_goodbye_that_nobody_takes_ends_in_time() {
+async fn finish_times_out_if_peer_does_not_read() {
     let mut config = config();
     config.finish_timeout = Duration::from_millis(300);
     let pair = pair_with(config).await;
@@ -238,7 +238,7 @@ async fn a_goodbye_that_nobody_takes_ends_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_that_was_never_established_can_refuse() {
+async fn unestablished_link_can_send_refusal() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let (a, mut at_a) = a.into_link();
@@ -251,7 +251,7 @@ async fn a_link_that_was_never_established_can_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_meshes_share_a_connection_and_end_apart() {
+async fn links_on_one_connection_close_independently() {
     let pair = pair().await;
     let ((a1, _r1), (_b1, mut first)) = link(&pair.at_a, &pair.at_b).await;
     // The other one is opened from the other side.
@@ -273,7 +273,7 @@ async fn two_meshes_share_a_connection_and_end_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lanes_that_come_before_their_link_is_known_wait_for_it() {
+async fn early_lanes_are_parked_until_establish() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let number = a.number();
@@ -296,7 +296,7 @@ async fn lanes_that_come_before_their_link_is_known_wait_for_it() {
 
 /// This must hold however late this side establishes the link, even if the peer is gone by then.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_peer_says_between_its_welcome_and_its_goodbye_arrives() {
+async fn frames_between_welcome_and_disconnect_arrive() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let (b, mut at_b) = b.into_link();
@@ -324,7 +324,7 @@ async fn what_a_peer_says_between_its_welcome_and_its_goodbye_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_closes_a_link_after_its_welcome_waits_for_nothing() {
+async fn close_after_welcome_unblocks_reader() {
     let mut config = config();
     config.finish_timeout = Duration::from_secs(3600);
     let pair = pair_with(config).await;
@@ -342,7 +342,7 @@ async fn who_closes_a_link_after_its_welcome_waits_for_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn datagrams_find_their_link() {
+async fn datagrams_are_routed_by_link_number() {
     let pair = pair().await;
     let ((a, _at_a), (b, mut at_b)) = link(&pair.at_a, &pair.at_b).await;
     let number = u8::try_from(a.number().0).unwrap();
@@ -363,7 +363,7 @@ async fn datagrams_find_their_link() {
 /// The dialer reads no data lane before it has the Welcome. On one thread the data writers, which
 /// `establish` spawns, run before the control writer.
 #[tokio::test]
-async fn a_burst_on_a_new_link_leaves_flow_control_credit_for_the_welcome() {
+async fn initial_burst_does_not_starve_welcome_of_credit() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let number = a.number();

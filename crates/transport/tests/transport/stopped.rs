@@ -124,7 +124,7 @@ impl Pair {
 }
 
 #[test]
-fn a_stop_of_six_seconds_is_survived_at_both_ends_in_every_phase_of_the_keep_alive() {
+fn connection_survives_six_second_suspend() {
     for who in [0, 1] {
         for phase in 0..9 {
             let pair = Pair::new();
