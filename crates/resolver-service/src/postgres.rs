@@ -90,7 +90,7 @@ impl PostgresStore {
     /// skips the name check.
     ///
     /// # Errors
-    /// [`StoreError::Io`] and [`StoreError::Corrupted`] name the file.
+    /// [`StoreError::Io`] and [`StoreError::Authority`] name the file.
     pub fn authority(mut self, file: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = file.as_ref().to_owned();
         let pem = std::fs::read(&path)
