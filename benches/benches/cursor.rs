@@ -20,7 +20,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 const MESH: &str = "bench";
 const CHANNEL: &str = "c";
 
-/// Each time is the median of so many readers.
+/// Number of readers measured for each median time.
 const RUNS: usize = 21;
 
 /// Streams per commit while a store is filled.
@@ -62,7 +62,7 @@ async fn measure(streams: u64) -> Result<Figures> {
     let archive = join("none")?.store(folder.path()).await?;
     let (cursor, largest_bytes, rate) = read_all(&archive, streams).await?;
 
-    // What a resumed reader waits for.
+    // The message that a resumed reader waits for.
     let channel = archive.channel(CHANNEL);
     channel.publish(streams.to_string()).await?.stored(1).await?;
     let (mut resume, mut last_ten) = (Vec::new(), Vec::new());
@@ -75,7 +75,7 @@ async fn measure(streams: u64) -> Result<Figures> {
     Ok(Figures { cursor_bytes: cursor.to_string().len(), largest_bytes, rate, resume, last_ten })
 }
 
-/// One stream a millisecond, up to now.
+/// Fills a store with one stream per millisecond, ending at the current time.
 fn fill(folder: &Path, streams: u64) -> Result {
     let mesh = mesh_id(&MeshName::new(MESH)?, CredentialKind::Open);
     let store = Store::open(folder, mesh, Rules::default().keep_all(Limits::default()))?;
@@ -121,7 +121,7 @@ async fn read_all(archive: &Mesh, streams: u64) -> Result<(Cursor, usize, f64)> 
     Ok((cursor, largest, rate))
 }
 
-/// From the subscription of a reader that has joined, to the last of some messages.
+/// Measures the time from a joined reader's subscription until it has received the messages in `numbers`.
 async fn time(archive: &Mesh, history: History, numbers: std::ops::Range<u64>) -> Result<Duration> {
     let (reader, began) = (reader(archive).await?, Instant::now());
     let mut subscription = reader.channel(CHANNEL).subscribe().history(history).await?;

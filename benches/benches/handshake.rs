@@ -1,7 +1,7 @@
-//! What the key exchange that withstands quantum computers costs a TLS handshake, beside X25519 alone.
+//! Cost of a TLS handshake with the post-quantum key exchange, compared with X25519 alone.
 //!
-//! Both ends in one thread, without a network, with the certificates of any server: what differs is the
-//! key exchange.
+//! Both ends run in one thread, without a network and with ordinary server certificates. Only the key
+//! exchange differs.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -37,7 +37,7 @@ fn ends(group: NamedGroup) -> Ends {
     (client.into(), server.into())
 }
 
-/// Returns the bytes that crossed.
+/// Runs one handshake and returns the number of bytes exchanged.
 fn shake((client, server): &Ends) -> usize {
     let mut client = ClientConnection::new(client.clone(), "node.invalid".try_into().unwrap()).unwrap();
     let mut server = ServerConnection::new(server.clone()).unwrap();

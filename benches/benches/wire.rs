@@ -1,4 +1,4 @@
-//! Encoding and decoding floods, beside a bare length prefix.
+//! Benchmarks encoding and decoding of flood frames against a bare length prefix.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use peerchannel_wire::{
 
 const SIZES: [usize; 3] = [64, 1024, 65_536];
 
-/// Messages per batch: what gathers while a lane is busy, within 64 KiB.
+/// Returns the number of messages per batch, as they accumulate while a lane is busy, up to 64 KiB.
 fn per_batch(size: usize) -> usize {
     (limits::BATCH_BYTES_MAX / size).clamp(1, 64)
 }

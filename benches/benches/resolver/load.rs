@@ -1,4 +1,4 @@
-//! The clients of a directory: each asks one thing at a time, as real ones do.
+//! Load generator for a directory. Like a real client, each client has one request in flight.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,33 +12,33 @@ use tokio::task::JoinSet;
 
 use crate::Result;
 
-/// Connections at a time.
+/// Number of concurrent connections.
 pub(crate) const CLIENTS: usize = 256;
 
-/// UDP ports that they share, each with an identity of its own.
+/// Number of UDP ports that the clients share, each with its own identity.
 const PORTS: usize = 4;
 
-/// One answer of so many is read: what is measured is the directory.
+/// Only one reply in this many is decoded, so that the directory is the bottleneck.
 const READ_OF: usize = 16;
 
-/// Nodes that a node asks for.
+/// Number of nodes that a resolve request asks for.
 const NODES: u32 = 16;
 
-/// What the client of a number asks for the n-th time.
+/// Builds a request from the client's index and the request's index.
 type Question = Arc<dyn Fn(usize, usize) -> ResolverRequest + Send + Sync>;
 
 /// Connected clients.
 pub(crate) struct Clients {
     streams: Vec<ControlStream>,
-    // They keep the ports.
+    // Keeps the ports open.
     _endpoints: Vec<Endpoint>,
 }
 
-/// How long each answer took.
+/// The latency of each reply, sorted.
 pub(crate) struct Delays(Vec<Duration>);
 
 impl Delays {
-    /// What this share of them does not exceed, in ms.
+    /// Returns the latency at quantile `share`, in ms.
     pub(crate) fn quantile_ms(&self, share: f64) -> f64 {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
         let at = (self.0.len() as f64 * share) as usize;
@@ -46,7 +46,7 @@ impl Delays {
     }
 }
 
-/// "Who is in this mesh?", of one after the other.
+/// Generates resolve requests that cycle through `meshes`.
 pub(crate) fn resolve(meshes: &[MeshKey]) -> Question {
     let meshes: Arc<[MeshKey]> = meshes.into();
     Arc::new(move |client, count| ResolverRequest::Resolve {
@@ -55,7 +55,7 @@ pub(crate) fn resolve(meshes: &[MeshKey]) -> Question {
     })
 }
 
-/// "I am here", in one mesh after the other.
+/// Generates register requests that cycle through `meshes`.
 pub(crate) fn register(meshes: &[MeshKey]) -> Question {
     let meshes: Arc<[MeshKey]> = meshes.into();
     Arc::new(move |client, count| ResolverRequest::Register {
@@ -64,14 +64,14 @@ pub(crate) fn register(meshes: &[MeshKey]) -> Question {
     })
 }
 
-/// Spreads the clients, and the questions of each, over the meshes. Nobody comes twice to a mesh
-/// before it was in all of them: the step has no divisor in common with powers of ten.
+/// Spreads the clients and their requests over the meshes. A client visits every mesh before it repeats one,
+/// because the step is coprime to powers of ten.
 const fn place(client: usize, count: usize, meshes: usize) -> usize {
     (client / PORTS * 157 + count * 7919) % meshes
 }
 
 impl Clients {
-    /// Connects all of them, one after the other, to `NODEKEY@ADDR`.
+    /// Connects all clients sequentially to `NODEKEY@ADDR`.
     pub(crate) async fn connect(place: &str) -> Result<Self> {
         let (key, address) = place.split_once('@').ok_or("the directory did not start")?;
         let (key, address): (NodeId, SocketAddr) = (key.parse()?, address.parse()?);
@@ -95,8 +95,8 @@ impl Clients {
         Ok(Self { streams, _endpoints: endpoints })
     }
 
-    /// Everybody asks again as soon as it was answered. Returns the answers per second, and how
-    /// many there were.
+    /// Runs a closed loop: each client sends its next request as soon as it has a reply. Returns the replies
+    /// per second and their total.
     pub(crate) async fn flat_out(&mut self, time: Duration, question: Question) -> Result<(f64, f64)> {
         let started = Instant::now();
         #[expect(clippy::cast_precision_loss)]
@@ -104,7 +104,7 @@ impl Clients {
         Ok((answers / started.elapsed().as_secs_f64(), answers))
     }
 
-    /// All of them ask so often in a second, whatever the answers take.
+    /// Sends `rate` requests per second across all clients, regardless of reply latency.
     pub(crate) async fn paced(&mut self, time: Duration, rate: f64, question: Question) -> Result<Delays> {
         #[expect(clippy::cast_precision_loss)]
         let pause = Duration::from_secs_f64(self.streams.len() as f64 / rate);
@@ -116,7 +116,7 @@ impl Clients {
         let count = u32::try_from(self.streams.len())?;
         for (client, stream) in self.streams.drain(..).enumerate() {
             let question = question.clone();
-            // Spread over the pause.
+            // Stagger the clients over one interval.
             let first = started + pause.unwrap_or_default() * u32::try_from(client)? / count;
             asking.spawn(client_asks(client, stream, question, first, pause, started + time));
         }
@@ -145,7 +145,7 @@ async fn client_asks(
         if now.max(due) >= until {
             return Ok((stream, delays));
         }
-        // Whoever is kept waiting by the answer before has waited since it was due.
+        // If the previous reply delayed this request, its latency counts from when it was due.
         let asked = match pause {
             Some(_) if due < now => due,
             Some(_) => {

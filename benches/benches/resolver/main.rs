@@ -1,8 +1,7 @@
-//! The directory service: how much it answers in a second, how late, and what a million
-//! registrations cost.
+//! Benchmarks the directory service: throughput, latency, and the cost of a million registrations.
 //!
-//! `cargo xtask bench resolver` builds and runs it. The directory is a process of its own with a
-//! store on the disk; this one is all of its clients, on the same machine.
+//! `cargo xtask bench resolver` builds and runs it. The directory is a separate process with an on-disk
+//! store. This process runs all clients, on the same machine.
 #![allow(missing_docs)]
 
 mod load;
@@ -38,10 +37,10 @@ usage: resolver [--quick] [--goes N] [--json FILE]
 /// Registrations in each mesh.
 const PER_MESH: usize = 100;
 
-/// Registrations that are written to the store at a time before the directory begins.
+/// Registrations per commit while the store is filled, before the directory starts.
 const FILL: usize = 10_000;
 
-/// How much is measured.
+/// The size, number and duration of the measurements.
 #[derive(Debug, Clone, Copy)]
 struct Pace {
     meshes: usize,
@@ -71,7 +70,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// Measures as often as asked. Fails where something is not as wanted.
+/// Runs the requested measurements. Fails if a target is missed.
 async fn measure(words: &[&str]) -> Result<ExitCode> {
     let (mut pace, mut goes, mut json) = (FULL, None, None);
     let mut words = words.iter();
@@ -81,7 +80,7 @@ async fn measure(words: &[&str]) -> Result<ExitCode> {
             "--quick" => pace = QUICK,
             "--goes" => goes = Some(value()?.parse()?),
             "--json" => json = Some((*value()?).to_owned()),
-            // What cargo says to every bench.
+            // Cargo passes this flag to every benchmark.
             "--bench" => {}
             "--help" | "-h" => {
                 print!("{USAGE}");
@@ -131,7 +130,7 @@ async fn go_once(store: &Path, meshes: &[MeshKey], stretch: Duration) -> Result<
     Ok(figures)
 }
 
-/// Processor time of a process so far, in seconds; `None` where the system does not tell.
+/// Returns the CPU time of a process in seconds, or `None` if the OS does not report it.
 fn cpu(process: u32) -> Option<f64> {
     // Fields after the parenthesis of the name: utime and stime are the 12th and 13th, in ticks
     // of 10 ms.
@@ -140,11 +139,11 @@ fn cpu(process: u32) -> Option<f64> {
     Some((fields.get(11)?.parse::<f64>().ok()? + fields.get(12)?.parse::<f64>().ok()?) / 100.0)
 }
 
-/// Writes the store of a directory with so many meshes, and returns their keys.
+/// Writes a directory store with `meshes` meshes and returns their keys.
 fn fill(path: &Path, meshes: usize) -> Result<Vec<MeshKey>> {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut keys: Vec<MeshKey> = (0..meshes).map(|_| MeshKey::from_bytes(rng.random())).collect();
-    // The store keeps them in this order, too, and is written faster.
+    // Inserting in the store's key order is faster.
     keys.sort_unstable();
     let mut store = DurableStore::open(path)?;
     let mut registration = |mesh: MeshKey| {
@@ -167,7 +166,7 @@ fn fill(path: &Path, meshes: usize) -> Result<Vec<MeshKey>> {
     Ok(keys)
 }
 
-/// A directory in a process of its own, which ends with this.
+/// A directory in a child process, which exits when this is dropped.
 struct Directory {
     child: Child,
     /// `NODEKEY@ADDR`.
@@ -187,7 +186,7 @@ impl Directory {
         Ok(Self { child, place: place.trim().to_owned() })
     }
 
-    /// The most memory it ever had, in bytes; `None` where the system does not tell.
+    /// Returns the peak resident memory in bytes, or `None` if the OS does not report it.
     fn peak_memory(&self) -> Option<f64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).ok()?;
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -206,7 +205,7 @@ impl Drop for Directory {
 async fn serve(store: &Path) -> Result<()> {
     let mut config = ServerConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();
-    // A few identities stand for all the clients of a directory.
+    // A few identities simulate all clients of a directory, so lift the per-client limits.
     config.client_connections_max = load::CLIENTS;
     (config.requests_per_second, config.requests_burst) = (u32::MAX, u32::MAX);
     config.registry.client_registrations_max = usize::MAX;

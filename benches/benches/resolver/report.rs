@@ -1,11 +1,11 @@
-//! What is measured and wanted, as a table and as the JSON that `cargo xtask bench` records.
+//! Metrics and their targets, as a table and as the JSON that `cargo xtask bench` records.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
-/// One thing that is measured.
+/// A measured quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Metric {
     ResolvesPerSecond,
@@ -18,7 +18,7 @@ pub(crate) enum Metric {
     StartSeconds,
 }
 
-/// What one go found.
+/// The results of one run.
 pub(crate) type Figures = BTreeMap<Metric, f64>;
 
 #[derive(Debug, Clone, Copy)]
@@ -92,7 +92,7 @@ impl Wanted {
     }
 }
 
-/// All goes of a run.
+/// The results of all runs.
 pub(crate) struct Report {
     title: String,
     goes: Vec<Figures>,
@@ -111,7 +111,7 @@ impl Report {
         self.goes.push(figures);
     }
 
-    /// The median of all goes; of an even count the lower one.
+    /// Returns the median over all runs (the lower one for an even count).
     fn median(&self, metric: Metric) -> Option<f64> {
         let mut values: Vec<f64> = self.goes.iter().filter_map(|go| go.get(&metric).copied()).collect();
         values.sort_by(f64::total_cmp);
@@ -138,7 +138,8 @@ impl Report {
         text
     }
 
-    /// In the form of `benches/rivals`, of which `cargo xtask bench --record` makes the tables.
+    /// Returns the report in the JSON format of `benches/rivals`, from which `cargo xtask bench --record`
+    /// builds its tables.
     pub(crate) fn json(&self) -> Value {
         let medians = self.medians().map(|(metric, median)| {
             json!({
@@ -164,7 +165,7 @@ impl Report {
     }
 }
 
-/// A number as people read it.
+/// Formats a number for display.
 fn shown(value: f64) -> String {
     match value {
         v if v >= 9_995.0 => format!("{:.1} k", v / 1e3),

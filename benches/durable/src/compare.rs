@@ -1,4 +1,4 @@
-//! Bulk publish and replay, with both systems in turns.
+//! Bulk publish and replay, alternating between the two systems.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::process::figures;
 use crate::table::Table;
 use crate::{MEMORY_MAX_MIB, Result, median, nats, ours};
 
-/// How much longer ten times the messages may take to replay.
+/// Maximum factor by which replay time may grow for ten times the messages.
 const SCALING_MAX: f64 = 12.0;
 
 /// Seconds, and the peak memory of the client and of the server.

@@ -1,4 +1,4 @@
-//! The message store beside fjall, under the store's load: synced appends, then a scan.
+//! Compares the message store with fjall under the store's workload: synced appends, then a scan.
 //!
 //! fjall gets the bare batches, without the indexes and limits that the store also maintains.
 
@@ -133,7 +133,8 @@ pub(crate) fn measure(engine: &str, shape: &str, folder: &Path) -> Result {
     Ok(())
 }
 
-/// Bytes of a folder's blocks: both engines have sparse files.
+/// Returns the bytes allocated on disk for a folder. File lengths would mislead: both engines use sparse
+/// files.
 fn allocated(path: &Path) -> Result<u64> {
     if path.is_dir() {
         return path.read_dir()?.map(|entry| allocated(&entry?.path())).sum();

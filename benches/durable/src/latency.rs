@@ -1,4 +1,5 @@
-//! One publisher that awaits each receipt, beside the two things that it has to wait for: a sync and a round trip.
+//! Latency of a publisher that awaits each receipt, compared with its two components: a sync and a round
+//! trip.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -10,7 +11,7 @@ use crate::{Result, median, ours, payload};
 
 const MESSAGES: u64 = 3000;
 
-/// The least share of the bare loop's rate.
+/// Minimum publish rate, as a fraction of the bare loop's rate.
 const SHARE_MIN: f64 = 0.5;
 
 pub(crate) fn run(table: &mut Table, target: &Path, runs: usize) -> Result {
@@ -33,7 +34,7 @@ pub(crate) fn run(table: &mut Table, target: &Path, runs: usize) -> Result {
     Ok(())
 }
 
-/// Returns seconds.
+/// Appends to a file with a sync after each message, and returns the elapsed seconds.
 fn bare_loop(target: &Path) -> Result<f64> {
     let (mut file, began) = (tempfile::NamedTempFile::new_in(target)?, Instant::now());
     for number in 0..MESSAGES {

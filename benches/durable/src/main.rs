@@ -1,6 +1,6 @@
-//! Durable publish and replay beside NATS JetStream, and the message store beside fjall.
+//! Compares durable publish and replay with NATS JetStream, and the message store with fjall.
 //!
-//! Every server and client is a process of its own, on loopback: this program starts itself with `role`.
+//! Every server and client is a separate process on loopback: this program re-executes itself with `role`.
 //! docs/performance.md has the method and the figures. It runs on Linux, which reports peak memory.
 
 mod compare;
@@ -19,10 +19,10 @@ type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result:
 /// Bytes of each message.
 const PAYLOAD: usize = 256;
 
-/// Messages that a publisher may have without a receipt.
+/// Maximum number of published messages that await a receipt.
 const WINDOW: u64 = 16_384;
 
-/// The most memory of a process during the long replay, or a start.
+/// Memory limit for a process during the long replay or at startup.
 const MEMORY_MAX_MIB: f64 = 200.0;
 
 const USAGE: &str = "usage: cargo xtask bench durable [engines] [--quick]";
@@ -50,7 +50,7 @@ fn run(target: &Path, count: u64, runs: usize) -> Result {
     table.finish()
 }
 
-/// A client prints the seconds that it took, and its peak memory.
+/// Runs one role. A client prints its elapsed seconds and its peak memory.
 #[tokio::main(worker_threads = 2)]
 async fn play(role: &str, place: &str, count: u64) -> Result {
     let elapsed = match role {
@@ -67,7 +67,7 @@ async fn play(role: &str, place: &str, count: u64) -> Result {
     Ok(())
 }
 
-/// A message that begins with its number.
+/// Returns a payload that begins with `number`.
 fn payload(number: u64) -> bytes::Bytes {
     let mut payload = vec![0x5a; PAYLOAD];
     payload[..8].copy_from_slice(&number.to_le_bytes());

@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use crate::process::Server;
 use crate::{Result, WINDOW, check, payload};
 
-/// Debian installs the server outside the `PATH` of ordinary users.
+/// Returns the server command. Debian installs the server outside the `PATH` of ordinary users.
 fn program() -> Command {
     let debian = Path::new("/usr/sbin/nats-server");
     Command::new(if debian.exists() { debian } else { Path::new("nats-server") })

@@ -12,7 +12,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a server that names its address, at the end of the first line that contains `marker`.
+    /// Starts a server and reads its address from the end of the first output line that contains `marker`.
     pub(crate) fn start(command: &mut Command, marker: &str) -> Result<Self> {
         let (reader, writer) = std::io::pipe()?;
         let child = command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn();
@@ -40,7 +40,7 @@ impl Drop for Server {
     }
 }
 
-/// This program in a role.
+/// Returns a command that runs this program in the given role.
 pub(crate) fn role(arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("role").args(arguments);
@@ -58,7 +58,7 @@ pub(crate) fn figures<const N: usize>(arguments: &[&str]) -> Result<[f64; N]> {
     Ok(figures.ok_or_else(|| format!("{arguments:?} failed"))?)
 }
 
-/// The most resident memory that a process has had.
+/// Returns the peak resident memory of a process, in MiB.
 pub(crate) fn peak_mib(process: u32) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));

@@ -1,4 +1,4 @@
-//! The time and memory that an archive takes to start after a kill, with a store and with one ten times as large.
+//! Startup time and memory of an archive after a kill, for two stores whose sizes differ by a factor of ten.
 
 use std::path::Path;
 use std::time::Instant;
@@ -9,7 +9,8 @@ use crate::{MEMORY_MAX_MIB, PAYLOAD, Result, median, ours};
 
 const SCALING_MAX: f64 = 2.0;
 
-/// A start replays the log since the last checkpoint, so each sample is killed at another distance from one.
+/// Number of restarts measured. Startup replays the log since the last checkpoint, so each sample is killed
+/// at a different distance from a checkpoint.
 const SAMPLES: usize = 9;
 const MESSAGES_BETWEEN_SAMPLES: u64 = 22_000;
 

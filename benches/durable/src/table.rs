@@ -17,7 +17,7 @@ impl Table {
         self.has_miss |= !is_met;
     }
 
-    /// A figure without a target.
+    /// Prints a figure that has no target.
     pub(crate) fn figure(&mut self, name: &str, value: f64) {
         self.row([name, "", &format!("{value:.0}"), ""], true);
     }

@@ -1,4 +1,4 @@
-//! What a system must do to take part: start nodes on loopback, publish, deliver, and die.
+//! The interface of a benchmarked system: start nodes on loopback, publish, deliver, and crash.
 
 #[cfg(feature = "gossipsub")]
 pub(crate) mod gossipsub;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::tally::Ear;
 
-/// Anything that can go wrong while measuring; the row then shows its text.
+/// Any error during a measurement. The row shows its message.
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
@@ -31,33 +31,33 @@ pub(crate) trait Contender: Send + Sync + 'static {
     /// trees from traffic needs longer than one with fixed routes.
     const WARM_UP: Duration = Duration::from_secs(3);
 
-    /// Starts a node for each ear, all at once, and returns them in that order. They need not be
-    /// linked yet. Addresses are given by hand; where the system finds others by itself, each
-    /// node is told [`contacts`] only.
+    /// Starts one node per `Ear`, concurrently, and returns the nodes in the same order. They need not be
+    /// linked yet. Addresses are configured statically. If the system discovers peers itself, each node is
+    /// given only its [`contacts`].
     fn start(&self, ears: Vec<Ear>) -> impl Future<Output = Result<Vec<Self::Node>>> + Send;
 }
 
-/// One running node. Dropping it ends it without a goodbye, as a crash of its program would.
+/// One running node. Dropping it stops the node without a graceful leave, like a crash.
 pub(crate) trait Node: Send + Sync + 'static {
     /// Returns when the system has accepted the message.
     ///
     /// # Errors
-    /// The system's own: it did not accept the message.
+    /// Returns the system's own error if it rejects the message.
     fn publish(&self, body: Bytes) -> impl Future<Output = Result<()>> + Send;
 
-    /// How many neighbors it has, where that is not settled once it has started.
+    /// Returns the number of neighbors, for systems in which it can change after startup.
     fn neighbors(&self) -> impl Future<Output = Option<usize>> + Send {
         std::future::ready(None)
     }
 
-    /// How many batches it has sent, if the system reports that.
+    /// Returns the number of batches sent, if the system reports it.
     fn batches(&self) -> impl Future<Output = Option<u64>> + Send {
         std::future::ready(None)
     }
 }
 
-/// The nodes whose addresses a node is given: four others, so that all are connected and no node
-/// is special. `count` nodes in all.
+/// Returns the bootstrap peers of `node` among `count` nodes: four others, chosen so that the graph is
+/// connected and symmetric.
 pub(crate) fn contacts(node: usize, count: usize) -> Vec<usize> {
     let mut others: Vec<usize> = [1, 7, 17, 31].iter().map(|step| (node + step) % count).collect();
     others.sort_unstable();

@@ -1,17 +1,17 @@
-//! What is measured, in which unit, and how it is shown.
+//! The metrics, their units and their formatting.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// One thing that is measured.
+/// A measured quantity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Metric {
-    /// Deliveries to all nodes in a second.
+    /// Deliveries per second, summed over all nodes.
     DeliveriesPerSecond,
-    /// CPU seconds of a million deliveries.
+    /// CPU seconds per million deliveries.
     CpuPerMillion,
     /// Messages that share one signature, on average.
     MessagesPerBatch,
@@ -19,40 +19,40 @@ pub(crate) enum Metric {
     WirePerPayload,
     /// Bytes on the wire for each delivery.
     WirePerDelivery,
-    /// Messages delivered, as a share of those published times listeners.
+    /// Deliveries as a fraction of published messages times listeners.
     DeliveredShare,
-    /// Whether a message still reaches all after that: 1 or 0.
+    /// Whether a message still reaches all nodes after the overload: 1 or 0.
     WorksAfterwards,
-    /// From publishing to delivery, the median of all deliveries, in ms.
+    /// Median publish-to-delivery latency over all deliveries, in ms.
     DelayP50Ms,
-    /// The same, of the slowest hundredth.
+    /// 99th percentile of the publish-to-delivery latency, in ms.
     DelayP99Ms,
-    /// From publishing to the last member's delivery, the median of all messages, in ms.
+    /// Median latency from publishing until the last member has the message, in ms.
     LastP50Ms,
-    /// The same, of the slowest hundredth.
+    /// 99th percentile of the latency until the last member has the message, in ms.
     LastP99Ms,
-    /// From starting the nodes until a message has reached all, in ms.
+    /// Time from starting the nodes until a message has reached all of them, in ms.
     JoinMs,
     /// Resident memory of a node, in KiB.
     MemoryKib,
-    /// Bytes on the wire for each node and second while nobody publishes.
+    /// Wire bytes per node and second in an idle mesh.
     IdleBytesPerSecond,
-    /// Deliveries that never came.
+    /// Number of missing deliveries.
     Lost,
     /// The slowest delivery, in ms.
     SlowestMs,
-    /// `DelayP99Ms` of the others while one member reads slowly, over the same while it does not.
+    /// Ratio of the other members' `DelayP99Ms` with and without a slow reader.
     BesideSlow,
-    /// Messages that a slow member neither got nor was told to have missed.
+    /// Messages that a slow member neither received nor saw reported as lost.
     LostSilently,
-    /// Payload that waited for a slow member's application, in KiB.
+    /// Payload queued for a slow member's application, in KiB.
     WaitedKib,
-    /// Resident memory of all nodes by their links' ends, in KiB, while nobody publishes.
+    /// Resident memory of all nodes divided by the number of link ends, in an idle mesh, in KiB.
     NeighborKib,
 }
 
 impl Metric {
-    /// What stands at the beginning of its line.
+    /// Returns the metric's label in the table.
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::DeliveriesPerSecond => "deliveries/s",
@@ -90,10 +90,10 @@ impl Metric {
     }
 }
 
-/// What one run of one row found.
+/// The results of one run of one row.
 pub(crate) type Figures = BTreeMap<Metric, f64>;
 
-/// A number as people read it, in at most six characters.
+/// Formats a number for display, in at most six characters.
 pub(crate) fn shown(value: f64) -> String {
     match value {
         v if v >= 999_500.0 => format!("{:.2} M", v / 1e6),
@@ -105,13 +105,13 @@ pub(crate) fn shown(value: f64) -> String {
     }
 }
 
-/// The middle of some numbers; of an even count the lower one. `None` of none.
+/// Returns the median (the lower one for an even count), or `None` if `values` is empty.
 pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / 2).copied()
 }
 
-/// The delay that this share of some delays does not exceed, in ms. `None` of none.
+/// Returns the delay at quantile `share` in ms, or `None` if `delays` is empty.
 pub(crate) fn quantile_ms(mut delays: Vec<Duration>, share: f64) -> Option<f64> {
     delays.sort_unstable();
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]

@@ -1,8 +1,8 @@
-//! This library beside raw QUIC, iroh-gossip, gossipsub and zenoh, on the same workloads.
+//! Compares this library with raw QUIC, iroh-gossip, gossipsub and zenoh on the same workloads.
 //!
 //! `cargo xtask bench` builds and runs it; docs/performance.md has the method. Every system is a
-//! [`contender::Contender`]; every workload works on nodes of any of them and counts their deliveries in
-//! one [`tally::Tally`]. Each run is a process of its own.
+//! [`contender::Contender`]. Every workload is generic over the system and counts deliveries in one
+//! [`tally::Tally`]. Each run is a separate process.
 
 mod contender;
 mod figures;
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let outcome = match words.as_slice() {
         ["run", row, system, rest @ ..] => run(row, system, rest),
-        // Beside what `cargo xtask bench` adds.
+        // Match anywhere, because `cargo xtask bench` adds its own arguments.
         words if words.contains(&"--list") => {
             for row in ROWS {
                 println!("{} {:<14}{}", if row.is_default { '*' } else { ' ' }, row.name, row.title());
@@ -98,7 +98,7 @@ fn parse(args: &[String]) -> Result<Options> {
     Ok(options)
 }
 
-/// One run, in the process that was started for it.
+/// Executes one run in the current process, which was spawned for it.
 fn run(row: &str, system: &str, options: &[&str]) -> Result<ExitCode> {
     let row = ROWS.iter().find(|known| known.name == row).ok_or("an unknown row")?;
     let system = System::ALL.into_iter().find(|known| known.name() == system).ok_or("an unknown system")?;
@@ -109,13 +109,13 @@ fn run(row: &str, system: &str, options: &[&str]) -> Result<ExitCode> {
         _ => return Err(USAGE.into()),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    // Spawned, so that nothing runs beside the two workers.
+    // Spawn the job, so that it runs on the two workers and not on a third thread.
     let outcome = match runtime.block_on(runtime.spawn(system.run(job)))? {
         Ok(figures) => Outcome::Figures(figures),
         Err(error) => Outcome::Failed(error.to_string()),
     };
     println!("{}", serde_json::to_string(&outcome)?);
-    // Not every system ends soon when it is dropped.
+    // Some systems are slow to shut down when dropped.
     std::process::exit(0)
 }
 

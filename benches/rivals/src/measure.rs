@@ -1,26 +1,26 @@
-//! What a process uses: CPU, bytes on its loopback interface, memory.
+//! Resource usage of this process: CPU, loopback traffic and memory.
 //!
-//! Only one system runs in a process, so that the process's numbers are that system's, with the
-//! share of the harness, which is the same for all.
+//! Only one system runs per process, so the figures are that system's plus the harness overhead, which is the
+//! same for all systems.
 
 use std::fs;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Where a stretch of measuring began.
+/// The counters at the start of a measurement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Meter {
     cpu: Duration,
     wire: Option<u64>,
 }
 
-/// What was used in a stretch.
+/// The resources used during a measurement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Used {
-    /// CPU time of all threads, the system's share included.
+    /// User and system CPU time of all threads.
     pub(crate) cpu: Duration,
-    /// Bytes the loopback interface carried; `None` where the system does not tell.
+    /// Bytes sent over the loopback interface, or `None` if the OS does not report them.
     pub(crate) wire: Option<u64>,
 }
 
@@ -40,8 +40,8 @@ fn cpu() -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// What the loopback interface of this process's network namespace sent: datagrams with 42 bytes
-/// of headers each, or for many segments that one system call sent.
+/// Returns the bytes sent over loopback in this process's network namespace. They include 42 bytes of headers
+/// per datagram, or per batch of segments sent in one system call.
 fn loopback_bytes() -> Option<u64> {
     let table = fs::read_to_string("/proc/self/net/dev").ok()?;
     sent_bytes(&table)
@@ -52,7 +52,7 @@ fn sent_bytes(table: &str) -> Option<u64> {
     numbers.split_whitespace().nth(8)?.parse().ok()
 }
 
-/// Memory of this process that is in RAM, in KiB; `None` where the system does not tell.
+/// Returns the resident memory of this process in KiB, or `None` if the OS does not report it.
 pub(crate) fn resident_kib() -> Option<f64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.split_whitespace().next()?.parse().ok()

@@ -87,7 +87,7 @@ impl Report {
         json!({ "rows": rows.collect::<Vec<_>>() })
     }
 
-    /// Runs of this library that failed or broke a guarantee. A median does not hide them.
+    /// Returns the runs of this library that failed or broke a guarantee, which a median could hide.
     pub(crate) fn faults(&self) -> Vec<String> {
         let ours = self.runs.iter().filter(|((_, system), _)| system.is_ours());
         let faults = ours.flat_map(|((row, system), runs)| {
@@ -106,7 +106,7 @@ impl Report {
         faults.collect()
     }
 
-    /// How many targets were missed.
+    /// Returns the number of missed targets.
     pub(crate) fn missed(&self) -> usize {
         let verdicts = self.runs.keys().flat_map(|&(row, system)| {
             ROWS[row].targets.iter().filter_map(move |target| self.verdict(row, system, target.metric))
@@ -119,7 +119,8 @@ impl Report {
         median(runs.iter().filter_map(|run| run.figures()?.get(&metric).copied()).collect())
     }
 
-    /// `None` if there is no target, or its reference was not measured.
+    /// Compares a median with its target. Returns `None` if there is no target, or its reference was not
+    /// measured.
     fn verdict(&self, row: usize, system: System, metric: Metric) -> Option<Verdict> {
         let bound = ROWS[row].targets.iter().find(|target| target.metric == metric)?.bound_for(system)?;
         let reference = match bound.reference() {

@@ -35,7 +35,8 @@ const fn both(metric: Metric, bound: Bound) -> Target {
     target(metric, bound, bound)
 }
 
-/// Signed: as many deliveries as zenoh. Unsigned: this share of raw QUIC's.
+/// Returns a throughput target: at least zenoh's rate when signed, and `share` of raw QUIC's rate when
+/// unsigned.
 const fn throughput(share: f64) -> Target {
     target(DeliveriesPerSecond, AtLeast(1.0, ZENOH), AtLeast(share, RAW))
 }
@@ -106,18 +107,19 @@ pub(crate) enum Pace {
 }
 
 impl Pace {
-    /// When a run is given up and reported as failed.
+    /// Returns the timeout after which a run is reported as failed.
     pub(crate) const fn limit(self) -> Duration {
         match self {
             Self::Full => Duration::from_secs(120),
-            // Fifty nodes of zenoh take half of it to join.
+            // Fifty zenoh nodes need half of this time to join.
             Self::Quick => Duration::from_secs(20),
         }
     }
 }
 
 impl Row {
-    /// Whether a person means this row: by its name, or by a beginning that is no other's name.
+    /// Returns whether `name` selects this row: as its exact name, or as a prefix that is not another row's
+    /// name.
     pub(crate) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.name.starts_with(name) && ROWS.iter().all(|row| row.name != name)
     }
@@ -141,7 +143,7 @@ impl Row {
         }
     }
 
-    /// What a person reads about it.
+    /// Returns a human-readable description of the row.
     pub(crate) fn title(&self) -> String {
         let (nodes, size) = (self.nodes, self.size);
         match self.workload {

@@ -1,7 +1,7 @@
-//! Runs each run in a process of its own: memory, CPU and a hang are then that run's alone.
+//! Executes each run in a separate process, which isolates its memory, CPU time and hangs.
 //!
-//! On Linux it also gets a network of its own, which has nothing but a loopback interface: its
-//! counter sees only this run, and nothing can leave the machine.
+//! On Linux the process also gets a network namespace with only a loopback interface, so that the byte
+//! counter covers only this run and no traffic can leave the machine.
 
 use std::io::Read as _;
 use std::path::PathBuf;
@@ -15,15 +15,15 @@ use crate::figures::Figures;
 use crate::rows::{Pace, Row};
 use crate::systems::System;
 
-/// How often a running run is looked at.
+/// Polling interval for a child process's exit.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// What a run left.
+/// The result of a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
     Figures(Figures),
-    /// Why there are none.
+    /// The run failed for this reason.
     Failed(String),
 }
 
@@ -41,12 +41,12 @@ impl Outcome {
 #[derive(Debug)]
 pub(crate) struct Spawner {
     program: PathBuf,
-    /// Whether they get a network of their own.
+    /// Whether each process gets its own network namespace.
     pub(crate) isolated: bool,
 }
 
-/// What a shell does in the new network before it becomes the run. The address and the route lead
-/// nowhere: zenoh waits ten seconds where there are none.
+/// Shell script that sets up the new namespace and then executes the run. The address and route are dummies:
+/// zenoh waits ten seconds without them.
 const ENTER: &str = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && \
                      ip route add default dev lo && exec \"$0\" \"$@\"";
 const UNSHARE: [&str; 3] = ["--user", "--map-root-user", "--net"];
@@ -100,7 +100,7 @@ fn wait(mut child: Child, limit: Duration) -> Outcome {
             Err(error) => return Outcome::Failed(error.to_string()),
         }
     };
-    // It says little: all of it fits into the pipe.
+    // The output is small enough to fit into the pipe's buffer.
     let mut said = String::new();
     let read = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut said));
     match (read, serde_json::from_str(said.trim())) {

@@ -6,7 +6,7 @@ use crate::contender::raw::{FAN_OUT, Raw};
 use crate::figures::Figures;
 use crate::workload::{Job, Workload, run};
 
-/// This library as it is by default, but open to all.
+/// This library's default settings, in an open mesh.
 const OURS: Ours = Ours { signed: true, password: false, complete: false };
 
 /// A system with its settings: a column of the table.
@@ -22,7 +22,7 @@ pub(crate) enum System {
 }
 
 impl System {
-    /// In the order of the table.
+    /// All systems, in table order.
     pub(crate) const ALL: [Self; 7] =
         [Self::Raw, Self::Ours, Self::Unsigned, Self::Password, Self::Iroh, Self::Gossipsub, Self::Zenoh];
 
@@ -43,7 +43,7 @@ impl System {
         matches!(self, Self::Ours | Self::Unsigned | Self::Password)
     }
 
-    /// Whether this program was built with it.
+    /// Returns whether the system is compiled into this program.
     pub(crate) const fn is_built(self) -> bool {
         match self {
             Self::Raw | Self::Ours | Self::Unsigned | Self::Password => true,
@@ -53,12 +53,12 @@ impl System {
         }
     }
 
-    /// Whether it can do this at all, and whether it would tell anything.
+    /// Returns whether the system supports the workload and would yield a meaningful result.
     pub(crate) const fn takes_part(self, workload: Workload, nodes: usize) -> bool {
         match (workload, self) {
-            // What others do to a member that reads slowly is not told by them.
+            // The other systems do not report what a slow reader loses.
             (Workload::Slow, _) => matches!(self, Self::Ours | Self::Unsigned),
-            // Others choose their neighbors themselves.
+            // The other systems choose their own neighbors.
             (Workload::Fan, _) => matches!(self, Self::Raw | Self::Ours | Self::Unsigned),
             (Workload::Neighbors, _) => matches!(self, Self::Raw | Self::Ours),
             (_, system) => system.can(workload, nodes),
@@ -67,13 +67,13 @@ impl System {
 
     const fn can(self, workload: Workload, nodes: usize) -> bool {
         match self {
-            // A static tree mends nothing.
+            // A static tree cannot repair itself.
             Self::Raw => !matches!(workload, Workload::Kill),
             Self::Ours | Self::Iroh | Self::Gossipsub => true,
-            // Nothing is signed while a node joins or idles but its record.
+            // While joining or idle, a node signs only its member record.
             Self::Unsigned => !matches!(workload, Workload::Join | Workload::Idle),
-            // A password costs something at the join only: each node stretches it, 0.2 s of a core.
-            // More nodes than cores measure nothing but that.
+            // A password only adds cost at the join, where key stretching takes each node 0.2 s of a core.
+            // With more nodes than cores, that would dominate the result.
             Self::Password => matches!(workload, Workload::Join) && nodes <= 10,
             // Each node links to every other: fifty take seconds to come up, a hundred have four times the links.
             Self::Zenoh => nodes <= 50,

@@ -1,8 +1,8 @@
-//! Counts and times deliveries, the same way for every system.
+//! Counts and times deliveries in the same way for every system.
 //!
-//! Every message begins with a stamp: the phase of the run it belongs to, who published it, its
-//! number and when. Each node has an [`Ear`] that the system's own way of delivering calls. What
-//! belongs to an earlier phase is not counted, nor is what a node hears of itself.
+//! Every message begins with a stamp: the phase of the run, the publisher, a sequence number and the send
+//! time. Each node has an [`Ear`], which the system's delivery path calls. Messages from an earlier phase and
+//! a node's own messages are not counted.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -15,13 +15,13 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Bytes of a stamp: no message is shorter.
+/// Size of a stamp in bytes, and thus the minimum message size.
 pub(crate) const STAMP: usize = 24;
 
-/// How often a wait looks whether anything still comes.
+/// Polling interval while waiting for deliveries.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Who heard what since the phase began.
+/// The deliveries to each node in the current phase.
 #[derive(Debug)]
 pub(crate) struct Tally {
     origin: Instant,
@@ -32,7 +32,7 @@ pub(crate) struct Tally {
     slots: Vec<Slot>,
 }
 
-/// What one node heard. Alone on its cache lines: nodes count on different cores.
+/// The counters of one node. Aligned to avoid false sharing, since nodes count on different cores.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Slot {
@@ -49,15 +49,15 @@ struct Slot {
 pub(crate) struct Arrival {
     /// The node that published it.
     pub(crate) publisher: u32,
-    /// Its number, from 1.
+    /// The message's sequence number, from 1.
     pub(crate) number: u64,
-    /// When it was handed to the system, since the tally began.
+    /// The publish time, relative to the creation of the tally.
     pub(crate) sent: Duration,
     /// When it was delivered.
     pub(crate) at: Duration,
 }
 
-/// Whether each delivery of a phase is noted with its time, or only counted.
+/// Whether the deliveries of a phase are timestamped or only counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Note {
     Count,
@@ -67,9 +67,9 @@ pub(crate) enum Note {
 /// How a wait ended.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heard {
-    /// Whether every listener heard as many as were waited for.
+    /// Whether every listener received the expected number of messages.
     pub(crate) complete: bool,
-    /// When the last of them did, or the last that anybody heard.
+    /// Time at which the last listener completed, or of the last delivery if the wait timed out.
     pub(crate) at: Instant,
 }
 
@@ -85,12 +85,12 @@ impl Tally {
         })
     }
 
-    /// One for each node.
+    /// Returns one `Ear` per node.
     pub(crate) fn ears(self: &Arc<Self>) -> Vec<Ear> {
         (0..self.slots.len()).map(|node| Ear { tally: self.clone(), node }).collect()
     }
 
-    /// Begins a phase in which these nodes are waited for.
+    /// Begins a phase whose listeners are the nodes for which `listens` is true.
     pub(crate) fn begin(&self, note: Note, listens: impl Fn(usize) -> bool) {
         self.phase.fetch_add(1, SeqCst);
         self.timed.store(note == Note::Times, SeqCst);
@@ -104,7 +104,7 @@ impl Tally {
         }
     }
 
-    /// Makes the messages of one publisher for the phase that has begun.
+    /// Returns a message generator for one publisher in the current phase.
     pub(crate) fn press(self: &Arc<Self>, publisher: usize, size: usize) -> Press {
         let phase = self.phase.load(SeqCst);
         let publisher = u32::try_from(publisher).unwrap_or(u32::MAX);
@@ -118,7 +118,7 @@ impl Tally {
         }
     }
 
-    /// Waits until every listener heard `least` messages, or nobody anything for `patience`.
+    /// Waits until every listener has received `least` messages, or no delivery has occurred for `patience`.
     pub(crate) async fn wait(&self, least: u64, patience: Duration) -> Heard {
         self.goal.store(least, SeqCst);
         let (mut heard, mut at) = (self.heard(), Instant::now());
@@ -138,13 +138,12 @@ impl Tally {
         }
     }
 
-    /// Deliveries to all listeners.
+    /// Returns the total number of deliveries to listeners.
     pub(crate) fn heard(&self) -> u64 {
         self.listeners().map(|slot| slot.heard.load(Relaxed)).sum()
     }
 
-    /// The sum of the numbers of all that was delivered: it tells a message delivered twice from
-    /// another one that was not.
+    /// Returns the sum of all delivered sequence numbers. It exposes a duplicate that masks a lost message.
     pub(crate) fn numbers(&self) -> u64 {
         self.listeners().map(|slot| slot.numbers.load(Relaxed)).sum()
     }
@@ -155,8 +154,7 @@ impl Tally {
         lists.flat_map(|list| list.clone()).collect()
     }
 
-    /// For each message of a timed phase that all listeners have: its delay to the last of them,
-    /// and when that was.
+    /// Returns the last delivery of each message that reached all listeners in a timed phase.
     pub(crate) fn last_of_each(&self) -> Vec<Arrival> {
         let listeners = self.listeners().count();
         let mut messages: BTreeMap<(u32, u64), (usize, Arrival)> = BTreeMap::new();
@@ -168,22 +166,22 @@ impl Tally {
         messages.into_values().filter(|(count, _)| *count >= listeners).map(|(_, last)| last).collect()
     }
 
-    /// Whether this node's application reads a kilobyte a second, or as fast as it can.
+    /// Throttles a node's application to one kilobyte per second, or lifts the throttle.
     pub(crate) fn slow_down(&self, node: usize, slow: bool) {
         self.slots[node].slow.store(slow, SeqCst);
     }
 
-    /// Messages that a node's application was given.
+    /// Returns the number of messages delivered to a node's application.
     pub(crate) fn heard_by(&self, node: usize) -> u64 {
         self.slots[node].heard.load(SeqCst)
     }
 
-    /// Messages that a node has, or was told that it missed.
+    /// Returns the number of messages that a node received or that were reported to it as lost.
     pub(crate) fn accounted(&self, node: usize) -> u64 {
         self.heard_by(node) + self.slots[node].told.load(SeqCst)
     }
 
-    /// The time of the tally, as in its arrivals.
+    /// Returns the time since the tally was created, which is the clock of its arrivals.
     pub(crate) fn now(&self) -> Duration {
         self.origin.elapsed()
     }
@@ -198,13 +196,13 @@ impl Tally {
 }
 
 impl Arrival {
-    /// From the call that published it to its delivery.
+    /// Returns the latency from the publish call to the delivery.
     pub(crate) fn delay(&self) -> Duration {
         self.at.saturating_sub(self.sent)
     }
 }
 
-/// One node's place in the tally.
+/// A handle through which one node records its deliveries in the tally.
 #[derive(Debug, Clone)]
 pub(crate) struct Ear {
     tally: Arc<Tally>,
@@ -212,17 +210,17 @@ pub(crate) struct Ear {
 }
 
 impl Ear {
-    /// Which node's it is, from 0.
+    /// Returns the node's index, from 0.
     pub(crate) const fn node(&self) -> usize {
         self.node
     }
 
-    /// Must be called with how many messages the system says that this node will not get.
+    /// Records messages that the system reported as lost at this node. Must be called for every loss report.
     pub(crate) fn miss(&self, messages: u64) {
         self.tally.slots[self.node].told.fetch_add(messages, SeqCst);
     }
 
-    /// How an application that reads slowly takes its time over so many bytes.
+    /// Sleeps for the time that a throttled application needs to read `bytes`.
     pub(crate) async fn rest(&self, bytes: usize) {
         let slow = &self.tally.slots[self.node].slow;
         let until = Instant::now() + Duration::from_millis(bytes as u64);
@@ -231,7 +229,7 @@ impl Ear {
         }
     }
 
-    /// Must be called with the body of every message that the system delivers at this node.
+    /// Records a delivery. Must be called with the body of every message delivered at this node.
     pub(crate) fn hear(&self, mut body: &[u8]) {
         use bytes::Buf as _;
         if body.len() < STAMP {
@@ -269,7 +267,7 @@ pub(crate) struct Press {
 }
 
 impl Press {
-    /// Small messages are cut from one allocation, so that making them costs next to nothing.
+    /// Size of the shared allocation from which small messages are split, to make generating them cheap.
     const SHEET: usize = 64 * 1024;
 
     /// The next message.
@@ -288,7 +286,7 @@ impl Press {
         self.sheet.split().freeze()
     }
 
-    /// How many were made.
+    /// Returns the number of messages generated.
     pub(crate) const fn made(&self) -> u64 {
         self.number
     }

@@ -1,4 +1,4 @@
-//! The workloads, and what they have in common: nodes that have joined, and a tally.
+//! The workloads and their common setup: joined nodes and a tally.
 
 mod blast;
 mod chat;
@@ -23,50 +23,51 @@ use crate::tally::{Note, Press, Tally};
 /// What the nodes of a row do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Workload {
-    /// One publishes, as fast as the slowest receives.
+    /// One node publishes as fast as the slowest receives.
     Flood,
-    /// The same, where all others are neighbors of the one that publishes.
+    /// Like `Flood`, but all other nodes are neighbors of the publisher.
     Fan,
-    /// One publishes, as fast as the system accepts.
+    /// One node publishes as fast as the system accepts.
     Blast,
-    /// One publishes now and then.
+    /// One node publishes at a low rate.
     Lone,
-    /// All publish now and then.
+    /// All nodes publish at a low rate.
     Chat,
-    /// They join, all at once.
+    /// All nodes join concurrently.
     Join,
-    /// They do nothing.
+    /// All nodes are idle.
     Idle,
-    /// They do nothing, and each is linked to all others.
+    /// All nodes are idle and fully connected.
     Neighbors,
-    /// Some of them die while one publishes.
+    /// Some nodes crash while one publishes.
     Kill,
-    /// One of them reads slowly while one publishes.
+    /// One node reads slowly while another publishes.
     Slow,
 }
 
-/// One row, as the process that runs it is told.
+/// The parameters of one run of a row.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Job {
     pub(crate) workload: Workload,
     pub(crate) nodes: usize,
     /// Bytes of a message.
     pub(crate) size: usize,
-    /// How long is measured.
+    /// Duration of the measurement.
     pub(crate) span: Duration,
     /// Ends a flood after this many messages instead, for profilers that count events.
     pub(crate) messages: Option<u64>,
-    /// Without any delivery for so long, what is missing counts as lost.
+    /// Timeout without any delivery after which the missing messages count as lost.
     pub(crate) patience: Duration,
 }
 
-/// Messages before a message has reached all: the first pause between two, each is a tenth longer.
+/// Initial interval between probes, which are sent until one reaches all nodes. It grows by a tenth each
+/// time.
 const PROBE_PAUSE: Duration = Duration::from_millis(5);
 
-/// The pause between two messages of the warm-up.
+/// Interval between warm-up messages.
 const WARM_UP_PAUSE: Duration = Duration::from_millis(50);
 
-/// Bytes of messages that only show that there are links.
+/// Size of probe and warm-up messages, in bytes.
 const PROBE_SIZE: usize = 64;
 
 /// The nodes of a row, joined and warm.
@@ -74,7 +75,7 @@ struct Stage<N> {
     job: Job,
     tally: Arc<Tally>,
     nodes: Vec<Arc<N>>,
-    /// Resident memory before there was a node.
+    /// Resident memory before any node started, in KiB.
     empty_kib: Option<f64>,
 }
 
@@ -108,14 +109,14 @@ pub(crate) async fn run<C: Contender>(contender: C, job: Job) -> Result<Figures>
 }
 
 impl<N: Node> Stage<N> {
-    /// The first node publishes until one message has reached every other; when that was.
+    /// Publishes from the first node until one message has reached all others, and returns that time.
     async fn reach_all(&self) -> Result<Duration> {
         self.tally.begin(Note::Times, |node| node != 0);
         let mut press = self.tally.press(0, PROBE_SIZE);
         let mut pause = PROBE_PAUSE;
-        // As long as the parent process lets us.
+        // The parent process enforces the timeout.
         loop {
-            // Refused while nobody is there yet.
+            // Publishing may fail while there are no peers.
             let _ = timeout(pause, self.nodes[0].publish(press.next())).await;
             sleep(pause).await;
             if let Some(first) = self.tally.last_of_each().iter().map(|message| message.at).min() {
@@ -139,13 +140,13 @@ impl<N: Node> Stage<N> {
         }
     }
 
-    /// Publishes one message, again if the system refuses it; an error if it goes on refusing.
+    /// Publishes one message, retrying while the system rejects it. Fails after the job's timeout.
     async fn publish(&self, publisher: usize, press: &mut Press) -> Result<()> {
         publish(&*self.nodes[publisher], press.next(), self.job.patience).await
     }
 
-    /// The share that so many listeners have of what the first node published; an error if some
-    /// have a message twice.
+    /// Returns the fraction of the first node's messages that `listeners` nodes received. Fails on
+    /// duplicates.
     fn share(&self, published: u64, listeners: usize) -> Result<f64> {
         let (delivered, expected) = (self.tally.heard(), published * listeners as u64);
         let numbers = published * (published + 1) / 2 * listeners as u64;
@@ -167,13 +168,13 @@ async fn publish<N: Node>(node: &N, body: Bytes, patience: Duration) -> Result<(
     }
 }
 
-/// One count for each of another.
+/// Returns `part / whole`, treating a `whole` of zero as one.
 #[expect(clippy::cast_precision_loss, reason = "counts below 2^52")]
 fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
-/// CPU seconds of a million deliveries.
+/// Returns the CPU seconds per million deliveries.
 fn cpu_per_million(cpu: Duration, deliveries: u64) -> f64 {
     cpu.as_secs_f64() * 1e6 * ratio(1, deliveries)
 }

@@ -18,20 +18,20 @@ use crate::tally::Ear;
 
 const TOPIC: &str = "rivals";
 
-/// The largest message of any row, and some room.
+/// Maximum message size: the largest message of any row, plus headroom.
 const MESSAGE_MAX: usize = 70_000;
 
-/// By default the mesh of a topic is first looked after 5 s after the start, longer than the
-/// shortest rows warm up.
+/// Delay before the first heartbeat. By default a topic's mesh is first maintained after 5 s, which exceeds
+/// the warm-up of the shortest rows.
 const FIRST_HEARTBEAT: Duration = Duration::from_millis(500);
 
-/// Links without a stream in use are closed after 10 s by default.
+/// Idle connection timeout. By default, connections without an active stream close after 10 s.
 const IDLE: Duration = Duration::from_secs(600);
 
-/// Publishers that may wait for the swarm's task.
+/// Capacity of the queue of publish requests to the swarm's task.
 const ORDERS: usize = 64;
 
-/// gossipsub as it comes, but for the size of messages and the first heartbeat.
+/// gossipsub with default settings, except for the message size and the first heartbeat.
 #[derive(Debug)]
 pub(crate) struct Gossipsub;
 
@@ -119,7 +119,7 @@ async fn drive(
         tokio::select! {
             event = swarm.select_next_some() => match event {
                 SwarmEvent::Behaviour(Event::Message { message, .. }) => ear.hear(&message.data),
-                // On a busy machine a handshake takes longer than it may, and nobody else tries again.
+                // Handshakes can time out on a busy machine, and libp2p does not redial.
                 SwarmEvent::OutgoingConnectionError { peer_id: Some(failed), .. } => {
                     for (peer, address) in known.iter().filter(|(peer, _)| *peer == failed) {
                         let _ = swarm.dial(dial(*peer, address));

@@ -20,13 +20,13 @@ use crate::tally::Ear;
 
 const TOPIC: [u8; 32] = [7; 32];
 
-/// The largest message of any row, and some room.
+/// Maximum message size: the largest message of any row, plus headroom.
 const MESSAGE_MAX: usize = 70_000;
 
-/// As many as wait in a subscription of ours.
+/// Subscription capacity in messages, equal to this library's.
 const SUBSCRIPTION: usize = 65_536;
 
-/// iroh-gossip as it comes, but for the size of messages and the TLS provider.
+/// iroh-gossip with default settings, except for the message size and the TLS provider.
 #[derive(Debug)]
 pub(crate) struct Iroh;
 
@@ -43,7 +43,7 @@ impl Contender for Iroh {
 
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Peer>> {
         let addresses = MemoryLookup::new();
-        // Like everybody's here; by default it would be ring, which is without the hybrid key exchange.
+        // Use the same provider as the other systems. The default, ring, lacks the hybrid key exchange.
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut endpoints = Vec::new();
         for _ in &ears {

@@ -1,4 +1,4 @@
-//! This library, through its facade, as an application has it.
+//! This library, used through its public API like an application would.
 
 use std::net::SocketAddr;
 
@@ -9,13 +9,13 @@ use tokio::task::JoinSet;
 use super::{Contender, Node, Result, contacts};
 use crate::tally::Ear;
 
-/// Strong enough to be accepted.
+/// A password that passes the strength check.
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// Peer Channel, with what is compared of its security.
+/// Peer Channel, with the settings that the benchmark varies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ours {
-    /// Whether publishers sign and everybody verifies.
+    /// Whether messages are signed by publishers and verified by receivers.
     pub(crate) signed: bool,
     /// Whether the mesh has a password; open otherwise.
     pub(crate) password: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Ours {
 pub(crate) struct Member {
     mesh: Mesh,
     channel: Channel,
-    // Holds the subscription. Gone with the member.
+    // Owns the subscription task, which is aborted when the member is dropped.
     _listening: JoinSet<()>,
 }
 
@@ -95,7 +95,7 @@ fn member(mesh: Mesh, ear: Ear) -> Member {
                 }
                 Incoming::Gap(gap) => ear.miss(gap.count()),
                 Incoming::Lagged(missed) => ear.miss(missed),
-                // Whatever later versions may tell.
+                // Variants that later versions may add.
                 _ => {}
             }
         }

@@ -1,9 +1,9 @@
-//! Raw QUIC: bare quinn over a static tree. The ceiling, not a rival.
+//! Raw QUIC: bare quinn over a static tree, as an upper bound for the other systems.
 //!
-//! Node `n` dials node `(n - 1) / 3`, unless a row asks for other links. Messages have a four-byte
-//! length and go along every link but the one they came by. It has what our links have: TLS and its
-//! provider, windows, socket buffers, one runtime, and the rule to write at once where a stream is
-//! idle and gathered while it is busy. Nobody joins, nothing is mended, known or signed.
+//! Node `n` dials node `(n - 1) / 3`, unless a row asks for other links. Messages have a four-byte length
+//! prefix and are forwarded on every link except the incoming one. The setup matches this library's links:
+//! TLS and its provider, windows, socket buffers, one runtime, and writes that are immediate on an idle
+//! stream and batched on a busy one. There is no joining, repair, membership or signing.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::pin;
@@ -24,10 +24,10 @@ use tokio::task::JoinSet;
 use super::{Contender, Node, Result};
 use crate::tally::Ear;
 
-/// Nodes that a node passes messages on to, unless a row is about that number.
+/// Number of children per node, unless a row varies the fan-out.
 pub(crate) const FAN_OUT: usize = 3;
 
-/// A link's own numbers, from peerchannel-transport's `EndpointConfig`.
+/// Transport settings, copied from peerchannel-transport's `EndpointConfig`.
 const STREAM_WINDOW: u32 = 1 << 20;
 const BASE_WINDOW: u32 = 512 << 10;
 const SEND_WINDOW: u64 = (2 << 20) + (256 << 10);
@@ -36,19 +36,20 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(6300);
 const MTU_STEP: u16 = 127;
 
-/// Bytes that may wait for a busy stream before publishers and readers do.
+/// Maximum bytes queued for a busy stream before publishers and readers block.
 const QUEUE: usize = 256 << 10;
 
 /// Pieces below this size are copied together.
 const SMALL: usize = 4 << 10;
 
-/// Chunks taken from a stream at a time.
+/// Maximum number of chunks per stream read.
 const CHUNKS: usize = 32;
 
-/// Raw QUIC over a tree in which each node passes messages on to so many.
+/// Raw QUIC over a static topology.
 #[derive(Debug)]
 pub(crate) struct Raw {
-    /// `None`: over links between all nodes, where a message would go round for ever.
+    /// Number of children per node. `None` links all nodes to each other, in which case a message would loop
+    /// forever.
     pub(crate) fan_out: Option<usize>,
 }
 
@@ -97,7 +98,7 @@ impl Node for Branch {
     }
 }
 
-/// Links one node to those that it dials and to so many that dial it.
+/// Connects one node: dials the addresses in `dials` and accepts `dialed` incoming connections.
 async fn branch(
     ear: Ear,
     endpoint: Endpoint,
@@ -138,7 +139,7 @@ async fn branch(
 
 fn endpoint() -> Result<Endpoint> {
     let socket = UdpSocket::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
-    // As much as the system grants.
+    // Best effort: the OS may cap the buffer sizes.
     let _ = SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER);
     let _ = SockRef::from(&socket).set_send_buffer_size(SOCKET_BUFFER);
     let tls = Tls::new(&Identity::generate(), b"raw")?;
@@ -168,13 +169,13 @@ fn transport() -> TransportConfig {
     transport
 }
 
-/// What a link of ours gets when it is up.
+/// Raises the flow control windows to those of this library's established links.
 fn grow_windows(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(BASE_WINDOW + 3 * STREAM_WINDOW));
     connection.set_send_window(u64::from(BASE_WINDOW) + SEND_WINDOW);
 }
 
-/// What waits for one stream.
+/// The send queue of one stream.
 #[derive(Debug, Default)]
 struct Outbox {
     waiting: Mutex<Waiting>,
@@ -182,8 +183,8 @@ struct Outbox {
     emptied: Notify,
 }
 
-/// Small messages are copied together: QUIC looks through the pieces it was given, again and
-/// again, until they are acknowledged.
+/// Queued data. Small messages are coalesced, because QUIC scans its list of chunks repeatedly until they are
+/// acknowledged.
 #[derive(Debug, Default)]
 struct Waiting {
     pieces: Vec<Bytes>,
@@ -216,7 +217,7 @@ impl Waiting {
 }
 
 impl Outbox {
-    /// Returns once there is room, and the pieces are in it.
+    /// Enqueues the pieces, waiting for capacity if necessary.
     async fn push(&self, pieces: &[Bytes]) {
         while !self.try_push(pieces) {
             let mut emptied = pin!(self.emptied.notified());
@@ -242,7 +243,7 @@ impl Outbox {
         true
     }
 
-    /// Everything that waits; at least one piece.
+    /// Waits until the queue is non-empty, then drains it.
     async fn take(&self) -> Vec<Bytes> {
         loop {
             let pieces = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -259,7 +260,7 @@ async fn write(mut stream: SendStream, outbox: Arc<Outbox>) {
     while stream.write_all_chunks(&mut outbox.take().await).await.is_ok() {}
 }
 
-/// Delivers what comes and passes it on, whole messages at a time.
+/// Delivers and forwards incoming data, in whole messages.
 async fn read(mut stream: RecvStream, others: Vec<Arc<Outbox>>, ear: Ear) {
     let mut chunks = vec![Bytes::new(); CHUNKS];
     let mut buffer = BytesMut::new();
@@ -279,7 +280,7 @@ async fn read(mut stream: RecvStream, others: Vec<Arc<Outbox>>, ear: Ear) {
     }
 }
 
-/// How many of these bytes are messages that have come in full.
+/// Returns the length of the prefix of `bytes` that consists of complete messages.
 fn whole_messages(bytes: &[u8]) -> usize {
     let mut end = 0;
     while let Some(length) = bytes[end..].first_chunk::<4>() {

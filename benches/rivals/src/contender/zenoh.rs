@@ -1,8 +1,8 @@
-//! zenoh over QUIC, peer to peer. Links are authenticated both ways, messages are not signed.
+//! zenoh over QUIC, peer to peer. Links are mutually authenticated, messages are not signed.
 //!
-//! Peers pass nothing on to others, so that every node is linked to every other. Multicast
-//! scouting is off, and gossip does not tell loopback addresses: each node is given all of them.
-//! zenoh brings its own runtimes, of six threads in all.
+//! Peers do not forward, so every node links to every other. Multicast scouting is off and gossip does not
+//! advertise loopback addresses, so each node is given all addresses. zenoh brings its own runtimes, with six
+//! threads in total.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::tally::Ear;
 
 const KEY: &str = "rivals";
 
-/// zenoh as it comes, but that publishers wait where it would drop messages.
+/// zenoh with default settings, except that congestion blocks publishers instead of dropping messages.
 #[derive(Debug)]
 pub(crate) struct Zenoh;
 
@@ -31,8 +31,8 @@ pub(crate) struct Peer {
 }
 
 impl Drop for Peer {
-    /// Closing a session blocks for seconds: a run would not tell its result in time, and the publisher would
-    /// stand still while others are killed.
+    /// Closes the session on another thread. Closing blocks for seconds, which would make the run time out
+    /// and stall the publisher while other nodes are killed.
     fn drop(&mut self) {
         let session = self.session.take();
         std::thread::spawn(move || drop(session));
@@ -45,7 +45,7 @@ impl Contender for Zenoh {
     const WARM_UP: Duration = super::SHORT_WARM_UP;
 
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Peer>> {
-        // Its TLS configurations want a provider for the whole process: it gets ours.
+        // zenoh's TLS configuration needs a process-wide provider, so install this library's.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()])?;
         let certificate = BASE64.encode(certified.cert.pem().as_bytes());
@@ -74,13 +74,14 @@ impl Node for Peer {
     }
 }
 
-/// Addresses must be known before a node starts. All are bound at once, so that they differ.
+/// Returns `count` free ports, because addresses must be known before a node starts. All are bound at the
+/// same time, so that they differ.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
     let sockets = (0..count).map(|_| UdpSocket::bind("127.0.0.1:0")).collect::<std::io::Result<Vec<_>>>()?;
     Ok(sockets.iter().map(|socket| Ok(socket.local_addr()?.port())).collect::<std::io::Result<_>>()?)
 }
 
-/// A peer that dials those before it and does not wait for them.
+/// Returns the configuration of a peer that dials the earlier peers without waiting for them.
 fn config(listen: &str, connect: &[String], certificate: &str, key: &str) -> Result<Config> {
     let config = serde_json::json!({
         "mode": "peer",

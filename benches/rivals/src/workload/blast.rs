@@ -12,7 +12,7 @@ use crate::contender::{Node, Result};
 use crate::figures::{Figures, Metric};
 use crate::tally::Note;
 
-/// Most messages of a run: some systems take any number into memory.
+/// Maximum number of messages per run, because some systems buffer without bound.
 const MESSAGES_MAX: u64 = 200_000;
 
 pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
@@ -21,7 +21,7 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let mut press = tally.press(0, job.size);
     let begun = Instant::now();
     while begun.elapsed() < job.span && press.made() < MESSAGES_MAX {
-        // One that is not accepted in all that time counts as published: nobody can publish.
+        // A publish that times out counts as published, and ends the run because the system is stuck.
         if timeout(job.patience, stage.publish(0, &mut press)).await.is_err() {
             break;
         }

@@ -1,4 +1,4 @@
-//! Everybody talks: each node publishes four messages a second, at its own moments.
+//! Every node publishes four messages per second, at staggered times.
 
 use std::time::Duration;
 

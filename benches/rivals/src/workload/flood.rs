@@ -30,7 +30,7 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
             }
             Ok::<_, Failure>(())
         };
-        // What a system delivered until it accepts or delivers nothing any more is its result.
+        // If the system stalls, its result is what it delivered until then.
         let accepted = timeout(job.patience, burst).await.ok().transpose()?.is_some();
         let heard = tally.wait(press.made().saturating_sub(half), job.patience).await;
         if !accepted || !heard.complete {

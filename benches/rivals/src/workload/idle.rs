@@ -1,4 +1,4 @@
-//! Nobody publishes: what a node costs that only is there.
+//! Measures the cost of an idle node.
 
 use tokio::time::sleep;
 
@@ -10,7 +10,7 @@ use crate::measure::Meter;
 pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let job = stage.job;
     let nodes = ratio(job.nodes as u64, 1);
-    // What follows a join is not idleness.
+    // Let the activity after the join settle.
     sleep(job.span / 2).await;
     let meter = Meter::start();
     sleep(job.span).await;

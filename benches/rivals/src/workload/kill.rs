@@ -1,7 +1,7 @@
-//! Three in ten nodes die at once while another one publishes a hundred messages a second.
+//! Three in ten nodes crash at once while another publishes a hundred messages per second.
 //!
-//! They end without a goodbye. Their sockets close and their connections may say so, as when
-//! the program of one crashes and its machine goes on.
+//! They do not leave gracefully. Their sockets close and their connections may signal that, as when a process
+//! crashes on a machine that stays up.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Everybody is linked to everybody, and nobody publishes: what a neighbor costs that only is there.
+//! Measures the memory per neighbor in an idle, fully connected mesh.
 //!
-//! The nodes' own memory is in the figure, divided by many neighbors.
+//! The figure includes the nodes' own memory, amortized over many neighbors.
 
 use std::time::Duration;
 
@@ -15,18 +15,18 @@ const LOOK: Duration = Duration::from_millis(50);
 
 pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let job = stage.job;
-    // As long as the parent process lets us.
+    // The parent process enforces the timeout.
     while neighbors(stage).await < job.nodes * (job.nodes - 1) {
         sleep(LOOK).await;
     }
-    // What follows a join is not idleness.
+    // Let the activity after the join settle.
     sleep(job.span).await;
     let ends = neighbors(stage).await as u64;
     let memory = resident_kib().zip(stage.empty_kib).map(|(now, empty)| (now - empty) / ratio(ends, 1));
     Ok(memory.map(|memory| (Metric::NeighborKib, memory)).into_iter().collect())
 }
 
-/// The neighbors of all nodes together: each link has two ends.
+/// Returns the sum of all nodes' neighbor counts, in which each link counts twice.
 async fn neighbors<N: Node>(stage: &Stage<N>) -> usize {
     let mut count = 0;
     for node in &stage.nodes {

@@ -9,7 +9,7 @@ use crate::contender::{Node, Result};
 use crate::figures::{Figures, Metric, quantile_ms};
 use crate::tally::{Arrival, Note};
 
-/// Enough that what waits for the slow one exceeds its queue.
+/// Publish interval, short enough to overflow the slow member's queue.
 const PAUSE: Duration = Duration::from_millis(5);
 
 const LOOK: Duration = Duration::from_millis(20);
@@ -19,11 +19,11 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     let (usual, _) = others(stage, slow).await?;
     tally.slow_down(slow, true);
     let (beside, published) = others(stage, slow).await?;
-    // As the others, it was sent everything by now.
+    // By now the slow member has been sent everything too.
     sleep(LOOK).await;
     let read = tally.heard_by(slow);
     tally.slow_down(slow, false);
-    // What waits for it comes at once now.
+    // The backlog now drains at full speed.
     let begun = Instant::now();
     while tally.accounted(slow) < published && begun.elapsed() < stage.job.patience {
         sleep(LOOK).await;
@@ -41,7 +41,8 @@ pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {
     ]))
 }
 
-/// The slowest hundredth of the deliveries to all but one, in ms, and how many were published.
+/// Publishes for the job's duration. Returns the p99 latency in ms at all nodes except `but`, and the number
+/// of messages published.
 async fn others<N: Node>(stage: &Stage<N>, but: usize) -> Result<(f64, u64)> {
     let (job, tally) = (stage.job, &stage.tally);
     tally.begin(Note::Times, |node| node != 0 && node != but);
