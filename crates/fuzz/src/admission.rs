@@ -1,7 +1,7 @@
-//! Admission with somebody in between, who passes frames on, changes them and makes up others.
+//! Admission with a man in the middle that forwards, modifies and forges frames.
 //!
-//! The first byte chooses the mode, and whether both ends see one TLS connection or two. With two,
-//! as where somebody really is in between, nobody may ever be admitted by a password.
+//! The first byte selects the credential mode, and whether the ends share one TLS connection or use two. With
+//! two, as in a real interception, password admission must never succeed.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -26,7 +26,7 @@ const INVENT: u8 = 2;
 const DROP: u8 = 3;
 const WAIT: u8 = 4;
 
-/// What the members of a mesh have, in each mode: one for Ann, one for Bob.
+/// Returns Ann's and Bob's credentials for each mode.
 fn members() -> &'static [[Admission; 2]; 4] {
     static MEMBERS: OnceLock<[[Admission; 2]; 4]> = OnceLock::new();
     MEMBERS.get_or_init(|| {
@@ -49,7 +49,7 @@ fn members() -> &'static [[Admission; 2]; 4] {
     })
 }
 
-/// What is on its way, and how it ended.
+/// One side's frames in flight, and whether it completed admission.
 #[derive(Default)]
 struct Sent {
     frames: VecDeque<AdmissionFrame>,
@@ -127,7 +127,8 @@ pub(crate) fn run(input: &[u8]) {
     responder.close(now, &mut gate);
 }
 
-/// A frame with some of its bytes changed: pairs of a place and a byte. `None` if it is one no more.
+/// Applies `edits` (pairs of an offset and an XOR mask) to a frame. Returns `None` if the result does not
+/// decode.
 fn changed(frame: &AdmissionFrame, edits: &[u8]) -> Option<AdmissionFrame> {
     let encoded = frame.encode();
     let prefix = encoded.iter().take_while(|byte| **byte >= 0x80).count() + 1;

@@ -1,7 +1,7 @@
-//! Certificates: the files that an operator names, and what members show.
+//! Certificates: the files that an operator supplies, and the certificates that members present.
 //!
-//! The first byte says which. What a member shows is its real certificate with some bytes changed,
-//! or anything else; it may be accepted only if nothing that counts was changed.
+//! The first byte selects the parser. A member presents its real certificate with arbitrary bytes modified,
+//! which may be accepted only if nothing significant changed.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use rcgen::{
     KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
 };
 
-/// The time of everything here, since 1970: rcgen's certificates are valid from 1975 to 4096.
+/// The fixed current time, since 1970. rcgen's certificates are valid from 1975 to 4096.
 pub(crate) const UNIX_TIME: Duration = Duration::from_secs(1_800_000_000);
 
 const ANN: NodeId = NodeId::from_bytes([1; 32]);
 
-/// An authority with a member. Its keys are of this run alone.
+/// A CA and one member certificate. The keys are generated for each process.
 pub(crate) struct Plant {
     authority: String,
     revocations: String,
@@ -100,7 +100,7 @@ pub(crate) fn run(input: &[u8]) {
     }
 }
 
-/// A member shows its certificate, with bytes changed: three for each, a place and a difference.
+/// Verifies a modified member certificate. Each edit is three bytes: an offset and an XOR mask.
 fn show(edits: &[u8]) {
     static GENUINE: OnceLock<(Authorities, MemberCertificate)> = OnceLock::new();
     let (authorities, genuine) = GENUINE.get_or_init(|| {

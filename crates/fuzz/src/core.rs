@@ -1,8 +1,8 @@
-//! The state machine of a mesh among neighbors that send anything, in any order.
+//! The mesh state machine, with neighbors that send arbitrary frames in any order.
 //!
-//! The first byte configures the node. Frames go through the codec as on a link. Whatever came
-//! before, the node's own frames must be such that an honest neighbor takes them, its tables stay
-//! within their limits, and time goes on. It checks its other invariants itself (debug assertions).
+//! The first byte configures the node. Frames go through the codec as on a link. After any input, the node's
+//! own frames must be acceptable to an honest neighbor, its tables must stay within their limits, and its
+//! timers must not livelock. The node checks its other invariants with debug assertions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,19 +39,19 @@ const KINDS: u8 = 13;
 
 const ME: u8 = 0x55;
 
-/// Dials that wait for an answer. The driver's are more; those beyond are never answered.
+/// Maximum number of pending dials tracked, fewer than the driver allows. Further dials are never answered.
 const DIALS_MAX: usize = 64;
 
-/// Time-outs of one step. A node that needs more does not come to rest.
+/// Maximum number of timeouts in one step. A node that needs more is livelocked.
 const TIMEOUTS_MAX: u32 = 50_000;
 
 struct World {
     now: Time,
     node: Node,
     config: Config,
-    /// By the last byte of the peer: its last link, and what its data lane is read with.
+    /// Each peer's latest link and the decoder of its data lane, keyed by the last byte of its id.
     links: BTreeMap<u8, (LinkId, LaneDecoder)>,
-    /// What the node's data lanes are encoded with.
+    /// The codec state of the node's outgoing data lanes.
     lanes: BTreeMap<LinkId, (LaneEncoder, LaneDecoder)>,
     dials: Vec<(DialId, Candidate)>,
     next_link: u64,
@@ -157,7 +157,7 @@ impl World {
         }
     }
 
-    /// What the application does.
+    /// Performs an application call on the node.
     fn own(&mut self, whom: u8, body: &[u8]) {
         match body.first().copied().unwrap_or(0) % 6 {
             0 => drop(self.node.send_direct(self.now, id(whom), Bytes::copy_from_slice(body))),
@@ -170,14 +170,14 @@ impl World {
         self.drain();
     }
 
-    /// A peer is admitted, and says nothing yet.
+    /// Opens a link to an admitted peer, which sends nothing yet.
     fn open(&mut self, peer: u8, dial: Option<DialId>) {
         if peer == ME {
             return; // TLS refuses it.
         }
         self.next_link += 1;
         let link = LinkId(self.next_link);
-        // The driver keeps several links of one peer; here the last one is spoken on.
+        // The driver allows several links per peer. Here only the latest one carries frames.
         self.links.insert(peer, (link, LaneDecoder::new()));
         self.input(Input::LinkOpened(LinkOpened {
             link,
@@ -190,7 +190,7 @@ impl World {
         }));
     }
 
-    /// A peer is admitted and begins as an honest one does.
+    /// Opens a link to an admitted peer, which sends a valid `Connect`.
     fn greet(&mut self, peer: u8) {
         self.open(peer, None);
         let Some((link, _)) = self.links.get(&peer) else { return };
@@ -275,7 +275,7 @@ impl World {
         }
     }
 
-    /// Signatures are good or bad as their first byte says.
+    /// Completes a verification job. A signature is valid unless its first byte is zero.
     fn verified(&mut self, job: peerchannel_mesh::JobId, signature: &Signature) {
         self.node.handle(self.now, Input::Verified { job, valid: signature.as_bytes()[0] != 0 });
     }
@@ -285,7 +285,7 @@ impl World {
         self.lanes.remove(&link);
     }
 
-    /// An honest neighbor reads what this node sends.
+    /// Checks that an honest neighbor can decode a data frame from this node.
     fn take_data(&mut self, link: LinkId, frame: &DataFrame) {
         if let DataFrame::Volatile(volatile) = frame {
             let (_, rest) = split_datagram(encode_datagram(LinkNumber(7), volatile)).expect("a link number");
@@ -301,7 +301,7 @@ impl World {
     fn check(&self) {
         let stats = self.node.stats();
         assert!(stats.streams <= self.config.streams_max as u64 + 1, "{stats:?}");
-        // Neighbors are known whatever the size of the sample.
+        // Neighbors are in the member table even when it is at its limit.
         assert!(stats.members <= self.config.members_max as u64 + stats.neighbors + 1, "{stats:?}");
         assert!(stats.held_back_bytes <= self.config.hold_back_bytes as u64 + 4096, "{stats:?}");
         assert!(stats.retained_bytes <= self.config.retention_bytes as u64, "{stats:?}");
@@ -322,7 +322,7 @@ fn unframed(bytes: &[u8], limit: usize) -> Bytes {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    // Four neighbors, something to talk about, and then one frame of each kind.
+    // Four neighbors and one published message, then one frame of each kind.
     let begin = |choice: u8| {
         let mut input = vec![choice];
         for peer in 1..=4 {

@@ -1,15 +1,14 @@
-//! Known inputs: the golden frames of the wire format, and what fuzzing found worth keeping.
+//! Known inputs: the golden frames of the wire format, and the corpus saved from fuzzing.
 
 use std::path::PathBuf;
 use std::{fs, io};
 
 use crate::Target;
 
-/// The frames that every release must understand, a line `name hex` each.
+/// The frames that every release must decode, one `name hex` per line.
 const GOLDEN: &str = include_str!("../../wire/tests/frames/golden.txt");
 
-/// Most bytes of inputs kept for one target: replaying them takes part of a second, and reading
-/// their difference in a review is possible.
+/// Maximum size of one target's saved corpus, in bytes. It keeps replay under a second and diffs reviewable.
 pub const KEPT_BYTES_MAX: usize = 16 * 1024;
 
 /// The golden frames with their names, length prefix included.
@@ -31,10 +30,10 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 impl Target {
-    /// The seeds, and what was kept of earlier runs.
+    /// Returns the seeds and the saved corpus.
     ///
     /// # Errors
-    /// If the file with the latter cannot be read.
+    /// If the corpus file cannot be read.
     pub fn known(&self) -> io::Result<Vec<Vec<u8>>> {
         let mut inputs = (self.seeds)();
         let file = self.file();
@@ -44,8 +43,8 @@ impl Target {
         Ok(inputs)
     }
 
-    /// Keeps of these inputs the shortest ones, as far as there is [room](KEPT_BYTES_MAX), beside
-    /// what is a seed anyway. Returns how many.
+    /// Saves the shortest of `inputs` as the corpus, up to the [size limit](KEPT_BYTES_MAX) and excluding
+    /// seeds. Returns the number saved.
     ///
     /// # Errors
     /// If the file cannot be written.

@@ -1,4 +1,4 @@
-//! A directory and its clients: requests in any order, answers, and what is found in the DHT.
+//! A directory and its clients: requests in any order, replies, and DHT slots.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const REPLY: u8 = 1;
 const SLOT: u8 = 2;
 const WAIT: u8 = 3;
 
-/// So few that an input can reach them.
+/// Registrations per client, low enough for an input to reach the limit.
 const CLIENT_MAX: usize = 3;
 const MESH_MAX: usize = 4;
 
@@ -37,7 +37,7 @@ pub(crate) fn run(input: &[u8]) {
                 let reply = match registry.handle(now, client, &request, &mut chance) {
                     Answer::Reply(reply) | Answer::AfterCommit { reply, .. } => reply,
                 };
-                // What a directory answers its clients must understand.
+                // Clients must be able to decode every reply.
                 let encoded = reply.encode(number);
                 assert!(encoded.len() <= limits::RESOLVER_FRAME_MAX + 3, "{} bytes", encoded.len());
                 assert_eq!(ResolverReply::decode(unframed(&encoded)), Ok((number, reply)));

@@ -1,7 +1,7 @@
-//! The answers of a name server: whoever controls it, or the way to it, chooses the records.
+//! DNS responses, whose records are chosen by an attacker that controls the server or the path to it.
 //!
-//! The answer is built here, so that what is tested is what this project makes of it, and not
-//! whether hickory parses messages.
+//! Responses are well-formed, so that the target tests this project's handling of records and not hickory's
+//! parser.
 
 use hickory_proto::op::{Message, OpCode};
 use hickory_proto::rr::rdata::{A, SRV, TXT};
@@ -15,7 +15,7 @@ use crate::steps::{push, steps};
 const TEXT: u8 = 0;
 const SERVICE: u8 = 1;
 
-/// What a client takes in one datagram; longer answers would be asked for by TCP.
+/// Maximum response size. Longer responses would make the client retry over TCP.
 const DATAGRAM_MAX: usize = 1200;
 
 pub(crate) fn run(input: &[u8]) {
@@ -37,7 +37,7 @@ pub(crate) fn run(input: &[u8]) {
     });
 }
 
-/// Answers every question with the records of the input that are of its type.
+/// Answers every query with the input's records of the queried type.
 async fn serve(server: &UdpSocket, input: &[u8]) {
     let mut question = [0; 2048];
     loop {

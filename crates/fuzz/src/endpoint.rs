@@ -1,8 +1,8 @@
-//! A stranger on a connection to a real node: streams of both kinds, datagrams, garbage on the port.
+//! An unauthenticated peer of a real node, sending streams of both kinds, datagrams and raw UDP garbage.
 //!
-//! The node is a member of an open mesh, so that a step can also be admitted first: what follows is
-//! then read as frames of a link. Node and stranger share one thread. Each stream that is ended must
-//! be answered or closed.
+//! The node is in an open mesh, so a step can also complete admission first, after which its bytes are parsed
+//! as link frames. Node and peer share one thread. The node must answer or close every stream that the peer
+//! ends.
 
 use std::net::SocketAddr;
 use std::sync::Once;
@@ -30,13 +30,13 @@ const KINDS: u8 = 5;
 
 const MESH: &str = "fuzzed";
 
-/// Five times the ten seconds of an admission: whoever waits longer waits for ever.
+/// Timeout after which an operation counts as hung: five times the ten-second admission timeout.
 const HANG: Duration = Duration::from_secs(50);
 
-/// The pause of a stranger that was refused: some handshakes of its network are free again.
+/// Retry delay after a refused connection, which lets the per-network handshake budget refill.
 const REFUSED: Duration = Duration::from_millis(20);
 
-/// Panics in tasks, which the runtime keeps to itself.
+/// Number of panics, including those in tasks, which the runtime catches.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
 struct Place {
@@ -88,7 +88,7 @@ impl Place {
         connection.close(VarInt::from_u32(0), b"");
     }
 
-    /// Who comes too often is refused for a moment.
+    /// Connects to the node, retrying while it rate-limits handshakes.
     async fn connect(&self) -> Connection {
         loop {
             let address = self.node.local_address();
@@ -100,7 +100,7 @@ impl Place {
         }
     }
 
-    /// Does a step. `None`: the other side ended what it was about.
+    /// Executes a step. Returns `None` if the node closed the stream or connection.
     async fn take(&self, connection: &Connection, Step { what, whom, body }: Step<'_>) -> Option<()> {
         match what % KINDS {
             CONTROL => {
@@ -112,7 +112,7 @@ impl Place {
             DATA_LANE => {
                 let mut send = connection.open_uni().await.ok()?;
                 send.write_all(body).await.ok()?;
-                // Nobody is told what became of a stream that this side reset.
+                // A stream that this side reset gives no completion signal to wait for.
                 if end(&mut send, whom) {
                     let _ = send.stopped().await;
                 }
@@ -133,7 +133,7 @@ impl Place {
         Some(())
     }
 
-    /// Whoever knows the name of an open mesh is a member.
+    /// Completes admission, which in an open mesh only needs the mesh's name.
     async fn admitted(&self, connection: &Connection) -> Option<(SendStream, RecvStream)> {
         let (mut send, mut recv) = connection.open_bi().await.ok()?;
         let mut opener = {
@@ -170,7 +170,7 @@ impl Place {
     }
 }
 
-/// Ends what this side says. Whether in good order.
+/// Finishes or resets the stream. Returns `true` if it was finished.
 fn end(send: &mut SendStream, whom: u8) -> bool {
     let in_order = whom % 4 != 3;
     let _ = if in_order { send.finish() } else { send.reset(VarInt::from_u32(whom.into())) };

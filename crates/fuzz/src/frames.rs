@@ -1,7 +1,7 @@
-//! Frames: what follows a length on a stream, and what a datagram holds.
+//! Frame bodies from streams, and datagrams.
 //!
-//! The first byte says who reads the rest. What is accepted is valid by construction, so it must
-//! survive another round.
+//! The first byte selects the decoder. Any frame that decodes is valid by construction, so it must survive a
+//! round trip.
 
 use bytes::Bytes;
 use peerchannel_wire::{
@@ -20,7 +20,7 @@ pub(crate) fn run(input: &[u8]) {
         }
         1 => {
             let mut lane = LaneDecoder::new();
-            // The first stream of a lane is what later frames refer to.
+            // Later frames refer to the stream that the lane's first frame declares.
             let (_, first) =
                 corpus::golden_bodies().find(|(name, _)| *name == "flood_first_use").expect("known");
             lane.decode(first.into()).expect("golden");
@@ -41,7 +41,7 @@ pub(crate) fn run(input: &[u8]) {
     }
 }
 
-/// Bytes of a stream, in portions: however they arrive, the frames are the same.
+/// Checks that a byte stream yields the same frames regardless of how it is chunked.
 fn stream(bytes: &[u8]) {
     let read = |portion: usize| {
         let mut decoder = FrameDecoder::new(limits::CONTROL_FRAME_MAX);
@@ -62,7 +62,7 @@ fn stream(bytes: &[u8]) {
     assert_eq!(read(usize::MAX), read(3));
 }
 
-/// The body of a frame that this side encoded.
+/// Strips the length prefix from a locally encoded frame.
 fn unframed(bytes: &[u8]) -> Bytes {
     let mut decoder = FrameDecoder::new(limits::BULK_FRAME_MAX);
     decoder.push(bytes);

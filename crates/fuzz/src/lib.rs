@@ -1,14 +1,12 @@
-//! What strangers, resolvers and members may send, made of bytes: the targets that
-//! `cargo xtask fuzz` runs.
+//! Fuzz targets for input from unauthenticated peers, resolvers and members, run by `cargo xtask fuzz`.
 //!
-//! A [`Target`] takes any bytes at all and panics if something is wrong: in the code that reads
-//! them, or in what it promises (a frame that was accepted survives another round, an honest node
-//! never answers what its neighbors would have to punish). It has no chance and no clock of its
-//! own where it can do without, so that an input that was found once fails for ever.
+//! A [`Target`] takes arbitrary bytes and panics if the parser fails or an invariant is violated (an accepted
+//! frame survives a round trip, an honest node never sends a frame that is a protocol violation). Targets
+//! avoid randomness and the real clock where possible, so that failures are reproducible.
 //!
-//! Two things run them. libFuzzer (`crates/fuzz/engine`, a workspace of its own) looks for new inputs by
-//! coverage. `tests/corpora.rs` runs the known ones with every `cargo xtask test`: the seeds, which
-//! are made of the golden frames, and what fuzzing found worth keeping (`corpora/`, a line each).
+//! There are two runners. libFuzzer (`crates/fuzz/engine`, a separate workspace) searches for new inputs,
+//! guided by coverage. `tests/corpora.rs` replays the known inputs in every `cargo xtask test`: the seeds,
+//! which are built from the golden frames, and the saved corpus (`corpora/`, one input per line).
 
 #![allow(clippy::panic, reason = "it is how a target says that something is wrong")]
 
@@ -26,7 +24,7 @@ mod replay;
 mod steps;
 mod tickets;
 
-/// One way in for bytes of others.
+/// A fuzz target: one entry point for untrusted bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
     /// Its name on the command line.
@@ -35,14 +33,14 @@ pub struct Target {
     pub about: &'static str,
     /// Longest input worth trying, in bytes.
     pub length_max: usize,
-    /// Takes an input. Panics if something is wrong.
+    /// Runs one input, and panics if it exposes a bug.
     pub run: fn(&[u8]),
-    /// Inputs to begin with.
+    /// Returns the seed inputs.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
 impl Target {
-    /// Every target there is.
+    /// All targets.
     pub const ALL: &'static [Self] = &[
         Self {
             name: "frames",
@@ -123,7 +121,7 @@ impl Target {
         },
     ];
 
-    /// The target of this name.
+    /// Looks up a target by name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         Self::ALL.iter().find(|target| target.name == name)

@@ -1,5 +1,5 @@
-//! Inputs of fuzz targets, between the files of the repository and the folders that libFuzzer
-//! works on; and one input by itself. `cargo xtask fuzz` calls the first two.
+//! Converts fuzz corpora between the repository's files and libFuzzer's folders, and runs single inputs.
+//! `cargo xtask fuzz` calls the two conversions.
 
 use std::error::Error;
 use std::path::Path;

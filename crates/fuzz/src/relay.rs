@@ -1,4 +1,5 @@
-//! What relays, their clients and strangers send for NAT traversal: frames, probes, echoes and addresses.
+//! NAT traversal input from relays, their clients and unauthenticated peers: frames, probes, echoes and
+//! addresses.
 
 use std::net::{Ipv6Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Replay sessions: frames of both directions, and what a store makes of those that are valid.
+//! Replay sessions: frames of both directions, and the store's handling of the valid ones.
 //!
 //! The input is a series of frames. Batches go into a store with a small budget, and every request is
 //! answered from it.
@@ -13,7 +13,7 @@ use peerchannel_wire::{
     ReplayRequest, Sequence, StreamId, StreamRange, Tier, UnsignedBatch, Window,
 };
 
-/// No answer about an input of a few KiB has more pages.
+/// Maximum number of pages in an answer, given an input of a few KiB.
 const PAGES_MAX: usize = 8;
 
 pub(crate) fn run(input: &[u8]) {

@@ -1,6 +1,6 @@
-//! Inputs that are a sequence of steps: `what`, `whom`, and some bytes.
+//! Parses an input as a sequence of steps, each with a kind, a target and a body.
 //!
-//! Four bytes and a body each, so that a mutation of one step leaves the others what they are.
+//! Each step has a four-byte header and a body, so that mutating one step leaves the others intact.
 
 /// One step.
 #[derive(Debug, Clone, Copy)]
@@ -10,10 +10,10 @@ pub(crate) struct Step<'a> {
     pub(crate) body: &'a [u8],
 }
 
-/// Most steps of an input: more make it slow, and find nothing that fewer do not.
+/// Maximum number of steps per input. More would slow fuzzing down without finding more.
 const STEPS_MAX: usize = 256;
 
-/// The steps of an input. The last body may be shorter than it says.
+/// Splits an input into steps. The last body may be shorter than its declared length.
 pub(crate) fn steps(input: &[u8]) -> impl Iterator<Item = Step<'_>> {
     let mut rest = input;
     std::iter::from_fn(move || {

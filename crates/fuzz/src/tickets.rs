@@ -1,7 +1,6 @@
-//! Texts that people paste: tickets, cursors, addresses of resolvers, names.
+//! Text that users paste: tickets, cursors, resolver addresses and names.
 //!
-//! The first byte says what the rest is. A ticket's checksum is made here: whoever writes a bad
-//! ticket makes a good checksum.
+//! The first byte selects the parser. The target computes ticket checksums itself, as an attacker would.
 
 use std::num::NonZeroU32;
 
@@ -40,7 +39,7 @@ pub(crate) fn run(input: &[u8]) {
     }
 }
 
-/// The text of a ticket with this content.
+/// Encodes `body` as a ticket with a valid checksum.
 fn sealed(body: &[u8]) -> String {
     let sum = blake3::derive_key("peerchannel/1 ticket checksum", body);
     format!("pc1{}", BASE32_NOPAD.encode(&[body, &sum[..4]].concat()).to_ascii_lowercase())

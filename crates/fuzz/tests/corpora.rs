@@ -1,7 +1,7 @@
-//! Every known input of every fuzz target, and a few thousand neighbors of them, with each test run.
+//! Replays every fuzz target's known inputs, and a few thousand mutations of them, in each test run.
 //!
-//! What fuzzing found once is not found again by a user. New inputs are looked for by
-//! `cargo xtask fuzz`; this needs neither libFuzzer nor a C++ compiler.
+//! This catches regressions of bugs that fuzzing found, and needs neither libFuzzer nor a C++ compiler.
+//! `cargo xtask fuzz` searches for new inputs.
 #![allow(clippy::unwrap_used, clippy::panic)] // Tests.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,8 +10,8 @@ use peerchannel_fuzz::Target;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
-/// Runs what is known of a target, and `mutants` changed copies of it. The seed is fixed: a test
-/// that fails must fail again.
+/// Runs a target's known inputs and `mutants` mutated copies. The seed is fixed, so failures are
+/// reproducible.
 fn replay(name: &str, mutants: usize) {
     let target = Target::named(name).unwrap();
     let known = target.known().unwrap();

@@ -1,4 +1,4 @@
-//! libFuzzer around one of the targets: the one that `PEERCHANNEL_FUZZ` names.
+//! Runs libFuzzer on the target that `PEERCHANNEL_FUZZ` names.
 #![no_main]
 
 use std::sync::OnceLock;
