@@ -1,4 +1,4 @@
-//! Namespaces, the cables between them, and routers.
+//! Network namespaces, the veth pairs between them, and NAT routers.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -20,13 +20,13 @@ const INTERNET: [u8; 3] = [11, 0, 0];
 pub enum Access {
     /// A router with a port-preserving NAT that admits only replies.
     Home,
-    /// Two such routers in a row.
+    /// Two home NATs in series.
     Double,
     /// A NAT that picks a random port for each destination.
     Symmetric,
     /// A home router behind the lab's one carrier NAT, which does no hairpinning.
     Carrier,
-    /// A home router that forgets UDP flows after 20 s.
+    /// A home NAT whose UDP mappings expire after 20 s.
     Timeout20,
     /// A home router whose public address will change: see [`Lab::rebind`].
     Rebinding,
@@ -34,7 +34,7 @@ pub enum Access {
     Mtu1280,
     /// IPv6 only, behind a stateful firewall.
     Ipv6Firewall,
-    /// A home router that lets out only TCP to port 443.
+    /// A home router that allows only outbound TCP to port 443.
     Tcp443,
 }
 
@@ -59,7 +59,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// An Internet without hosts. Fails where namespaces or nftables cannot be used.
+    /// Creates an Internet without hosts. Fails if namespaces or nftables are unavailable.
     pub fn new() -> Result<Self> {
         let internet = Host::named(0);
         let mut lab = Self { namespaces: Vec::new(), internet: internet.clone(), carrier: None };
@@ -71,14 +71,14 @@ impl Lab {
         Ok(lab)
     }
 
-    /// A host with public IPv4 and IPv6 addresses.
+    /// Adds a host with public IPv4 and IPv6 addresses.
     pub fn public(&mut self) -> Result<Host> {
         let host = self.attach(&self.internet.clone(), 1500)?;
         host.ip(&format!("addr add {}/64 dev e0\nroute add ::/0 via 2001:db8::1", host.ipv6()))?;
         Ok(host)
     }
 
-    /// A host with this kind of access, behind routers of its own.
+    /// Adds a host with the given kind of access, behind its own routers.
     pub fn host(&mut self, access: Access) -> Result<Host> {
         let up = match (access, self.carrier.clone()) {
             (Access::Ipv6Firewall, _) => return self.ipv6_host(),
@@ -95,12 +95,12 @@ impl Lab {
         self.attach(&router, 1500)
     }
 
-    /// Another host on the same LAN.
+    /// Adds a host on the same LAN as `host`.
     pub fn beside(&mut self, host: &Host) -> Result<Host> {
         self.attach(host.router()?, 1500)
     }
 
-    /// A host without interfaces.
+    /// Adds a host without interfaces.
     pub fn unplugged(&mut self) -> Result<Host> {
         let host = Host::named(u8::try_from(self.namespaces.len())?);
         self.create(&host)?;
@@ -136,7 +136,7 @@ impl Lab {
             "link add name v{number} mtu {mtu} type veth peer name e0 mtu {mtu} netns {}\nlink set v{number} master lan up",
             host.namespace
         ))?;
-        // Without bundles of segments, the MTU applies to real packets.
+        // Disable GSO, so that the MTU applies to individual packets.
         host.ip(&format!(
             "addr add {}/24 dev e0\nlink set e0 gso_max_segs 1 up\nroute add default via {a}.{b}.{c}.1",
             host.ip
@@ -206,7 +206,7 @@ impl Host {
         IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, u16::from(self.number) + 1])
     }
 
-    /// The router that it is behind.
+    /// Returns the router in front of this host.
     pub fn router(&self) -> Result<&Self> {
         Ok(self.router.as_deref().ok_or("the host has no router")?)
     }
@@ -246,7 +246,7 @@ impl Host {
         })
     }
 
-    /// Like [`thread`](Self::thread), and waits for the result.
+    /// Runs a function like [`thread`](Self::thread) and waits for its result.
     pub fn enter<T: Send + 'static>(&self, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
         self.thread(work).join().map_err(|_| "a thread panicked")?
     }
@@ -277,7 +277,7 @@ impl Host {
 fn run(command: &mut Command, input: &str) -> Result<String> {
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| format!("cannot run {command:?}: {error}"))?;
-    // A command that reads nothing fails below if that matters.
+    // Ignore write errors: if the command needed its input, its exit status shows that.
     let _ = child.stdin.take().map(|mut stdin| writeln!(stdin, "{input}"));
     let output = child.wait_with_output()?;
     if !output.status.success() {

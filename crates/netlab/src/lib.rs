@@ -36,7 +36,7 @@ pub mod wan;
 pub use lab::{Access, Host, Lab};
 pub use line::Shape;
 
-/// What went wrong, for people.
+/// A human-readable error.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// The result of a step or a scenario.

@@ -1,6 +1,6 @@
-//! A line between two hosts with a rate, a queue, a delay and random loss.
+//! An emulated link between two hosts, with a rate, a queue, a delay and random loss.
 //!
-//! It is emulated between two TUN devices, since kernels do not always have netem.
+//! It runs between two TUN devices, since kernels do not always have netem.
 
 use std::net::Ipv4Addr;
 use std::sync::mpsc::{self, Receiver, SyncSender};
@@ -17,10 +17,10 @@ use crate::{Host, Result};
 /// The addresses of the two ends.
 pub(crate) const ENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(11, 0, 1, 1), Ipv4Addr::new(11, 0, 1, 2)];
 
-/// Packets on their way in one direction: more than a second at 100 Mbit/s.
+/// Maximum number of packets in flight per direction: more than a second at 100 Mbit/s.
 const IN_FLIGHT_MAX: usize = 32_768;
 
-/// What a line does to packets, in each direction.
+/// The characteristics of an emulated link, in each direction.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
     /// The round-trip time without queueing.
@@ -33,16 +33,16 @@ pub struct Shape {
     pub queue: Duration,
 }
 
-/// What the packets from the first host met.
+/// Queueing statistics for the packets from the first host.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Congestion {
     pub(crate) forwarded: u32,
     pub(crate) dropped: u32,
-    /// The sum of the forwarded packets' waits.
+    /// Total queueing delay of the forwarded packets.
     pub(crate) queued: Duration,
 }
 
-/// Dropping it removes the devices, which ends the threads.
+/// An emulated link. Dropping it removes the devices, which ends the threads.
 pub(crate) struct Line {
     hosts: [Host; 2],
     congestion: Arc<Mutex<Congestion>>,
@@ -69,7 +69,7 @@ impl Line {
         Ok(line)
     }
 
-    /// The figures since the last call.
+    /// Returns the statistics since the last call.
     pub(crate) fn take_congestion(&self) -> Congestion {
         std::mem::take(&mut *self.congestion.lock().unwrap_or_else(PoisonError::into_inner))
     }

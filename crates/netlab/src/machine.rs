@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 use crate::{Host, Result};
 
-/// Everything that may open a socket must run here. Dropping it stops all tasks at once, as a crash would.
+/// A runtime in a host's namespace, on which all code that opens sockets must run. Dropping it stops all
+/// tasks at once, as a crash would.
 #[derive(Debug)]
 pub(crate) struct Machine {
     handle: Handle,
@@ -37,7 +38,7 @@ impl Machine {
         Ok(Self { handle: told.recv()?, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Starts a step that fails, under the name `what`, if it takes longer than `limit`.
+    /// Spawns a step that fails if it takes longer than `limit`. Its errors are prefixed with `what`.
     pub(crate) fn start<T: Send + 'static>(
         &self,
         what: &'static str,

@@ -9,13 +9,13 @@ use tokio::time::sleep;
 use crate::machine::{Machine, Pending};
 use crate::{Host, Result};
 
-/// The limit of a step whose time is not what a scenario measures. It only ends hangs.
+/// Timeout for steps whose duration is not measured. It only guards against hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The name of the mesh.
 pub(crate) const MESH: &str = "lab";
 
-/// Dropping it kills the node without a goodbye.
+/// A node on a lab host. Dropping it kills the node without a graceful leave.
 pub(crate) struct Member {
     machine: Machine,
     mesh: Mesh,

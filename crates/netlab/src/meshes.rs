@@ -15,18 +15,18 @@ use crate::{Access, Host, Lab, Result};
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 const DHT_PORT: u16 = 6881;
 
-/// Messages of each member in [`outlive_the_public_member`], and the pause after each.
+/// Number of messages per member in [`outlive_the_public_member`]. `PAUSE` is the interval between them.
 const MESSAGES: u64 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// How a mesh of NATed members fared.
+/// The result of [`outlive_the_public_member`].
 #[derive(Debug, Clone, Copy)]
 pub struct Survival {
-    /// From the last member's start until all had the minimum degree.
+    /// Time from the last member's start until all had the minimum degree.
     pub formed_after: Duration,
-    /// The least number of links of a member then.
+    /// The lowest number of links of any member once the mesh had formed.
     pub degree_min: usize,
-    /// Messages that arrived, each once and in order. That is all of them.
+    /// Number of deliveries. Every message arrived exactly once and in order.
     pub deliveries: u64,
 }
 
@@ -125,7 +125,8 @@ pub fn meet_through_a_dht(delay: Duration) -> Result<Duration> {
     Ok(linked_after)
 }
 
-/// Starts four DHT nodes, each at an address of its own (BEP 42). Returns the first one's.
+/// Starts four DHT nodes, each with its own IP address (BEP 42). Returns the first node's address and the
+/// nodes.
 fn start_dht(host: &Host) -> Result<(String, Vec<Dht>)> {
     let [a, b, c, _] = host.ip.octets();
     let addresses = [201, 202, 203, 204].map(|last| Ipv4Addr::new(a, b, c, last));
@@ -170,7 +171,7 @@ pub fn lan_with_container_bridges() -> Result<Duration> {
     Ok(linked_after)
 }
 
-/// The resolver that names a public member.
+/// Returns a static resolver URI for a public member.
 fn fixed(host: &Host, member: &Member) -> String {
     format!("static:{}:{}", host.ip, member.mesh().local_address().port())
 }

@@ -9,13 +9,13 @@ use crate::member::{Member, PATIENCE};
 use crate::service::Service;
 use crate::{Access, Lab, Result};
 
-/// The time within which every pair should be linked: one handshake timeout fits.
+/// Target time for a pair to link, which allows for one handshake timeout.
 pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A link that cannot work any more has timed out after this long.
+/// Time after which a broken link has certainly timed out.
 const TIMED_OUT: Duration = Duration::from_secs(10);
 
-/// Longer than the shortest UDP timeout of a router.
+/// A silence longer than the shortest UDP mapping timeout of the lab's NATs.
 const FORGOTTEN: Duration = Duration::from_secs(25);
 
 const ALL: [Access; 9] = [
@@ -30,7 +30,7 @@ const ALL: [Access; 9] = [
     Access::Tcp443,
 ];
 
-/// How a pair fared that carried everything.
+/// The result for a pair that completed all transfers.
 #[derive(Debug, Clone, Copy)]
 pub struct Outcome {
     /// From the second member's start until both had the link.
@@ -39,13 +39,13 @@ pub struct Outcome {
     pub path: Path,
 }
 
-/// Every pairing, once.
+/// Returns every unordered pair of access kinds.
 #[must_use]
 pub fn all() -> Vec<[Access; 2]> {
     ALL.iter().enumerate().flat_map(|(index, one)| ALL[index..].iter().map(|other| [*one, *other])).collect()
 }
 
-/// Whether a direct path between the two exists.
+/// Returns whether hole punching can find a direct path between the pair.
 #[must_use]
 pub fn is_punchable(pair: [Access; 2]) -> bool {
     let is_blocked =

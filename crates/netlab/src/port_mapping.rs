@@ -10,7 +10,7 @@ use peerchannel::Mesh;
 use crate::member::{MESH, Member, PATIENCE};
 use crate::{Access, Host, Lab, Result};
 
-/// Where Debian installs it.
+/// The path at which Debian installs miniupnpd.
 const MINIUPNPD: &str = "/usr/sbin/miniupnpd";
 
 /// The chains that miniupnpd fills, under their default names.
@@ -21,7 +21,7 @@ const CHAINS: &str = "table inet filter {
     chain pre { type nat hook prerouting priority -100; jump prerouting_miniupnpd; }
 }";
 
-/// What the router speaks.
+/// The port mapping protocol that the router offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     /// PCP. miniupnpd cannot offer NAT-PMP without it.
@@ -36,8 +36,8 @@ pub fn is_available() -> bool {
     Path::new(MINIUPNPD).exists()
 }
 
-/// A member at home maps its port, and a stranger behind a symmetric NAT dials the mapped address. The
-/// mapping must be gone after the member leaves. Returns the time until the port was mapped.
+/// A member behind a home NAT maps its port, and a peer behind a symmetric NAT dials the mapped address. The
+/// mapping must be released when the member leaves. Returns the time until the port was mapped.
 pub fn run(protocol: Protocol) -> Result<Duration> {
     let mut lab = Lab::new()?;
     let (home, other) = (lab.host(Access::Home)?, lab.host(Access::Symmetric)?);

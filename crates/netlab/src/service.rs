@@ -11,7 +11,7 @@ use crate::{Host, Result};
 
 const PORT: u16 = 4400;
 
-/// Dropping it kills the service without a goodbye.
+/// A running directory service. Dropping it kills the service without a graceful shutdown.
 pub(crate) struct Service {
     _machine: Machine,
     _server: Server,

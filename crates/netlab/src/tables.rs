@@ -1,4 +1,4 @@
-//! The rows of each table, and the targets that they are judged by.
+//! The rows of each table, and their targets.
 
 use std::sync::Mutex;
 use std::thread;
@@ -29,13 +29,13 @@ fn row(name: impl Into<String>, run: impl Fn() -> Result<String> + Send + Sync +
 struct Table {
     name: &'static str,
     columns: &'static [&'static str],
-    /// Rows that run at once.
+    /// Number of rows that run concurrently.
     workers: usize,
     rows: fn() -> Vec<Row>,
 }
 
 const TABLES: [Table; 4] = [
-    // These mostly wait.
+    // These rows are mostly idle, so many can run concurrently.
     Table { name: "pairs", columns: &["pair", "linked after", "path"], workers: 12, rows: pair_rows },
     Table { name: "meshes", columns: &["scenario", "result"], workers: 1, rows: mesh_rows },
     Table {
@@ -73,7 +73,7 @@ pub(crate) fn print(args: &[String]) -> Result<usize> {
     Ok(failed)
 }
 
-/// Prints each row when it is done.
+/// Runs the rows, printing each when it finishes. Returns the number that failed.
 fn run(rows: &[Row], workers: usize) -> usize {
     let queue = Mutex::new(rows.iter());
     let work = || {
@@ -160,7 +160,7 @@ fn median(run: impl Fn() -> Result<Transfer>) -> Result<f64> {
     Ok(rates[RUNS / 2])
 }
 
-/// The ratio is the file's rate to that of the faster TCP, in Mbit/s.
+/// Returns the WAN rows. Rates are in Mbit/s, and the ratio compares the file transfer with the faster TCP.
 fn wan_rows() -> Vec<Row> {
     let cases = [
         (shape(80, 20.0, 0.01, 100), 4 * MB, 0.7),

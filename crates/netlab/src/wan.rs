@@ -1,4 +1,4 @@
-//! File transfers beside TCP on the same emulated line.
+//! Compares file transfers with TCP on the same emulated link.
 
 use std::io::{self, Read as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,15 +14,15 @@ use crate::line::{ENDS, Line};
 use crate::member::{MESH, Member, PATIENCE};
 use crate::{Host, Lab, Result, Shape};
 
-/// The limit of one transfer.
+/// Timeout for one transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(120);
 
 /// One transfer.
 #[derive(Debug, Clone, Copy)]
 pub struct Transfer {
-    /// Payload, in Mbit/s.
+    /// Goodput, in Mbit/s.
     pub mbit: f64,
-    /// The mean wait of its packets in the line's queue.
+    /// Mean queueing delay of the transfer's packets.
     pub queued: Duration,
     /// The share of its packets that overflowed the queue.
     pub overflow: f64,
@@ -59,7 +59,8 @@ impl Wan {
         Ok(self.transfer(size, took))
     }
 
-    /// The share of the payload that a file gets beside one TCP Cubic flow. A fair one is 0.5.
+    /// Returns a file transfer's share of the goodput when it competes with one TCP Cubic flow. A fair share
+    /// is 0.5.
     pub fn share_beside_tcp(&self, algorithm: CongestionControl, size: usize) -> Result<f64> {
         let [ann, bob] = link(&self.hosts, algorithm, ENDS[0].into())?;
         let flow = TcpFlow::start(&self.hosts, "cubic", u64::MAX)?;

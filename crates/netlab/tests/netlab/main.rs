@@ -1,4 +1,4 @@
-//! A short selection of the lab's scenarios. `cargo xtask netlab` runs all of them and judges their times.
+//! A short selection of the lab's scenarios. `cargo xtask netlab` runs all of them and checks their timing.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
@@ -10,7 +10,7 @@ use peerchannel::Path;
 use peerchannel_netlab::port_mapping::{self, Protocol};
 use peerchannel_netlab::{Access, Lab, meshes, pairs};
 
-/// Whether the lab works here. If not, the test is reported as skipped.
+/// Returns whether the lab works on this machine. If not, reports the test as skipped.
 fn has_lab() -> bool {
     Lab::new().inspect_err(|error| skip(&error.to_string())).is_ok()
 }
