@@ -1,17 +1,15 @@
-//! A simulated UDP network in virtual time: the whole stack, thousands of times faster than
-//! waiting for it.
+//! A simulated UDP network in virtual time, which runs the whole stack thousands of times faster than real
+//! time.
 //!
-//! A [`Network`] hands out [`Socket`]s that stand in for the system's: each pair of them has a
-//! delay, datagrams get jittered, lost, queued behind a narrow uplink and dropped when they are
-//! too large, and every byte is counted. Chance comes from one seed. Time is tokio's: on a
-//! current-thread runtime with its clock paused nothing waits, and a minute of a mesh takes as
-//! long as the work in it.
+//! A [`Network`] hands out [`Socket`]s that replace the OS's. Each pair of sockets has a delay. Datagrams are
+//! jittered, lost, queued behind a slow uplink and dropped when too large, and every byte is counted. All
+//! randomness comes from one seed. The clock is tokio's: on a current-thread runtime with time paused, a
+//! simulated minute takes only as long as its computation.
 //!
-//! Tokio's timers tick once a millisecond, and so does this network: a datagram arrives on the
-//! tick that is nearest to its due time, which is off by a quarter of a millisecond on average
-//! and by nothing in the mean.
+//! Like tokio's timers, the network ticks once a millisecond. A datagram arrives on the tick nearest to its
+//! due time, so the rounding error is unbiased and averages a quarter of a millisecond.
 //!
-//! It knows nothing of QUIC or of meshes. Which delay two addresses have is for the test to say.
+//! The crate knows nothing of QUIC or of meshes. The test supplies the delay between any two addresses.
 //!
 //! ```
 //! use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The network and its sockets: one queue of datagrams on their way, one task that delivers.
+//! The network and its sockets: one queue of datagrams in flight, and one task that delivers them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -16,24 +16,24 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::traffic::Traffic;
 
-/// Datagrams that wait at one socket to be received; further ones are lost, as with the 2 MiB
-/// that the system grants.
+/// Capacity of a socket's receive queue in datagrams, which models the OS's 2 MiB buffer. Further datagrams
+/// are dropped.
 const RECEIVED_MAX: usize = 1400;
 
-/// What the network does to every datagram.
+/// The impairments that the network applies to every datagram.
 #[derive(Debug, Clone)]
 pub struct Conditions {
-    /// Added to the delay of each datagram, evenly from nothing to this share of it. Datagrams
-    /// of one pair stay in order. Default none.
+    /// Maximum jitter as a share of the delay, drawn uniformly and added to it. Datagrams of one pair stay in
+    /// order. Default none.
     pub jitter: f64,
     /// The share of datagrams that are lost, 0 to 1. Default none.
     pub loss: f64,
     /// Bits a second that one socket can send. Default unlimited.
     pub uplink: Option<u64>,
-    /// The longest a datagram may wait for the uplink; what would wait longer is lost.
-    /// Default 100 ms, a home router's buffer (a guess).
+    /// Maximum queueing delay at the uplink; a datagram that would wait longer is dropped. Default 100 ms, a
+    /// home router's buffer (a guess).
     pub uplink_queue: Duration,
-    /// The largest datagram, headers left out. Default 1472: Ethernet's.
+    /// Maximum datagram size in bytes, excluding headers. Default 1472, as on Ethernet.
     pub datagram_max: usize,
 }
 
@@ -71,7 +71,7 @@ struct Shared {
     // Ticks are counted from here.
     begin: Instant,
     state: Mutex<State>,
-    // An earlier datagram than the one waited for is on its way.
+    // Wakes the delivery task when a datagram is due earlier than the one it is waiting for.
     earlier: Notify,
 }
 
@@ -84,23 +84,23 @@ struct State {
     // The latest arrival by sender and receiver: jitter does not reorder.
     latest: BTreeMap<(SocketAddr, SocketAddr), Instant>,
     disturbed: BTreeMap<SocketAddr, Disturbance>,
-    // One side of a partition.
+    // The addresses on one side of the partition.
     apart: BTreeSet<SocketAddr>,
-    // What goes to or comes from an address that is held.
+    // Datagrams to or from an address that is on hold.
     held: Vec<Datagram>,
-    // By the address behind it.
+    // NATs, keyed by the private address behind each.
     routers: BTreeMap<SocketAddr, Router>,
 }
 
-/// What stands between a node and the network.
+/// A NAT in front of one node.
 struct Router {
     outside: SocketAddr,
-    // Where the node has sent something: answers come from there.
+    // The destinations that the node has sent to, from which inbound datagrams are allowed.
     opened: BTreeSet<SocketAddr>,
 }
 
 impl State {
-    /// Where a datagram arrives; `None`: at a router that lets nothing in from there.
+    /// Returns the socket address that receives a datagram, or `None` if a NAT filters it.
     fn destination(&self, from: SocketAddr, to: SocketAddr) -> Option<SocketAddr> {
         if self.routers.contains_key(&to) {
             return None;
@@ -111,14 +111,14 @@ impl State {
         }
     }
 
-    /// The node that others see at an address.
+    /// Maps a NAT's public address to the node behind it. Other addresses map to themselves.
     fn node_at(&self, address: SocketAddr) -> SocketAddr {
         let router = self.routers.iter().find(|(_, router)| router.outside == address);
         router.map_or(address, |(inside, _)| *inside)
     }
 }
 
-/// What becomes of datagrams from and to an address.
+/// A fault applied to the datagrams from and to an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Disturbance {
     Held,
@@ -133,21 +133,21 @@ struct Datagram {
 
 #[derive(Default)]
 struct Host {
-    // Of the latest socket at the address; zero when it is closed.
+    // Generation of the open socket at this address; zero if it is closed.
     open: u64,
     generation: u64,
     received: VecDeque<(SocketAddr, Vec<u8>)>,
     waker: Option<Waker>,
     sent: Traffic,
-    // When the uplink has sent what was given to it.
+    // The time at which the uplink will have sent all queued datagrams.
     uplink_free: Option<Instant>,
 }
 
 impl Network {
-    /// A network with a seed for its chance, and the one-way delay from one address to another.
+    /// Creates a network with an RNG seed and a function that gives the one-way delay between two addresses.
     ///
-    /// Must be called within a tokio runtime, at its first instant, so that ticks fall on those
-    /// of its timers.
+    /// Must be called within a tokio runtime, at its first instant, so that the network's ticks align with
+    /// the runtime's timers.
     pub fn new(
         seed: u64,
         conditions: Conditions,
@@ -171,13 +171,13 @@ impl Network {
             state: Mutex::new(state),
             earlier: Notify::new(),
         });
-        // Ends soon after the last handle: it wakes at least once a second to look.
+        // The task wakes at least once a second, so it ends soon after the last handle is dropped.
         tokio::spawn(deliver(Arc::downgrade(&shared)));
         Self { shared }
     }
 
-    /// A socket at an address, in place of the one before at the same address, whose counts go
-    /// on.
+    /// Binds a socket to an address, replacing any previous socket there. The address's traffic counters
+    /// carry over.
     #[must_use]
     pub fn socket(&self, address: SocketAddr) -> Socket {
         let mut state = self.shared.state();
@@ -188,28 +188,27 @@ impl Network {
         Socket { address, generation: host.generation, shared: self.shared.clone() }
     }
 
-    /// Puts the node at `inside` behind a router without a forwarded port: others see it at `outside`, and
-    /// what they send there arrives if the node has sent something to where it comes from. Nothing that
-    /// is sent to `inside` arrives.
+    /// Puts the node at `inside` behind a NAT without port forwarding. Peers see it at `outside`, and their
+    /// datagrams pass only if the node has sent to their address before. Datagrams sent directly to `inside`
+    /// are dropped.
     pub fn put_behind_router(&self, inside: SocketAddr, outside: SocketAddr) {
         self.shared.state().routers.insert(inside, Router { outside, opened: BTreeSet::new() });
     }
 
-    /// What an address sent so far, silenced or lost datagrams included.
+    /// Returns the traffic that an address has sent so far, including dropped datagrams.
     #[must_use]
     pub fn sent(&self, address: SocketAddr) -> Traffic {
         self.shared.state().hosts.get(&address).map(|host| host.sent.clone()).unwrap_or_default()
     }
 
-    /// From now on nothing that an address sends arrives, and nothing arrives at it: what a
-    /// crashed machine or a pulled cable looks like. What is on its way is lost as well.
+    /// Drops all datagrams from and to an address, including those in flight. This simulates a crashed
+    /// machine or an unplugged cable.
     pub fn silence(&self, address: SocketAddr) {
         self.shared.state().disturbed.insert(address, Disturbance::Lost);
     }
 
-    /// From now on what an address sends, and what is sent to it, waits: what a stopped process
-    /// looks like to the others. The node behind the address does not stand: its timers go on,
-    /// and it finds that nobody answers.
+    /// Holds back all datagrams from and to an address, so that peers see a stopped process. The node itself
+    /// keeps running: its timers fire, and it gets no replies.
     pub fn hold(&self, address: SocketAddr) {
         self.shared.state().disturbed.insert(address, Disturbance::Held);
     }
@@ -220,7 +219,7 @@ impl Network {
         self.shared.state().apart = side.into_iter().collect();
     }
 
-    /// Ends [`silence`](Self::silence) or [`hold`](Self::hold); what waited arrives now.
+    /// Ends [`silence`](Self::silence) or [`hold`](Self::hold). Held datagrams are delivered immediately.
     pub fn restore(&self, address: SocketAddr) {
         let mut state = self.shared.state();
         let state = &mut *state;
@@ -264,8 +263,7 @@ impl Shared {
             return;
         }
         let Some(leaves) = self.leaves(host, bytes.len(), now) else { return };
-        // Both are drawn for every datagram, so that a change of one condition alone leaves the
-        // other's dice where they fell.
+        // Always draw both values, so that changing one condition does not shift the other's random sequence.
         let (lost, jitter) = (share(&mut state.chance), share(&mut state.chance));
         if lost < self.conditions.loss || state.apart.contains(&from) != state.apart.contains(&to) {
             return;
@@ -296,7 +294,7 @@ impl Shared {
         Some(leaves)
     }
 
-    /// Hands over what has arrived; returns when the next datagram will.
+    /// Delivers the datagrams that are due, and returns the arrival time of the next one.
     fn hand_over(&self) -> Option<Instant> {
         let now = Instant::now();
         let mut state = self.state();
@@ -335,7 +333,7 @@ async fn deliver(shared: Weak<Shared>) {
         let look_again = Instant::now() + Duration::from_secs(1);
         let next = shared.hand_over().map_or(look_again, |at| at.min(look_again));
         let earlier = shared.earlier.notified();
-        // In this order, whatever is ready: the same seed gives the same run.
+        // Poll in a fixed order, so that the same seed gives the same run.
         tokio::select! {
             biased;
             () = sleep_until(next) => {}
@@ -344,7 +342,7 @@ async fn deliver(shared: Weak<Shared>) {
     }
 }
 
-/// An even number from 0 to 1.
+/// Returns a uniform random number from 0 to 1.
 fn share(chance: &mut ChaCha8Rng) -> f64 {
     f64::from(chance.next_u32()) / f64::from(u32::MAX)
 }

@@ -1,4 +1,4 @@
-//! What was sent, counted as a line would carry it.
+//! Counters of sent traffic, including IP and UDP headers.
 
 use std::collections::BTreeMap;
 use std::ops::Sub;
@@ -6,15 +6,14 @@ use std::ops::Sub;
 /// IPv4 and UDP headers of one datagram, in bytes (RFC 791, RFC 768).
 pub const HEADERS: u64 = 20 + 8;
 
-/// What one address sent since the beginning, lost datagrams included.
+/// The traffic that one address has sent, including lost datagrams.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Datagrams.
     pub datagrams: u64,
     /// Bytes, [`HEADERS`] included.
     pub bytes: u64,
-    /// Datagrams by their size in bytes, headers left out. At most as many entries as a
-    /// datagram can have sizes.
+    /// Number of datagrams by size in bytes, excluding headers. Bounded by the number of possible sizes.
     pub sizes: BTreeMap<usize, u64>,
 }
 
@@ -29,7 +28,7 @@ impl Traffic {
 impl Sub for Traffic {
     type Output = Self;
 
-    /// What was sent between two readings; `before` is the earlier one.
+    /// Returns the traffic between two readings; `before` is the earlier one.
     fn sub(self, before: Self) -> Self {
         let earlier = |size: &usize| before.sizes.get(size).copied().unwrap_or(0);
         let sizes = self.sizes.iter().map(|(size, count)| (*size, count.saturating_sub(earlier(size))));
