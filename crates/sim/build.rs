@@ -1,9 +1,7 @@
-//! Names the code that decides what happens in a run, so that what an earlier build found is
-//! neither repeated nor taken for what this one would find.
+//! Fingerprints the code that determines a run, so that cached results are reused only for unchanged code.
 //!
-//! The name is a hash of the sources of the simulator, of the core and of the wire format, of the
-//! locked dependencies, and of the build profile. What only reads, judges and shows runs has no part
-//! in it.
+//! The fingerprint is a hash of the sources of the simulator, the core and the wire format, of the locked
+//! dependencies, and of the build profile. Code that only loads, evaluates or displays runs is excluded.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +12,7 @@ const NO_PART: [&str; 6] = ["bin", "plot", "report", "scenario", "suite", "lib.r
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let own = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
     let mut files = Vec::new();
-    // In a packed crate the others are not there: their versions are in the lock file then.
+    // In a packaged crate the sibling crates are absent, and the lock file has their versions.
     for folder in [own.join("src"), own.join("../mesh/src"), own.join("../wire/src")] {
         println!("cargo::rerun-if-changed={}", folder.display());
         list(&folder, &mut files)?;
@@ -44,7 +42,7 @@ fn list(folder: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {
     Ok(())
 }
 
-/// FNV-1a: enough to notice an edit, and no dependency of every build.
+/// FNV-1a, which is enough to detect an edit and needs no build dependency.
 struct Fnv(u64);
 
 impl Default for Fnv {

@@ -1,7 +1,6 @@
-//! Runs a world and prints what became of it, second by second.
+//! Runs a simulation and prints one sample per second.
 //!
-//! `cargo run --release -p peerchannel-sim --example world -- [NODES] [SECONDS] [SEED] [MEMBERS_MAX]
-//! [MESSAGES_PER_MINUTE]`
+//! `cargo run --release -p peerchannel-sim --example world -- [NODES] [SECONDS] [SEED] [MEMBERS_MAX] [MESSAGES_PER_MINUTE]`
 
 #![allow(clippy::print_stdout, reason = "that is what it is for")]
 

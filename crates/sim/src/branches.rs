@@ -1,5 +1,4 @@
-//! The recovery branches that a suite of runs must have reached, so that a green suite says
-//! something about them.
+//! The recovery branches that the test suite must reach, to show that passing tests exercise them.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +49,7 @@ pub const RECOVERY_BRANCHES: &[&str] = &[
     "heard that a member left",
 ];
 
-/// Those of [`RECOVERY_BRANCHES`] that none of these runs reached.
+/// Returns the entries of [`RECOVERY_BRANCHES`] that none of `outcomes` reached.
 pub fn unreached<'a>(outcomes: impl IntoIterator<Item = &'a Outcome>) -> Vec<&'static str> {
     let reached: BTreeSet<&str> =
         outcomes.into_iter().flat_map(|outcome| outcome.sometimes.keys().map(String::as_str)).collect();

@@ -1,11 +1,11 @@
-//! The world's chance: one seed, a generator per purpose, the same rolls everywhere.
+//! The simulator's RNG: one seed, an independent stream per purpose, the same values on every platform.
 //!
-//! xoshiro256** by Blackman and Vigna, seeded by splitmix64. Not the core's generator: nodes
-//! roll their own dice from seeds that are drawn here.
+//! It is xoshiro256** by Blackman and Vigna, seeded by splitmix64. Nodes have their own RNGs, whose seeds are
+//! drawn from this one.
 
 use std::time::Duration;
 
-/// A generator for one purpose.
+/// A seeded RNG stream for one purpose.
 #[derive(Debug, Clone)]
 pub(crate) struct Dice([u64; 4]);
 
@@ -18,7 +18,8 @@ pub(crate) const fn mix(value: u64) -> u64 {
 }
 
 impl Dice {
-    /// Each purpose has its own stream, so that a roll more here shifts nothing there.
+    /// Derives the stream for `purpose`. Streams are independent, so an extra draw in one does not shift the
+    /// others.
     pub(crate) fn fork(seed: u64, purpose: &str) -> Self {
         let mut state = purpose.bytes().fold(mix(seed), |state, byte| mix(state ^ u64::from(byte)));
         let mut next = || {
@@ -41,48 +42,47 @@ impl Dice {
         result
     }
 
-    /// Uniform from 0 up to, not including, 1.
+    /// Returns a uniform value from 0 (inclusive) to 1 (exclusive).
     pub(crate) fn unit(&mut self) -> f64 {
         (self.number() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// Uniform below `bound`; zero if the bound is. The bias of the remainder is below 2^-30.
+    /// Returns a uniform value below `bound`, or zero if `bound` is zero. The modulo bias is below 2^-30.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         if bound == 0 { 0 } else { usize::try_from(self.number() % bound as u64).unwrap_or(0) }
     }
 
-    /// True with this probability. Rolls nothing where the result is certain.
+    /// Returns `true` with the given probability. Draws nothing if the result is certain.
     pub(crate) fn chance(&mut self, probability: f64) -> bool {
         probability > 0.0 && (probability >= 1.0 || self.unit() < probability)
     }
 
-    /// Uniform from zero up to a duration.
+    /// Returns a uniform duration between zero and `of`.
     pub(crate) fn part(&mut self, of: Duration) -> Duration {
         of.mul_f64(self.unit())
     }
 
-    /// Exponential with mean 1.
+    /// Samples the exponential distribution with mean 1.
     pub(crate) fn exponential(&mut self) -> f64 {
         -(1.0 - self.unit()).ln()
     }
 
-    /// Weibull with scale 1 and this shape.
+    /// Samples the Weibull distribution with scale 1 and the given shape.
     pub(crate) fn weibull(&mut self, shape: f64) -> f64 {
         self.exponential().powf(shape.recip())
     }
 
-    /// What is left of a Weibull session that is under way at a random moment: a uniform part
-    /// of a session drawn in proportion to its length, whose `shape`-th power is distributed
-    /// as Gamma(1 + 1/shape).
+    /// Samples the residual lifetime of a Weibull session observed at a random moment. That is a uniform
+    /// fraction of a length-biased session, whose `shape`-th power is distributed as Gamma(1 + 1/shape).
     pub(crate) fn weibull_rest(&mut self, shape: f64) -> f64 {
         self.gamma(1.0 + shape.recip()).powf(shape.recip()) * self.unit()
     }
 
-    /// Gamma with scale 1 and a shape of at least 1 (Marsaglia and Tsang 2000).
+    /// Samples the gamma distribution with scale 1 and a shape of at least 1 (Marsaglia and Tsang 2000).
     fn gamma(&mut self, shape: f64) -> f64 {
         let d = shape - 1.0 / 3.0;
         let c = 1.0 / (9.0 * d).sqrt();
-        // Accepted at once with a probability above 0.95: the loop is short, and bounded.
+        // Each try is accepted with a probability above 0.95, so the loop ends quickly.
         for _ in 0..1000 {
             let x = self.normal();
             let v = (1.0 + c * x).powi(3);
@@ -129,7 +129,7 @@ mod tests {
         close(mean(Dice::exponential), 1.0);
         // Mean Γ(1 + 1/k): 2 for k = 1/2.
         close(mean(|dice| dice.weibull(0.5)), 2.0);
-        // The rest of an exponential session is exponential again.
+        // The exponential distribution is memoryless.
         close(mean(|dice| dice.weibull_rest(1.0)), 1.0);
         // E[X²] / 2 E[X] = 24 / 4 for k = 1/2.
         close(mean(|dice| dice.weibull_rest(0.5)), 6.0);

@@ -1,4 +1,4 @@
-//! The resolver: who is registered, and what it answers in which mood.
+//! The simulated resolver: its registrations, and its answers in each failure mode.
 
 use peerchannel_mesh::Candidate;
 
@@ -11,14 +11,15 @@ use crate::plan::Mood;
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     registered: Vec<u32>,
-    // By node: its place in `registered`, plus one.
+    // Each node's index in `registered` plus one, or zero if it is not registered.
     places: Vec<u32>,
-    /// Registrations of processes that died, in whose places strangers run: until the lease is over.
+    /// Stale registrations of crashed processes whose hosts now run another identity. They stay until their
+    /// lease expires.
     ghosts: Vec<Ghost>,
     pub(crate) mood: Mood,
 }
 
-/// Whoever is told of it dials in vain.
+/// A stale registration. Dialing it fails.
 #[derive(Debug)]
 struct Ghost {
     node: u32,
@@ -47,7 +48,8 @@ impl Directory {
         }
     }
 
-    /// A stranger starts in the place of a node whose last process, of this life, died.
+    /// Turns the registration of a crashed process into a stale one, because a new identity starts on its
+    /// host.
     pub(crate) fn bury(&mut self, node: u32, life: u32, was: Candidate) {
         if self.places.get(node as usize).is_some_and(|place| *place > 0) {
             self.unregister(node);
@@ -55,12 +57,12 @@ impl Directory {
         }
     }
 
-    /// The lease of a process is over that died and was [buried](Self::bury).
+    /// Removes a [stale registration](Self::bury) whose lease has expired.
     pub(crate) fn forget(&mut self, node: u32, life: u32) {
         self.ghosts.retain(|ghost| (ghost.node, ghost.life) != (node, life));
     }
 
-    /// Some of the nodes that registered, never the one that asks.
+    /// Returns up to `count` candidates according to the current mode, never the requester itself.
     pub(crate) fn answer(
         &self,
         count: usize,
@@ -70,7 +72,7 @@ impl Directory {
     ) -> Vec<Candidate> {
         let mut chosen: Vec<usize> = Vec::with_capacity(count);
         let entries = self.registered.len() + self.ghosts.len();
-        // Twice as many draws as answers: a draw may hit one that was chosen already.
+        // Draw twice as often as needed, since a draw may repeat an earlier one.
         for _ in 0..if entries > 0 { 2 * count } else { 0 } {
             let entry = dice.below(entries);
             let is_asking = self.registered.get(entry) == Some(&asking);
@@ -101,7 +103,7 @@ impl Directory {
     }
 }
 
-/// A node and where it can be dialed.
+/// Returns a host's current node id and address as a candidate.
 pub(crate) fn candidate(node: u32, host: &Host) -> Candidate {
     Candidate { node: Some(host.id), addresses: vec![address(node, host.place.region, host.moves)] }
 }

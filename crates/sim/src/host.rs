@@ -1,4 +1,4 @@
-//! A place where a node runs: its process, its identity, what it can do, and what befalls it.
+//! A simulated machine: its process, identity, network capabilities and injected faults.
 
 use std::collections::VecDeque;
 
@@ -9,101 +9,101 @@ use crate::ledger::Received;
 use crate::place::Place;
 use crate::world::Event;
 
-/// A place where one node at a time runs.
+/// A simulated machine, which runs one node at a time.
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// The process, while it runs and is not being called.
+    /// The node's state machine. `None` while the process is down or the node is taken out for a call.
     pub(crate) core: Option<Box<Node>>,
     /// Whether a process runs.
     pub(crate) up: bool,
     pub(crate) id: NodeId,
-    /// Counts the strangers that took this place.
+    /// Number of times a new identity has replaced the node on this host.
     pub(crate) identity: u32,
-    /// Counts the processes that ran here.
+    /// Number of processes started on this host, which identifies the current one.
     pub(crate) life: u32,
     /// The epoch of the present process.
     pub(crate) epoch: u64,
     pub(crate) place: Place,
     pub(crate) dialable: bool,
-    /// Offers none of the optional features.
+    /// Whether the node emulates the first release, which has no optional features.
     pub(crate) older: bool,
-    /// How often its address changed.
+    /// Number of address changes.
     pub(crate) moves: u16,
-    /// What sending a byte takes, in ns, times 1024.
+    /// Time to transmit one byte, in units of 1/1024 ns.
     pub(crate) byte_time: u64,
-    /// Until when the uplink is busy, as each lane sees it.
+    /// The time at which the uplink becomes free, per lane.
     pub(crate) uplink_free: [u64; 3],
-    /// Ends of links at this place, those of dead processes included: slot and side.
+    /// This host's link ends, encoded as slot and side. Includes those of dead processes.
     pub(crate) links: Vec<u32>,
-    /// Handshakes of others that are under way here.
+    /// Number of inbound handshakes in progress.
     pub(crate) handshakes: u32,
     pub(crate) standing: Standing,
-    /// How many walls of its own cut it off entirely.
+    /// Number of active faults that cut this host off entirely.
     pub(crate) cut: u16,
     pub(crate) life_story: LifeStory,
-    /// What the process that ended kept for the next.
+    /// The anchors that the previous process saved for the next one.
     pub(crate) anchors: Vec<Candidate>,
     pub(crate) received: Received,
-    /// The process is leaving, and ends when that is done.
+    /// Whether the process is leaving the mesh. It exits when the leave completes.
     pub(crate) leaving: bool,
-    /// It said that it left: to be taken down when its last orders are carried out.
+    /// Whether the node has finished leaving. The process exits after its remaining outputs are executed.
     pub(crate) done: bool,
 }
 
-/// Whether and how slowly a process handles what comes.
+/// The scheduling state of a process: paused, slowed down, or normal.
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
-    /// Since when it stands still.
+    /// The time at which the process was paused, if it is.
     pub(crate) paused: Option<u64>,
-    /// When it last went on.
+    /// The time at which the process last resumed.
     pub(crate) went_on: Option<u64>,
-    /// What it takes for each event, if it is slow, in ns.
+    /// Processing time per event if the process is slowed down, in ns.
     pub(crate) handling: u64,
-    /// Until when it is busy with the last.
+    /// The time at which the process finishes its current event.
     pub(crate) busy_until: u64,
-    /// What came meanwhile.
+    /// Events that arrived while the process was paused or busy.
     pub(crate) waiting: VecDeque<Event>,
-    /// It will look at that.
+    /// Whether a wake-up is scheduled to process `waiting`.
     pub(crate) woken: bool,
 }
 
-/// What happened to the present process, or the one that ran last.
+/// The history of the current process, or of the last one if the host is down.
 #[derive(Debug, Default)]
 pub(crate) struct LifeStory {
     pub(crate) started: u64,
-    /// When it had its first neighbor.
+    /// The time at which the node got its first neighbor.
     pub(crate) online: Option<u64>,
-    /// Since when it has none, after it had one.
+    /// The time at which the node lost its last neighbor, while it is isolated.
     pub(crate) alone: Option<u64>,
-    /// When it said goodbye or was told to leave.
+    /// The time at which the node began to leave.
     pub(crate) left: Option<u64>,
-    /// The index of its crash or goodbye.
+    /// The index of the departure record for its crash or leave.
     pub(crate) departure: Option<u32>,
-    /// Neighbors now, as it told.
+    /// Current number of neighbors, according to the node's events.
     pub(crate) neighbors: u32,
     /// Bytes sent, of all kinds.
     pub(crate) sent: u64,
-    /// Bad signatures it counted up to the last look.
+    /// Number of bad signatures that the node had counted at the last sample.
     pub(crate) faults: u64,
-    /// Deadlines handled since the last look.
+    /// Number of deadlines handled since the last sample.
     pub(crate) deadlines: u32,
 }
 
 impl Host {
-    /// Whether this process runs.
+    /// Returns whether the process numbered `life` is still running.
     pub(crate) fn lives(&self, life: u32) -> bool {
         self.up && self.life == life
     }
 
-    /// Whether what comes has to wait.
+    /// Returns whether incoming events must be queued.
     pub(crate) fn is_busy(&self, now: u64) -> bool {
         let standing = &self.standing;
         standing.paused.is_some()
             || (standing.handling > 0 && (standing.busy_until > now || !standing.waiting.is_empty()))
     }
 
-    /// When bytes pushed now on a lane have left, at the speed of the uplink. Lanes before it
-    /// go first.
+    /// Reserves the uplink for `bytes` on a lane, and returns when they will have been sent. Lower-numbered
+    /// lanes have priority.
     pub(crate) fn occupy_uplink(&mut self, lane: usize, bytes: u64, now: u64) -> u64 {
         let takes = (bytes * self.byte_time) >> 10;
         let leaves = self.uplink_free[lane].max(now) + takes;
@@ -115,7 +115,7 @@ impl Host {
     }
 }
 
-/// What sending a byte takes, in ns, times 1024.
+/// Returns the time to transmit one byte, in units of 1/1024 ns.
 pub(crate) fn byte_time(uplink_bits: u64) -> u64 {
     8 * 1024 * 1_000_000_000 / uplink_bits.max(1)
 }

@@ -1,4 +1,4 @@
-//! What was published, and who has it: at most once, in order, and in the end everyone.
+//! Tracks publications and deliveries, to check that every member gets each message once and in order.
 
 use std::collections::BTreeMap;
 
@@ -13,29 +13,29 @@ use crate::place::index_of;
 pub(crate) struct Message {
     /// The index of its stream.
     pub(crate) stream: u32,
-    /// Its number in the stream.
+    /// Its sequence number in the stream.
     pub(crate) sequence: u64,
-    /// When, in ns.
+    /// The publish time, in ns.
     pub(crate) at: u64,
-    /// Other nodes that ran when it was published.
+    /// Number of other nodes that were running at the publish time.
     pub(crate) others: u32,
-    /// How many of those have it, none of which has restarted.
+    /// Number of nodes counted in `others` that have received the message without restarting.
     pub(crate) reached: u32,
-    /// One-way delay to the farthest of them, in ns.
+    /// Direct one-way delay to the farthest of the other nodes, in ns.
     pub(crate) farthest: u64,
-    /// The same over links, by the shortest way; `None` if there was none to one of them.
+    /// Shortest-path delay over mesh links to the farthest node, in ns. `None` if any node was unreachable.
     pub(crate) by_links: Option<u64>,
-    /// Most links that a delivery of it travelled.
+    /// Highest hop count of any delivery.
     pub(crate) hops: u32,
 }
 
-/// The messages of one origin in one of its lives.
+/// The messages that one origin published during one process lifetime.
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub(crate) origin: u32,
     pub(crate) life: u32,
     pub(crate) messages: Vec<u32>,
-    /// A neighbor of the origin has them up to here.
+    /// The highest sequence number that a neighbor of the origin has acknowledged.
     pub(crate) committed: u64,
 }
 
@@ -44,16 +44,16 @@ pub(crate) struct Stream {
 pub(crate) struct Received {
     // One bit per message.
     got: Vec<u64>,
-    // Reported as gaps.
+    // One bit per message that was reported as a gap.
     missed: Vec<u64>,
     // By stream: the last sequence delivered or reported.
     positions: Vec<u32>,
 }
 
-/// The rule that a message comes to a member once.
+/// Name of the invariant that a member receives each message at most once.
 pub(crate) const AT_MOST_ONCE: &str = "at most once";
 
-/// A delivery that should not have been.
+/// A delivery or gap report that violates an invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wrong {
     pub(crate) rule: &'static str,
@@ -69,7 +69,7 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// The body of the next message: its number, then filling.
+    /// Returns the payload for the next message: its index, followed by padding.
     pub(crate) fn payload(&self, bytes: usize) -> Bytes {
         let number = u32::try_from(self.messages.len()).unwrap_or(u32::MAX);
         let mut payload = BytesMut::zeroed(bytes.max(4));
@@ -77,7 +77,7 @@ impl Ledger {
         payload.freeze()
     }
 
-    /// Notes that the message whose body was made last was accepted. Its number.
+    /// Records that the message with the latest payload was accepted, and returns its index.
     pub(crate) fn published(
         &mut self,
         stream: &StreamId,
@@ -97,7 +97,7 @@ impl Ledger {
         number
     }
 
-    /// Notes that an origin's neighbor has its messages up to a sequence.
+    /// Records that a neighbor of `origin` has its messages up to `through`.
     pub(crate) fn committed(&mut self, origin: u32, epoch: u64, through: Sequence) {
         if let Some(stream) = self.by_name.get(&(origin, epoch)) {
             let stream = &mut self.streams[*stream as usize];
@@ -105,13 +105,13 @@ impl Ledger {
         }
     }
 
-    /// The message a body belongs to.
+    /// Returns the index of the message that `payload` belongs to.
     pub(crate) fn number(&self, payload: &Bytes) -> Option<u32> {
         let number = u32::from_le_bytes(*payload.first_chunk()?);
         ((number as usize) < self.messages.len()).then_some(number)
     }
 
-    /// Takes note of a delivery; gives the message.
+    /// Checks and records a delivery, and returns the message's index.
     pub(crate) fn delivered(&self, received: &mut Received, delivery: &Delivery) -> Result<u32, Wrong> {
         let wrong = |rule, text| Err(Wrong { rule, text });
         let Some(number) = self.number(&delivery.payload) else {
@@ -141,7 +141,7 @@ impl Ledger {
         Ok(number)
     }
 
-    /// Takes note of a reported gap; gives how many messages it covers.
+    /// Checks and records a reported gap, and returns the number of messages that it covers.
     pub(crate) fn gap(
         &self,
         received: &mut Received,
@@ -175,12 +175,12 @@ impl Ledger {
 }
 
 impl Received {
-    /// Whether it has the message.
+    /// Returns whether the message was delivered.
     pub(crate) fn has(&self, number: u32) -> bool {
         is_set(&self.got, number)
     }
 
-    /// Whether it was told that the message will never come.
+    /// Returns whether the message was reported as a gap.
     pub(crate) fn misses(&self, number: u32) -> bool {
         is_set(&self.missed, number)
     }
@@ -194,7 +194,7 @@ fn position(received: &mut Received, stream: u32) -> &mut u32 {
     &mut received.positions[index]
 }
 
-/// Whether it was not set before.
+/// Sets a bit, and returns whether it was clear before.
 fn set(bits: &mut Vec<u64>, number: u32) -> bool {
     let (word, bit) = ((number / 64) as usize, 1 << (number % 64));
     if word >= bits.len() {

@@ -1,16 +1,15 @@
-//! A deterministic world of thousands of Peer Channel nodes in virtual time.
+//! A deterministic simulation of thousands of Peer Channel nodes in virtual time.
 //!
-//! [`World::run`] takes a [`Plan`] (who takes part, over which network, what befalls them) and
-//! gives an [`Outcome`] (what was seen, and what did not hold). The nodes are the production
-//! state machines of `peerchannel-mesh`; the world plays everything around them.
+//! [`World::run`] takes a [`Plan`] (the nodes, the network and the faults) and returns an [`Outcome`]
+//! (measurements and invariant violations). The nodes are the production state machines of
+//! `peerchannel-mesh`; the world simulates their environment.
 //!
 //! # Scenarios
 //!
-//! A [`scenario`] is a plan that is kept, as a TOML file, with the numbers that are expected of it.
-//! A [`report`] judges its outcomes over several seeds and names what failed with the command that
-//! replays it; a [`plot`] draws one of them; a [`suite`] runs many and goes on where it stopped.
-//! `cargo xtask sim` is all of that as a command, and the folder `scenarios` has those of the
-//! project's table.
+//! A [`scenario`] is a plan with its targets, stored as a TOML file. A [`report`] evaluates its outcomes over
+//! several seeds and lists each failure with the command that replays it. A [`plot`] draws one outcome. A
+//! [`suite`] runs many scenarios and can resume after an interruption. `cargo xtask sim` is the command line
+//! for all of these, and the folder `scenarios` has the project's scenarios.
 //!
 //! ```
 //! use peerchannel_sim::World;

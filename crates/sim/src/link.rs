@@ -1,4 +1,4 @@
-//! A connection between two nodes as the model sees it: lanes, silence, and what is held back.
+//! The model of a connection between two nodes: lanes, send queues and idle timeouts.
 //!
 //! ```text
 //!            both ends open                          one end gone
@@ -7,9 +7,9 @@
 //!                │   └── hears again┘  still, or behind a wall)         │ idle time-out, or a
 //!                └── closed by either end, at once or with a goodbye ───┘ stateless reset
 //! ```
-//! QUIC's idle rule is computed, not simulated: while both ends hear each other nothing happens
-//! here, however long they are idle. Only when an end stops hearing is a look scheduled for the
-//! first moment at which it may give up.
+//! QUIC's idle timeout is computed, not simulated: a healthy connection causes no events, however long it is
+//! idle. Only when an end stops receiving is a check scheduled, for the earliest time at which it can time
+//! out.
 
 use std::collections::VecDeque;
 
@@ -21,11 +21,11 @@ use crate::transport::{
     ACK_DELAY, FRAME_COST, IDLE_TIMEOUT, KEEP_ALIVE, KEEP_ALIVE_OF_DIALER, QUEUE_BYTES, STREAM_WINDOW,
 };
 
-/// The lanes of a link by number.
+/// Index of the control lane.
 pub(crate) const CONTROL: usize = 0;
-/// The interactive lane.
+/// Index of the interactive lane.
 pub(crate) const INTERACTIVE: usize = 1;
-/// The bulk lane.
+/// Index of the bulk lane.
 pub(crate) const BULK: usize = 2;
 
 pub(crate) const KEEP_ALIVE_NS: u64 = KEEP_ALIVE.as_nanos() as u64;
@@ -33,17 +33,17 @@ const KEEP_ALIVE_OF_DIALER_NS: u64 = KEEP_ALIVE_OF_DIALER.as_nanos() as u64;
 const ACK_DELAY_NS: u64 = ACK_DELAY.as_nanos() as u64;
 pub(crate) const IDLE_NS: u64 = IDLE_TIMEOUT.as_nanos() as u64;
 
-/// One end of one connection, so that events can name it after it is gone.
+/// A reference to one end of a connection. The serial lets events detect that the connection is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EndRef {
     pub(crate) slot: u32,
     pub(crate) serial: u32,
-    /// 0 dialed, 1 was dialed.
+    /// 0 for the dialer, 1 for the acceptor.
     pub(crate) side: u8,
 }
 
 impl EndRef {
-    /// The link's id at this end. Grows with every link that is made.
+    /// Returns the link's id at this end. Ids increase with every new link.
     pub(crate) fn id(self) -> LinkId {
         LinkId(u64::from(self.serial) << 32 | u64::from(self.slot) << 1 | u64::from(self.side))
     }
@@ -64,9 +64,9 @@ pub(crate) struct Link {
     /// One-way delay, handling included, in ns.
     pub(crate) delay: u64,
     pub(crate) ends: [End; 2],
-    /// One end moved away: no packet finds the other any more.
+    /// Whether one end changed its address without migrating, so that no packet arrives any more.
     pub(crate) severed: bool,
-    /// Until when keep-alives are accounted for.
+    /// The time up to which keep-alive traffic has been counted.
     pub(crate) accounted: u64,
 }
 
@@ -74,33 +74,33 @@ pub(crate) struct Link {
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) host: u32,
-    /// Which run of the host's process.
+    /// The host's process that owns this end.
     pub(crate) life: u32,
     pub(crate) open: bool,
-    /// When the process died under it: what had not left then is lost.
+    /// The time at which the process crashed. Frames not yet sent by then are lost.
     pub(crate) died: Option<u64>,
-    /// The core knows of it.
+    /// Whether the node has been notified of the link.
     pub(crate) known: bool,
     /// Data lanes are open.
     pub(crate) established: bool,
-    /// The goodbye is on its way: nothing more is sent.
+    /// Whether the closing frame has been sent, after which nothing else is.
     pub(crate) finishing: bool,
-    /// Nothing comes from the peer at present.
+    /// Whether packets from the peer currently fail to arrive.
     pub(crate) silent: bool,
-    /// When something came last.
+    /// Time of the last received packet.
     pub(crate) heard: u64,
-    /// When something that wants an answer was sent first since; zero if nothing was.
+    /// Time of the first ack-eliciting packet sent since the last received packet; zero if there was none.
     pub(crate) asked: u64,
-    /// When something was sent last.
+    /// Time of the last sent packet.
     pub(crate) said: u64,
-    /// When an acknowledgement was sent last.
+    /// Time of the last sent acknowledgement.
     pub(crate) acknowledged: u64,
-    /// How long after the last packet came this end sends a keep-alive.
+    /// Delay from the last received packet until this end sends a keep-alive.
     keep_alive: u64,
     pub(crate) lanes: [Lane; 3],
-    /// Packets towards this end that were lost at a wall and are sent again when it falls.
+    /// Inbound packets blocked by a partition, to be retransmitted when it heals.
     pub(crate) held: Vec<u32>,
-    /// Messages that overtook the Welcome: the transport keeps a lane until its link is up.
+    /// Messages that overtook the Welcome. The transport buffers a data lane until its link is up.
     pub(crate) parked: Vec<u32>,
     pub(crate) codec: Option<Box<Codec>>,
 }
@@ -108,39 +108,39 @@ pub(crate) struct End {
 /// One lane in one direction.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
-    /// Nothing arrives before: streams keep their order.
+    /// Earliest arrival time of the next frame, which keeps the stream in order.
     pub(crate) arrives: u64,
-    /// What waits for the wire; absent while nothing does.
+    /// The frames queued for sending, or `None` if there are none.
     backlog: Option<Box<Backlog>>,
 }
 
-/// Frames that have not left yet.
+/// Frames that have not been sent yet.
 #[derive(Debug, Default)]
 struct Backlog {
-    // (when it leaves QUIC's send window, its bytes), in order.
+    // (time at which the frame leaves QUIC's send window, its bytes), in order.
     frames: VecDeque<(u64, u64)>,
     bytes: u64,
-    // The core was told that it is high or full.
+    // Whether the node was notified that the queue is high or full.
     told: bool,
 }
 
-/// What a push found.
+/// The queue level after a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pushed {
     Low,
-    /// It rose above half, and the core has to be told.
+    /// The queue just rose above half its capacity, and the node must be notified.
     High,
 }
 
 impl Lane {
-    /// Whether a frame of these bytes has room.
+    /// Returns whether a frame of `bytes` fits into the queue.
     pub(crate) fn has_room(&mut self, lane: usize, bytes: u64, now: u64) -> bool {
         self.leave(now);
         let waiting = self.backlog.as_ref().map_or(0, |backlog| backlog.bytes);
         waiting.saturating_sub(STREAM_WINDOW) + bytes + FRAME_COST <= QUEUE_BYTES[lane]
     }
 
-    /// Notes a frame that leaves later than now.
+    /// Queues a frame that will be sent at `leaves`.
     pub(crate) fn push(&mut self, lane: usize, bytes: u64, leaves: u64) -> Pushed {
         let backlog = self.backlog.get_or_insert_default();
         backlog.frames.push_back((leaves, bytes + FRAME_COST));
@@ -152,18 +152,18 @@ impl Lane {
         Pushed::Low
     }
 
-    /// Notes that the core was told of a full queue.
+    /// Records that the node was notified of a full queue.
     pub(crate) fn refuse(&mut self) {
         self.backlog.get_or_insert_default().told = true;
     }
 
-    /// Whether the core waits to be told that it drained.
+    /// Returns whether the node is waiting for a drained notification.
     pub(crate) fn waits(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.told)
     }
 
-    /// When the queue will be below a quarter, if the core waits for it; `None` if that is not
-    /// known, because a wall holds everything.
+    /// Returns when the queue will fall below a quarter of its capacity, or `None` if that is unknown because
+    /// a partition blocks all frames.
     pub(crate) fn drains(&self, lane: usize) -> Option<u64> {
         let backlog = self.backlog.as_ref()?;
         let mut bytes = backlog.bytes;
@@ -175,7 +175,7 @@ impl Lane {
         leaving.map(|(at, _)| *at).filter(|at| *at != u64::MAX)
     }
 
-    /// Takes note of what has left. True if the core has to be told that the queue drained.
+    /// Removes the frames sent by `now`. Returns `true` if the node must be notified that the queue drained.
     pub(crate) fn drained(&mut self, lane: usize, now: u64) -> bool {
         self.leave(now);
         let Some(backlog) = &mut self.backlog else { return false };
@@ -189,7 +189,7 @@ impl Lane {
         due
     }
 
-    /// What a wall held leaves now.
+    /// Releases the frames that a partition blocked.
     pub(crate) fn freed(&mut self, now: u64) {
         if let Some(backlog) = &mut self.backlog {
             for (leaves, _) in &mut backlog.frames {
@@ -213,14 +213,14 @@ impl Lane {
     }
 }
 
-/// The encoders and decoders of one end, where frames really are encoded.
+/// The encoders and decoders of one end, in runs that use the real codec.
 #[derive(Debug, Default)]
 pub(crate) struct Codec {
     pub(crate) encoders: [LaneEncoder; 2],
     pub(crate) decoders: [LaneDecoder; 2],
 }
 
-/// What is on its way.
+/// A packet in flight.
 #[derive(Debug)]
 pub(crate) struct Packet {
     pub(crate) to: EndRef,
@@ -228,24 +228,24 @@ pub(crate) struct Packet {
     pub(crate) content: Content,
 }
 
-/// What a packet brings.
+/// The payload of a packet.
 #[derive(Debug)]
 pub(crate) enum Content {
     Control(Box<ControlFrame>),
     Flood(Flood),
     Aside(Box<DataFrame>),
-    /// The same in bytes, of this lane.
+    /// An encoded frame, with the index of its lane.
     Encoded(usize, bytes::Bytes),
-    /// A datagram in bytes.
+    /// An encoded datagram.
     Datagram(bytes::Bytes),
-    /// The data lanes end, then this comes last.
+    /// The closing frame, which follows the end of the data lanes.
     Farewell(Box<ControlFrame>),
-    /// Everything of the link was reset.
+    /// A reset of all of the link's streams, with the reason.
     Closed(&'static str),
 }
 
 impl Content {
-    /// Whether it travels on a data lane.
+    /// Returns whether the content travels on a data lane.
     pub(crate) const fn is_message(&self) -> bool {
         matches!(self, Self::Flood(_) | Self::Aside(_) | Self::Encoded(INTERACTIVE | BULK, _))
     }
@@ -266,7 +266,8 @@ impl End {
             asked: 0,
             said: now,
             acknowledged: 0,
-            // Counted from the acknowledgement of what came. `Links::add` knows who dialed.
+            // The timer starts at the acknowledgement of the last packet. `Links::add` overrides this for the
+            // dialer.
             keep_alive: KEEP_ALIVE_NS + ACK_DELAY_NS,
             lanes: Default::default(),
             held: Vec::new(),
@@ -275,7 +276,7 @@ impl End {
         }
     }
 
-    /// Notes that something is sent.
+    /// Records a sent packet.
     pub(crate) fn speak(&mut self, now: u64) {
         if self.asked <= self.heard {
             self.asked = now;
@@ -283,13 +284,13 @@ impl End {
         self.said = now;
     }
 
-    /// Notes that something came.
+    /// Records a received packet.
     pub(crate) fn hear(&mut self, now: u64) {
         self.heard = self.heard.max(now);
     }
 
-    /// From now on nothing comes. The last packet came when the connection was last in use,
-    /// or when a keep-alive was last exchanged after that.
+    /// Marks the peer as silent from `now` on. The last packet is taken to have arrived at the connection's
+    /// last use, or at the last keep-alive exchange after that.
     pub(crate) fn fall_silent(&mut self, now: u64, delay: u64) {
         self.silent = true;
         let answered = self.said + 2 * delay;
@@ -299,35 +300,35 @@ impl End {
         self.heard = used + idle / period * period;
     }
 
-    /// When it gives up if nothing comes: QUIC arms the idle timer when a packet comes and
-    /// again when the first packet that wants an answer is sent after that, which is a
-    /// keep-alive at the latest.
+    /// Returns when the connection times out if nothing arrives. QUIC restarts the idle timer on receiving a
+    /// packet, and again on sending the first ack-eliciting packet after that, which is a keep-alive at the
+    /// latest.
     pub(crate) fn gives_up(&self) -> u64 {
         self.asks() + IDLE_NS
     }
 
-    /// When it sent the first packet that wants an answer since something came, or will send it.
+    /// Returns when the first ack-eliciting packet since the last received one was or will be sent.
     pub(crate) fn asks(&self) -> u64 {
         let ping = self.heard + self.keep_alive;
         if self.asked > self.heard { self.asked.min(ping) } else { ping }
     }
 }
 
-/// From one keep-alive of the side that dialed to the next: its timer starts anew when the
-/// acknowledgement comes.
+/// Returns the interval between the dialer's keep-alives. Its timer restarts when the acknowledgement
+/// arrives.
 const fn keep_alive_period(delay: u64) -> u64 {
     KEEP_ALIVE_OF_DIALER_NS + 2 * delay + ACK_DELAY_NS
 }
 
 impl Link {
-    /// The ends, ours first.
+    /// Returns both ends, with `side` first.
     pub(crate) fn ends(&self, side: u8) -> (&End, &End) {
         let [dialer, dialed] = &self.ends;
         if side == 0 { (dialer, dialed) } else { (dialed, dialer) }
     }
 
-    /// Keep-alive exchanges since the last call, a PING of the side that dialed and the other's
-    /// acknowledgement: one whenever nothing was sent for the interval.
+    /// Returns the number of keep-alive exchanges (the dialer's PING and its acknowledgement) since the last
+    /// call: one per idle interval.
     pub(crate) fn keep_alives(&mut self, now: u64) -> u64 {
         let used = self.ends[0].said.max(self.ends[1].said);
         let period = keep_alive_period(self.delay);
@@ -340,7 +341,7 @@ impl Link {
 /// All connections.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    // Each by itself: what a flash crowd made and lost leaves only its place behind.
+    // Boxed, so that the vacant slots left after a flash crowd take little memory.
     slab: Slab<Box<Link>>,
     serial: u32,
 }
@@ -372,7 +373,7 @@ impl Links {
         self.slab.take(end.slot)
     }
 
-    /// Every link there is, by the end that dialed.
+    /// Returns the dialer's end of every link.
     pub(crate) fn all(&self) -> Vec<EndRef> {
         self.slab.iter().map(|(slot, link)| EndRef { slot, serial: link.serial, side: 0 }).collect()
     }

@@ -1,11 +1,11 @@
-//! Summaries of many values in little memory.
+//! A compact histogram for summarizing many values.
 
 use crate::outcome::Distribution;
 
 /// Buckets per doubling: values are known within 1 %.
 const PER_DOUBLING: f64 = 64.0;
 
-/// Smallest value told apart from zero.
+/// The smallest value that is distinguished from zero.
 const SMALLEST: f64 = 1e-4;
 
 /// Counts values in logarithmic buckets; smallest, largest and sum are exact.
@@ -40,7 +40,7 @@ impl Meter {
         self.max
     }
 
-    /// The value below which this share of them is; zero if there is none.
+    /// Returns the value at quantile `share`, or zero if the histogram is empty.
     pub(crate) fn quantile(&self, share: f64) -> f64 {
         let rank = (share * self.count as f64).ceil().max(1.0) as u64;
         let mut seen = 0;

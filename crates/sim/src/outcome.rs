@@ -1,4 +1,4 @@
-//! Everything a run tells: what was seen over time, in all, and what did not hold.
+//! The results of a run: time series, totals and invariant violations.
 //!
 //! Times are seconds of virtual time since the start unless the name says otherwise.
 
@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Violations kept in full; further ones are only counted: nobody reads more.
+/// Maximum number of violations stored in full. Further ones are only counted.
 pub const VIOLATIONS_KEPT: usize = 50;
 
-/// A message should have reached nearly every member after so many seconds: see [`Counts::soon`].
+/// Deadline in seconds by which a message should reach nearly every member: see [`Counts::soon`].
 pub const SOON_S: u64 = 10;
 
-/// What came of a run. Same plan, same outcome, [`Outcome::wall_s`] and
-/// [`Outcome::peak_memory_bytes`] apart.
+/// The results of a run. Equal plans give equal outcomes, except for [`Outcome::wall_s`] and
+/// [`Outcome::peak_memory_bytes`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outcome {
@@ -25,102 +25,101 @@ pub struct Outcome {
     pub seed: u64,
     /// Virtual time of the run, in seconds.
     pub duration_s: f64,
-    /// The command that repeats it.
+    /// The command that reproduces the run.
     pub replay: String,
-    /// The mesh over time.
+    /// Periodic samples of the mesh's state.
     pub samples: Vec<Sample>,
-    /// What was made to happen, and how it was noticed.
+    /// The injected events, with their detection and recovery times.
     pub marks: Vec<Mark>,
-    /// From publication to delivery at each other member, in ms.
+    /// Latency from publication to delivery at each other member, in ms.
     pub latency_ms: Distribution,
-    /// Per message that reached all: from publication to the last delivery, in ms.
+    /// Latency from publication to the last delivery, for messages that reached all members, in ms.
     pub last_arrival_ms: Distribution,
-    /// Per message that reached all: the last delivery divided by the delay of a direct packet
-    /// to the farthest member.
+    /// Latency of the last delivery divided by the direct delay to the farthest member, for messages that
+    /// reached all members.
     pub stretch: Distribution,
-    /// Links travelled per delivery.
+    /// Hop count per delivery.
     pub hops: Distribution,
     /// Copies of messages received per delivery; 1 is perfect.
     pub redundancy: f64,
-    /// From the start of a node to its first neighbor, in s.
+    /// Time from a node's start to its first neighbor, in s.
     pub joining_s: Distribution,
-    /// How long nodes that had a neighbor were without any, in s, those that still are included.
+    /// Durations for which nodes had lost all neighbors, in s. Includes isolation that is ongoing at the end.
     pub isolation_s: Distribution,
     /// Bytes per second sent by each node over its life, headers of IP, UDP and QUIC included.
     pub bytes_per_node_s: Distribution,
-    /// Messages of others that each node passed on, counted once per link, of those that ran at the
-    /// end.
+    /// Messages forwarded by each node that was running at the end, counted once per link.
     pub forwarded: Distribution,
-    /// The mean of it by what was sent.
+    /// Mean bytes sent per second and node, by kind of traffic.
     pub bytes_by_kind: BTreeMap<String, f64>,
-    /// Frames sent in all, by what they were; keep-alives and acknowledgements are packets.
+    /// Total frames sent, by kind. Keep-alives and acknowledgements are counted in packets.
     pub frames_by_kind: BTreeMap<String, u64>,
-    /// From a crash to each then neighbor's notice, in s.
+    /// Time from a crash until each of the node's neighbors detected it, in s.
     pub crash_seen_by_neighbor_s: Distribution,
-    /// From a crash to the member-failed event at each other node that told one, in s.
+    /// Time from a crash to the member-failed event at each node that emitted one, in s.
     pub crash_seen_s: Distribution,
-    /// Per crash that all nodes up all the while told of: until the last of them did, in s.
+    /// Time from a crash until the last node reported it, in s, for crashes that every continuously running
+    /// node reported.
     pub crash_seen_by_all_s: Distribution,
-    /// Crashes and goodbyes more than 30 s before the end of which a node that ran all the while
-    /// never told. Absent where there were none, or tables are samples.
+    /// Number of crashes and leaves, more than 30 s before the end, that some continuously running node never
+    /// reported. `None` if there were no departures, or member tables are only samples.
     pub departures_unseen: Option<u64>,
-    /// Entries of member tables that were wrong at the end: nodes that ran and were missing or
-    /// not alive, and nodes that did not run and were alive; nodes that started or ended in the
-    /// last 30 s left out. Absent where tables are samples.
+    /// Number of wrong member table entries at the end: running nodes that were missing or not marked alive,
+    /// and stopped nodes that were marked alive. Ignores nodes that started or stopped in the last 30 s.
+    /// `None` if member tables are only samples.
     pub members_wrong_end: Option<u64>,
-    /// From a goodbye to the member-left event at each other node that told one, in s.
+    /// Time from a graceful leave to the member-left event at each node that emitted one, in s.
     pub leave_seen_s: Distribution,
-    /// Members told to have failed that had not.
+    /// False positives of the failure detector.
     pub false_failures: FalseFailures,
-    /// What was counted.
+    /// Counters over the whole run.
     pub counts: Counts,
-    /// What did not hold, the first [`VIOLATIONS_KEPT`].
+    /// The first [`VIOLATIONS_KEPT`] invariant violations.
     pub violations: Vec<Violation>,
-    /// How often something did not hold.
+    /// Total number of invariant violations.
     pub violations_total: u64,
     /// Branches of interest, and how often each was reached.
     pub sometimes: BTreeMap<String, u64>,
     /// Hash of every event in order: equal for equal plans.
     pub transcript: String,
-    /// Events handled.
+    /// Number of events handled.
     pub events: u64,
-    /// Real time the run took, in seconds.
+    /// Wall-clock time of the run, in seconds.
     pub wall_s: f64,
-    /// Most memory the process had so far, where the system tells.
+    /// Peak memory of the process so far, if the OS reports it.
     pub peak_memory_bytes: Option<u64>,
 }
 
-/// The mesh at one moment, and what happened since the moment before.
+/// A snapshot of the mesh, with counters since the previous sample.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sample {
-    /// When, in seconds from the start.
+    /// Time of the sample, in seconds from the start.
     pub at: f64,
-    /// Nodes that run.
+    /// Number of running nodes.
     pub up: usize,
-    /// Those of them that have neighbors.
+    /// Number of running nodes that have a neighbor.
     pub online: usize,
-    /// Connected components of the nodes that run, those that stand still or are cut off
-    /// included. Links that only one end believes in do not count.
+    /// Number of connected components among running nodes, including paused and cut-off ones. Half-open links
+    /// do not count.
     pub components: usize,
-    /// The share of nodes that run which are in the largest component.
+    /// The share of running nodes in the largest component.
     pub giant_share: f64,
-    /// Fewest neighbors of a node that runs.
+    /// Lowest neighbor count of a running node.
     pub degree_min: usize,
-    /// Mean of their neighbors.
+    /// Mean neighbor count of the running nodes.
     pub degree_mean: f64,
-    /// Most neighbors of one.
+    /// Highest neighbor count of a running node.
     pub degree_max: usize,
-    /// The share of nodes that run with at least `neighbors_low` and at most as many neighbors
-    /// as they may have.
+    /// The share of running nodes whose neighbor count is between `neighbors_low` and their maximum.
     pub degree_in_bounds: f64,
-    /// Nodes that run, had a neighbor before and have none.
+    /// Number of running nodes that have lost all their neighbors.
     pub isolated: usize,
-    /// For how many seconds one of them has been so at most.
+    /// Longest ongoing isolation of a node, in seconds.
     pub isolated_longest_s: f64,
-    /// Messages published since the sample before.
+    /// Messages published since the previous sample.
     pub published: u64,
-    /// Deliveries.
+    /// Deliveries since the previous sample.
     pub delivered: u64,
     /// Copies of messages received.
     pub copies: u64,
@@ -128,58 +127,58 @@ pub struct Sample {
     pub redundancy: f64,
     /// Median delay of the deliveries, in ms; 0 without any.
     pub latency_p50_ms: f64,
-    /// 99 % of the values are at most this.
+    /// 99th percentile of the delivery latency, in ms.
     pub latency_p99_ms: f64,
-    /// Largest.
+    /// Highest delivery latency, in ms.
     pub latency_max_ms: f64,
-    /// Messages that came to the last of all that ran when they were published, each of whom the
-    /// origin could reach over links. The three means below are over these, and 0 without any.
+    /// Number of messages that finished reaching all nodes that were running at their publication, provided
+    /// that all were reachable from the origin over links. The three means below are over these messages, and
+    /// 0 without any.
     pub complete: u64,
-    /// From publication to the last delivery, in ms.
+    /// Mean latency from publication to the last delivery, in ms.
     pub last_arrival_mean_ms: f64,
-    /// The last delivery divided by the delay of the shortest way over links to the member that is
-    /// farthest by them: what the mesh adds to what its links would allow.
+    /// Mean latency of the last delivery divided by the shortest-path delay over links to the farthest
+    /// member. It measures the overhead of the broadcast over what the topology allows.
     pub detour_mean: f64,
-    /// Most links that a delivery of the message travelled.
+    /// Mean of each message's highest hop count.
     pub farthest_hops_mean: f64,
     /// Bytes sent per second and node.
     pub bytes_per_node_s: f64,
-    /// The same by what was sent.
+    /// Bytes sent per second and node, by kind of traffic.
     pub bytes_by_kind: BTreeMap<String, f64>,
-    /// How often the nodes that run took another parent in a tree, or cut a link from one, since they
-    /// started.
+    /// Number of times the running nodes have changed a tree parent or pruned a tree link since they started.
     pub tree_changes: u64,
-    /// Neighbors made, counted once per link.
+    /// Neighbor links established, counted once per link.
     pub links_made: u64,
     /// Links that ended.
     pub links_lost: u64,
-    /// Nodes that went, by crash or goodbye.
+    /// Nodes that crashed or left.
     pub departures: u64,
     /// Nodes that started.
     pub arrivals: u64,
-    /// Member-failed events about members that run.
+    /// Member-failed events about running members.
     pub false_failures: u64,
-    /// Members that nodes know of, mean.
+    /// Mean number of members that a node knows.
     pub members_mean: f64,
 }
 
-/// Something that was made to happen.
+/// An injected event, with the times of its detection and of recovery.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Mark {
-    /// When it began, in seconds from the start.
+    /// Start time, in seconds from the start of the run.
     pub at: f64,
-    /// What.
+    /// A description of the event.
     pub what: String,
-    /// How many nodes it befell.
+    /// Number of affected nodes.
     pub nodes: usize,
-    /// When it was over, for what lasts.
+    /// End time, if the event has a duration.
     pub until: Option<f64>,
-    /// When the last link to a node that crashed was given up by its other end: from then on
-    /// the survivors know.
+    /// The time at which the last link to a crashed node timed out, so that all its neighbors had detected
+    /// the crash.
     pub detected_at: Option<f64>,
-    /// From when on (sampled) all nodes that run were in one component and stayed so until the
-    /// next mark or the end. Counts from the beginning of the mark.
+    /// The first sample time, from the event's start on, after which all running nodes stayed in one
+    /// component until the next mark or the end.
     pub one_component_at: Option<f64>,
 }
 
@@ -187,47 +186,47 @@ pub struct Mark {
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Distribution {
-    /// How many values; the rest is zero if none, and in their unit.
+    /// Number of values. The other fields are in the values' unit, and zero if there are none.
     pub count: u64,
     /// Smallest of the values, exact.
     pub min: f64,
     /// Mean of the values, exact.
     pub mean: f64,
-    /// Median, within 1 %, as the other percentiles.
+    /// Median. All percentiles are accurate to 1 %.
     pub p50: f64,
-    /// 90 % of the values are at most this.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 % of the values are at most this.
+    /// 99th percentile.
     pub p99: f64,
-    /// 99.9 % of the values are at most this.
+    /// 99.9th percentile.
     pub p999: f64,
     /// Largest of the values, exact.
     pub max: f64,
 }
 
-/// Members told to have failed that had not.
+/// False positives of the failure detector: running members that were reported as failed.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FalseFailures {
-    /// Events in all: each node that believes it tells one.
+    /// Number of false member-failed events, summed over all nodes.
     pub events: u64,
-    /// Cases: events about the same member within 60 s are one.
+    /// Number of incidents. Events about the same member within 60 s count as one.
     pub cases: u64,
-    /// Time of all nodes that ran, in days.
+    /// Total uptime of all nodes, in days.
     pub node_days: f64,
-    /// Cases per node and day: how often a member is declared failed somewhere.
+    /// Incidents per node-day: how often a member is falsely declared failed by any node.
     pub per_node_day: f64,
-    /// Events per node and day: how often a node hears it of anyone.
+    /// Events per node-day: how often a node reports a false failure of any member.
     pub heard_per_node_day: f64,
 }
 
-/// What was counted over the whole run.
+/// Counters over the whole run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
     /// Messages accepted from publishers.
     pub published: u64,
-    /// Messages that publishers were told to try again, or were refused otherwise.
+    /// Publish calls rejected by backpressure or for another reason.
     pub publish_refused: u64,
     /// Deliveries to members other than the origin.
     pub delivered: u64,
@@ -235,25 +234,25 @@ pub struct Counts {
     pub copies: u64,
     /// Messages reported as gaps, once per member and message.
     pub gaps: u64,
-    /// Deliveries that were due: of each message one to each member that had a neighbor for a while
-    /// when it was published and ran for [`SOON_S`] seconds after that.
+    /// Expected deliveries: one per message and member that was settled at its publication and kept running
+    /// for [`SOON_S`] seconds.
     pub due: u64,
-    /// Deliveries that had come by then.
+    /// Expected deliveries that occurred within [`SOON_S`] seconds.
     pub soon: u64,
-    /// Messages that a member never got though another has them, once per member and message,
-    /// whether it was told or not. Members and messages are those of [`crate::Checks::delta`].
+    /// Messages that a member never received although another member has them, counted per member and
+    /// message, with or without a gap report. Covers the members and messages of [`crate::Checks::delta`].
     pub lost: u64,
-    /// Messages among them of which no gap told.
+    /// Lost messages for which no gap was reported.
     pub lost_silently: u64,
     /// Messages delivered to the same member again.
     pub duplicates: u64,
     /// Messages that arrived by pull.
     pub repairs: u64,
-    /// Messages lost with their origin: it crashed before anyone acknowledged them.
+    /// Messages lost because their origin crashed before any neighbor acknowledged them.
     pub lost_with_origin: u64,
-    /// Dials ordered.
+    /// Dials started.
     pub dials: u64,
-    /// Dials that brought no link.
+    /// Dials that produced no link.
     pub dials_failed: u64,
     /// Links on which both ends became neighbors.
     pub links_made: u64,
@@ -263,7 +262,7 @@ pub struct Counts {
     pub arrivals: u64,
     /// Nodes that crashed.
     pub crashes: u64,
-    /// Nodes that left with a goodbye.
+    /// Nodes that left gracefully.
     pub leaves: u64,
     /// Control frames sent.
     pub control_frames: u64,
@@ -271,24 +270,24 @@ pub struct Counts {
     pub data_frames: u64,
     /// Deadlines handled.
     pub deadlines: u64,
-    /// Questions to the resolver.
+    /// Resolver queries.
     pub resolves: u64,
     /// Frames refused by a full queue.
     pub queue_full: u64,
-    /// Things nodes did not keep because a limit was reached.
+    /// Items that nodes dropped because a limit was reached.
     pub overloads: u64,
 }
 
-/// Something that must hold and did not.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Violation {
-    /// When, in seconds from the start.
+    /// Time of the violation, in seconds from the start.
     pub at: f64,
-    /// At which node, if at one.
+    /// Index of the node, if the violation concerns a single one.
     pub node: Option<usize>,
-    /// Which rule.
+    /// Name of the violated invariant.
     pub rule: String,
-    /// What was seen.
+    /// A description of what was observed.
     pub text: String,
 }

@@ -1,4 +1,4 @@
-//! Where nodes are: delays between them, and the addresses under which they are dialed.
+//! Node locations, the delays between them, and their simulated addresses.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -8,26 +8,26 @@ use peerchannel_wire::NodeId;
 use crate::dice::{Dice, mix};
 use crate::plan::Map;
 
-/// The first octet of a node's address, its region added: each /24 holds one node in 2^16.
+/// Base of the first octet of node addresses, to which the region is added. Each /24 holds one node in 2^16.
 const FIRST_OCTET: u8 = 20;
 
-/// First octet of addresses where nobody is.
+/// First octet of unreachable addresses.
 const DEAD_OCTET: u8 = 11;
 
 /// First octet of addresses of nodes that belong to other meshes.
 const FOREIGN_OCTET: u8 = 12;
 
-/// The port of a node that has not moved yet.
+/// The port of a node before its first address change.
 const PORT: u16 = 4000;
 
-/// A node's place on the map.
+/// A node's location on the map.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) region: u16,
     x_ms: f32,
     y_ms: f32,
     last_mile_ms: f32,
-    /// What its delays are drawn by, where the map says nothing about them.
+    /// Seed for pairwise delays, used when they are random instead of derived from distance.
     lot: u64,
 }
 
@@ -47,7 +47,7 @@ impl Place {
         }
     }
 
-    /// One-way delay of an empty network, and what the other takes to handle a packet.
+    /// Returns the one-way delay without queueing, including the receiver's processing time.
     pub(crate) fn delay_to(&self, other: &Self, map: &Map) -> Duration {
         let ms = if let Some(pair) = &map.pair_ms {
             let part = mix(self.lot ^ other.lot) as f64 / u64::MAX as f64;
@@ -60,18 +60,18 @@ impl Place {
     }
 }
 
-/// What an address leads to.
+/// The destination of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leads {
-    /// To a node, if it has not moved: the number of its moves is the second.
+    /// A node's index and move count. The address is valid only while the node has that move count.
     ToNode(u32, u16),
-    /// To a node of another mesh.
+    /// A node of another mesh.
     Abroad,
-    /// Nowhere.
+    /// No host.
     Nowhere,
 }
 
-/// The address of a node after so many moves.
+/// Returns the address of a node after `moves` address changes.
 pub(crate) fn address(index: u32, region: u16, moves: u16) -> SocketAddr {
     let [high, middle, low] = scattered(index);
     let first = FIRST_OCTET.saturating_add(u8::try_from(region % 200).unwrap_or(0));
@@ -83,7 +83,7 @@ fn scattered(index: u32) -> [u8; 3] {
     [high.wrapping_add(1), middle, low]
 }
 
-/// An address where nobody is.
+/// Returns an unreachable address.
 pub(crate) fn dead_address(number: u64) -> SocketAddr {
     strange(DEAD_OCTET, number)
 }
@@ -98,7 +98,7 @@ fn strange(first: u8, number: u64) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(first, a, b, 1), PORT))
 }
 
-/// What answers at an address.
+/// Returns the destination that an address refers to.
 pub(crate) fn leads(address: &SocketAddr) -> Leads {
     let IpAddr::V4(ip) = address.ip() else { return Leads::Nowhere };
     match ip.octets() {
@@ -112,8 +112,8 @@ pub(crate) fn leads(address: &SocketAddr) -> Leads {
     }
 }
 
-/// The id of a node: random but for the last four bytes, which name the index. `identity`
-/// counts the strangers that took this place one after another.
+/// Returns a node id that is pseudorandom except for the last four bytes, which hold the host's index.
+/// `identity` distinguishes successive identities on the same host.
 pub(crate) fn node_id(seed: u64, index: u32, identity: u32) -> NodeId {
     let mut bytes = [0; 32];
     let base = mix(mix(seed ^ u64::from(index)) ^ (u64::from(identity) << 32));
@@ -124,8 +124,7 @@ pub(crate) fn node_id(seed: u64, index: u32, identity: u32) -> NodeId {
     NodeId::from_bytes(bytes)
 }
 
-/// The index that a node's id names. Whether the id is the present one of that place is for
-/// the caller to compare.
+/// Returns the host index encoded in a node id. The caller must check that the id is the host's current one.
 pub(crate) fn index_of(node: &NodeId) -> u32 {
     let mut index = [0; 4];
     index.copy_from_slice(&node.as_bytes()[28..]);

@@ -1,4 +1,4 @@
-//! Everything a run is told: one [`Plan`] and its seed determine every event of it.
+//! The input of a run: one [`Plan`], including its seed, determines every event.
 //!
 //! Plain data with defaults. Shares are from 0 to 1, times count from the start of the run.
 
@@ -11,58 +11,57 @@ use peerchannel_mesh::Config;
 
 pub use self::validate::PlanError;
 
-/// Most nodes of a run: an address of the simulated network has 24 bits for them.
+/// Maximum number of nodes in a run, since simulated addresses have 24 bits for the index.
 pub const NODES_MAX: usize = 1 << 24;
 
-/// A run: who takes part, over which network, and what befalls them.
+/// The description of a run: its nodes, network, traffic and faults.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// What people call it. Appears in reports and in [`Plan::replay`].
+    /// A human-readable name. Appears in reports and in [`Plan::replay`].
     pub name: String,
-    /// The command that repeats this run, printed with each violation. Empty: made up from
-    /// name, nodes and seed.
+    /// The command that reproduces this run, printed with each violation. If empty, it is derived from the
+    /// name, node count and seed.
     pub replay: String,
     /// Nodes at the start. Default 200.
     pub nodes: usize,
-    /// What all chance of the run comes from. Default 1.
+    /// The seed for all randomness in the run. Default 1.
     pub seed: u64,
     /// How long the run lasts in virtual time. Default 60 s.
     pub duration: Duration,
-    /// What every node is configured with.
+    /// The configuration of every node.
     pub config: Config,
     /// Whether each frame is really encoded and decoded. Default off: frames are moved, and
     /// their sizes computed. Slower by several times; for small runs.
     pub codec: bool,
-    /// The share of nodes of the first release: they offer none of the optional features.
-    /// Default 0. [`Happening::RollingRestart`] can upgrade them.
+    /// The share of nodes that emulate the first release, which has no optional features. Default 0.
+    /// [`Happening::RollingRestart`] can upgrade them.
     pub older: f64,
-    /// Where nodes are.
+    /// The geography that determines delays.
     pub map: Map,
-    /// The share of nodes that dial but do not answer dials, as behind most home routers. Their
-    /// advertised address swallows what is sent to it. The first node is always dialable.
-    /// Default 0.3.
+    /// The share of nodes that can dial but cannot be dialed, as behind most home NATs. Packets to their
+    /// advertised address are dropped. The first node is always dialable. Default 0.3.
     pub undialable: f64,
-    /// How fast nodes send. Default: a mix of 10 Mbit/s, 100 Mbit/s and 1 Gbit/s.
+    /// The uplink speeds of the nodes. Default: a mix of 10 Mbit/s, 100 Mbit/s and 1 Gbit/s.
     pub bandwidth: Vec<BandwidthClass>,
-    /// What befalls packets.
+    /// Packet loss and jitter.
     pub packets: Packets,
-    /// Which proof opens a link, which decides the round trips of a dial.
+    /// The admission handshake, which determines the round trips of a dial.
     pub admission: Admission,
-    /// What is published.
+    /// The publish workload.
     pub traffic: Traffic,
-    /// How the first nodes join.
+    /// How the initial nodes join.
     pub join: Join,
-    /// How the resolver answers while nothing is scripted.
+    /// The resolver's behavior outside scripted events.
     pub resolver: Resolver,
     /// Members that one attacker runs. Default none.
     pub sybils: Sybils,
-    /// Whether nodes come and go by themselves. Default not.
+    /// Random arrivals and departures. Default none.
     pub churn: Option<Churn>,
-    /// What happens when. Any order.
+    /// Scripted events, in any order.
     pub events: Vec<Scripted>,
-    /// How often the whole mesh is looked at. Default 1 s.
+    /// Interval between samples of the whole mesh. Default 1 s.
     pub sample_every: Duration,
-    /// What must hold.
+    /// The invariants to check.
     pub checks: Checks,
 }
 
@@ -100,14 +99,14 @@ pub struct Map {
     /// Centres, in ms of one-way delay. Nodes are spread over them evenly. Default: eight on a
     /// plane of 120 by 60 ms.
     pub regions: Vec<(f64, f64)>,
-    /// How far from its centre a node lies at most, in ms. Default 2.
+    /// Maximum distance of a node from its region's centre, in ms. Default 2.
     pub spread_ms: f64,
-    /// One-way delay of a node's last mile, in ms: uniform between the two. Default 0.25 to 5.
+    /// Range from which each node's last-mile delay is drawn uniformly, in ms one way. Default 0.25 to 5.
     pub last_mile_ms: Range<f64>,
-    /// Where distances mean nothing: the one-way delay of each two nodes, in ms, drawn once for
-    /// them, uniform between the two. Default none; otherwise places do not count.
+    /// If set, locations are ignored, and each pair's one-way delay is drawn once, uniformly from this range,
+    /// in ms. Default none.
     pub pair_ms: Option<Range<f64>>,
-    /// What a node takes to handle a packet. Default 0.2 ms.
+    /// Processing time per packet. Default 0.2 ms.
     pub handling: Duration,
 }
 
@@ -132,13 +131,12 @@ impl Default for Map {
     }
 }
 
-/// How fast a class of nodes sends, and how many there are.
+/// An uplink speed, and the proportion of nodes that have it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BandwidthClass {
-    /// Its weight among the classes.
+    /// Relative frequency of this class.
     pub weight: f64,
-    /// Bits per second of the uplink. What a node receives is not limited: homes send slower
-    /// than they receive.
+    /// Uplink speed in bits per second. Downlinks are unlimited, since home uplinks are the bottleneck.
     pub uplink_bits: u64,
 }
 
@@ -154,12 +152,12 @@ impl BandwidthClass {
     }
 }
 
-/// What befalls packets on every path.
+/// Packet loss and jitter on every path.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Packets {
-    /// The share that is lost. Streams repair it with delay, datagrams do not. Default 0.
+    /// The share of packets lost. Streams retransmit them after a delay, datagrams do not. Default 0.
     pub loss: f64,
-    /// Added to the one-way delay: uniform up to this share of it. Default 0.05.
+    /// Maximum jitter as a share of the one-way delay, drawn uniformly and added to it. Default 0.05.
     pub jitter: f64,
 }
 
@@ -169,29 +167,29 @@ impl Default for Packets {
     }
 }
 
-/// The round trips before a link is open, beside QUIC's one.
+/// The admission handshake, whose round trips follow the one of QUIC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Admission {
     /// Hello and reply: one round trip.
     Open,
-    /// Shares, then confirmations: two round trips.
+    /// Key shares, then confirmations: two round trips.
     #[default]
     Password,
 }
 
-/// What is published.
+/// The publish workload.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Traffic {
     /// Messages per second of all publishers together, at random times. Default 1. Zero: none.
     pub per_second: f64,
-    /// Bytes of each. Default 256, at least 4: a message begins with its number.
+    /// Payload size in bytes. Default 256, and at least 4 because a payload begins with its index.
     pub payload_bytes: usize,
-    /// Nodes that publish, chosen at random among the first nodes. Default 16. One whose node is
-    /// down is silent.
+    /// Number of publishers, chosen at random among the initial nodes. Default 16. A publisher is silent
+    /// while its node is down.
     pub publishers: usize,
-    /// From when. Default 20 s.
+    /// Start of publishing. Default 20 s.
     pub from: Duration,
-    /// Until when. Default: 10 s before the end of the run.
+    /// End of publishing. Default: 10 s before the end of the run.
     pub until: Option<Duration>,
 }
 
@@ -208,14 +206,14 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// Nobody publishes.
+    /// Returns a workload without messages.
     #[must_use]
     pub fn none() -> Self {
         Self { per_second: 0.0, ..Self::default() }
     }
 }
 
-/// How the first nodes join.
+/// How the initial nodes join.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Join {
     /// All at time zero.
@@ -230,16 +228,16 @@ impl Default for Join {
     }
 }
 
-/// A directory: nodes register while they are up, and ask it for a few addresses.
+/// The simulated directory. Nodes register while they are up, and query it for addresses.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Resolver {
-    /// Addresses in an answer, chosen at random among the registered. Default 8.
+    /// Number of addresses per answer, chosen at random among the registered nodes. Default 8.
     pub answers: usize,
-    /// How long an answer takes. Default 100 ms.
+    /// Latency of an answer. Default 100 ms.
     pub delay: Duration,
     /// How long a node that crashed stays registered. Default 10 min, the directory service's.
     pub lease: Duration,
-    /// What it does with questions.
+    /// How the resolver responds to queries.
     pub mood: Mood,
 }
 
@@ -254,60 +252,60 @@ impl Default for Resolver {
     }
 }
 
-/// Members that one attacker runs: they take part in everything, never send a message, and tell of
-/// nobody but each other. What they receive is not counted.
+/// Members controlled by one attacker. They take part in the protocol, but never send a message and refer
+/// only to each other. Their deliveries are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Sybils {
     /// The share of all nodes. Default 0.
     pub share: f64,
-    /// Each of them dials the first node before any other, and whenever it looks for somebody.
-    /// Default not.
+    /// Whether each sybil dials the first node first, and again whenever it needs a neighbor (an eclipse
+    /// attack). Default false.
     pub surround: bool,
-    /// The mesh asks for certificates: all of them show the same, and everyone else one of their own.
-    /// Default not.
+    /// Whether the mesh requires certificates, with all sybils sharing one and every other node having its
+    /// own. Default false.
     pub one_certificate: bool,
-    /// They are no attackers but machines of one owner, and do what all others do. Default not.
+    /// Whether the sybils are honest machines of one owner that behave like all other nodes. Default false.
     pub helpful: bool,
 }
 
-/// What a resolver does with questions.
+/// How a resolver responds to queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mood {
-    /// It answers truly.
+    /// Answers correctly.
     #[default]
     Honest,
-    /// It does not answer: nodes wait for their time-out.
+    /// Does not answer, so queries time out.
     Down,
-    /// It knows of nobody.
+    /// Answers with no addresses.
     Empty,
-    /// It answers after this time.
+    /// Answers after this delay.
     Slow(Duration),
-    /// It answers with addresses where nobody is.
+    /// Answers with unreachable addresses.
     Dead,
-    /// It answers with nodes of other meshes, which refuse.
+    /// Answers with nodes of other meshes, which refuse admission.
     Foreign,
-    /// A random mixture of true, dead and foreign addresses.
+    /// Answers with a random mix of correct, unreachable and foreign addresses.
     Lying,
 }
 
-/// Nodes that come and go by themselves.
+/// Random departures and replacements of nodes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Churn {
-    /// From when. Default 30 s.
+    /// Start of the churn. Default 30 s.
     pub from: Duration,
-    /// Until when. Default: the end of the run less [`Checks::delta`].
+    /// End of the churn. Default: the end of the run minus [`Checks::delta`].
     pub until: Option<Duration>,
-    /// The share of nodes that go per minute. Default 0.1.
+    /// The share of nodes that depart per minute. Default 0.1.
     pub per_minute: f64,
-    /// Shape of the Weibull distribution of sessions; below 1, who has stayed long stays
-    /// longer. Default 0.5. 1: exponential.
+    /// Shape of the Weibull distribution of session lengths. Below 1, long-lived nodes tend to stay longer; 1
+    /// is exponential. Default 0.5.
     pub shape: f64,
-    /// How long until a node that went is replaced. Default 5 s, so that the size stays.
+    /// Delay until a departed node is replaced. Default 5 s, which keeps the mesh size stable.
     pub absence: Duration,
-    /// The share that says goodbye; the others crash. Default 0.5.
+    /// The share of departures that are graceful; the others are crashes. Default 0.5.
     pub clean: f64,
-    /// The share that comes back as the same node in a new epoch; the others are replaced by
-    /// strangers. Default 0.2.
+    /// The share of nodes that return with the same identity in a new epoch; the others are replaced by new
+    /// identities. Default 0.2.
     pub returning: f64,
 }
 
@@ -325,166 +323,167 @@ impl Default for Churn {
     }
 }
 
-/// Something that happens at a time.
+/// An event scheduled at a fixed time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Scripted {
-    /// When.
+    /// The time of the event.
     pub at: Duration,
-    /// What.
+    /// The event.
     pub what: Happening,
 }
 
-/// What can be made to happen.
+/// An event or fault that can be injected.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Happening {
-    /// Processes die without a word.
+    /// Processes crash without notifying their peers.
     Crash {
-        /// Whose.
+        /// The nodes that crash.
         who: Who,
     },
-    /// Nodes leave, with goodbyes.
+    /// Nodes leave gracefully.
     Leave {
-        /// Who.
+        /// The nodes that leave.
         who: Who,
     },
     /// More nodes join, evenly over a time.
     Join {
-        /// How many.
+        /// Number of new nodes.
         nodes: usize,
-        /// Over how long.
+        /// The period over which they join.
         over: Duration,
     },
     /// Nodes are restarted one after another, on the same address under a new epoch.
     RollingRestart {
-        /// Which.
+        /// The nodes to restart.
         who: Who,
-        /// Over how long they are taken down.
+        /// The period over which the restarts are spread.
         over: Duration,
-        /// How long each is down.
+        /// Downtime of each node.
         down: Duration,
-        /// Whether they say goodbye.
+        /// Whether the nodes leave gracefully instead of crashing.
         clean: bool,
-        /// Whether they come back with every optional feature.
+        /// Whether the nodes restart with every optional feature.
         upgrade: bool,
     },
     /// A region loses its power: its nodes crash, and start again if `back` is given.
     RegionLoss {
         /// Index into [`Map::regions`].
         region: usize,
-        /// After how long its nodes start again.
+        /// Delay until the region's nodes restart.
         back: Option<Duration>,
     },
-    /// The network falls apart: packets between groups are lost.
+    /// A network partition: packets between groups are lost.
     Partition {
-        /// How many random groups of equal size.
+        /// Number of random groups of equal size.
         groups: usize,
-        /// For how long.
+        /// Duration of the partition.
         lasts: Duration,
     },
     /// A region is cut off from the others.
     RegionCut {
         /// Index into [`Map::regions`].
         region: usize,
-        /// For how long.
+        /// Duration of the partition.
         lasts: Duration,
     },
     /// Packets from these nodes to all others are lost; those towards them arrive.
     OneWay {
-        /// Whose.
+        /// The nodes whose outbound packets are lost.
         who: Who,
-        /// For how long.
+        /// Duration of the fault.
         lasts: Duration,
     },
-    /// The resolver behaves otherwise.
+    /// The resolver temporarily changes its behavior.
     Resolver {
-        /// How.
+        /// The temporary behavior.
         mood: Mood,
-        /// For how long.
+        /// Duration of the change.
         lasts: Duration,
     },
-    /// Processes stand still again and again, as in a virtual machine that is not scheduled or
-    /// a laptop that sleeps: nothing is handled, packets and deadlines wait.
+    /// Processes are paused repeatedly, like a descheduled virtual machine or a sleeping laptop. Packets and
+    /// deadlines are queued meanwhile.
     Pause {
-        /// Whose.
+        /// The nodes to pause.
         who: Who,
-        /// For how long each time.
+        /// Duration of each pause.
         stands: Duration,
-        /// How often, each node at its own random phase. `None`: once, now.
+        /// The period of the pauses, with a random phase per node. `None` means a single, immediate pause.
         every: Option<Duration>,
-        /// For how long this goes on.
+        /// Total duration of the fault.
         lasts: Duration,
     },
-    /// Nodes take long over everything they handle.
+    /// Nodes process events slowly.
     Slow {
-        /// Who.
+        /// The nodes to slow down.
         who: Who,
-        /// For each packet.
+        /// Processing time per packet.
         handling: Duration,
-        /// For how long.
+        /// Duration of the fault.
         lasts: Duration,
     },
-    /// Swizzle-clogging: nodes are cut off one after another in a random order, then let free
-    /// one after another in another random order (FoundationDB).
+    /// Swizzle-clogging (FoundationDB): nodes are cut off one by one in a random order, then reconnected one
+    /// by one in another random order.
     Swizzle {
-        /// Who.
+        /// The nodes to cut off.
         who: Who,
-        /// From the first cut to the last freedom.
+        /// Time from the first disconnection to the last reconnection.
         lasts: Duration,
     },
     /// The addresses of nodes change, as from one Wi-Fi to the next: packets to the old ones
     /// are lost.
     Move {
-        /// Whose.
+        /// The nodes whose address changes.
         who: Who,
-        /// Whether QUIC migrates their connections; otherwise they are lost in silence.
+        /// Whether QUIC migrates their connections; otherwise the connections break silently.
         migrates: bool,
     },
 }
 
-/// Nodes that something happens to, among those that are up.
+/// A selection among the running nodes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Who {
     /// A random share.
     Share(f64),
-    /// So many nodes at random.
+    /// A given number of random nodes.
     Count(usize),
     /// All nodes of the region with this index.
     Region(usize),
-    /// These, by index.
+    /// The nodes with these indices.
     Nodes(Vec<usize>),
 }
 
-/// What must hold, beside what always must: each message at most once, in order or after an
-/// exact gap; no node its own neighbor; no neighbor dialed; no violation of the protocol between honest nodes;
-/// memory within its limits.
+/// The configurable invariants. These others are always checked: each message arrives at most once, and in
+/// order or after an exact gap; no node is its own neighbor or dials a neighbor; honest nodes never violate
+/// the protocol; memory stays within its limits.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Checks {
-    /// A member that is up all the time has every message this long after it was published, or
-    /// after the last fault ended if that is later. Default 60 s. `None`: not checked.
+    /// Deadline for a continuously running member to have a message, counted from its publication or from the
+    /// end of the last fault, whichever is later. Default 60 s. `None`: not checked.
     pub delta: Option<Duration>,
     /// How long a node must have had a neighbor to count as a member that must receive.
     /// Default 10 s.
     pub settled: Duration,
-    /// Most neighbors of a node. Default: what the configuration allows.
+    /// Maximum number of neighbors per node. Default: the configured limit.
     pub neighbors_max: Option<usize>,
     /// Two nodes that can reach each other may disagree about their link for this long.
     /// Default 12 s: QUIC notices a dead peer within 9.5 s. `None`: not checked.
     pub agree_within: Option<Duration>,
-    /// Most times per minute the same two nodes become neighbors. Default 6.
+    /// Maximum number of times per minute that the same two nodes become neighbors. Default 6.
     pub links_per_pair_minute: Option<u32>,
-    /// How long after the last join, fault and departure the mesh counts as settled: the two
-    /// limits below hold on average from then on, where a minute is left. Default 3 min.
+    /// Time after the last join, fault or departure from which the mesh counts as settled. The limits for a
+    /// settled mesh apply to averages from then on, if at least a minute remains. Default 3 min.
     pub settles_in: Duration,
-    /// Most bytes per second and node that a settled mesh sends beside messages and what they
-    /// ask for. Default 2000, four times what is aimed at with 1000 members. `None`: not checked.
+    /// Maximum overhead of a settled mesh in bytes per second and node, excluding messages and the traffic
+    /// that they cause. Default 2000, four times the target at 1000 members. `None`: not checked.
     pub quiet_bytes: Option<f64>,
-    /// Most links made per node and minute in a settled mesh. Default 2. `None`: not checked.
+    /// Maximum number of new links per node and minute in a settled mesh. Default 2. `None`: not checked.
     pub links_per_node_minute: Option<f64>,
-    /// How often a node of a settled mesh may take another parent in a tree, or cut a link from one, per
-    /// minute. Default 20. `None`: not checked.
+    /// Maximum number of tree parent changes and pruned tree links per node and minute in a settled mesh.
+    /// Default 20. `None`: not checked.
     pub tree_changes_per_node_minute: Option<f64>,
-    /// Most deadlines a node may handle per second: more is spinning. Default 2000.
+    /// Maximum number of deadlines that a node may handle per second. More indicates a busy loop. Default
+    /// 2000.
     pub deadlines_per_second: u32,
 }
 
@@ -506,7 +505,7 @@ impl Default for Checks {
 }
 
 impl Plan {
-    /// The command that repeats this run.
+    /// Returns the command that reproduces this run.
     #[must_use]
     pub fn replay(&self) -> String {
         if self.replay.is_empty() {

@@ -1,5 +1,5 @@
-//! A stand-in for signatures: bound to signer and content, which is all the core relies on,
-//! and cheap. Not a signature: whoever knows a node's id can make its seal.
+//! A cheap fake signature, bound to signer and content, which is all the core relies on. It is not secure: it
+//! can be forged from the node id alone.
 
 use bytes::Bytes;
 use peerchannel_wire::{
@@ -8,7 +8,7 @@ use peerchannel_wire::{
 
 use crate::dice::mix;
 
-/// What the signer's node would sign.
+/// Returns the fake signature of `signer` over `transcript`.
 pub(crate) fn sign(signer: &NodeId, transcript: &Transcript) -> Signature {
     let mut bytes = [0; 64];
     let seal = digest(signer, transcript.as_bytes());
@@ -18,19 +18,19 @@ pub(crate) fn sign(signer: &NodeId, transcript: &Transcript) -> Signature {
     Signature::from_bytes(bytes)
 }
 
-/// Whether it is the signer's, and of this content.
+/// Checks that `signature` matches the signer and the transcript.
 pub(crate) fn verify(signer: &NodeId, transcript: &Transcript, signature: &Signature) -> bool {
     sign(signer, transcript) == *signature
 }
 
-/// A stand-in for a certificate: it has the name and nothing else.
+/// Returns a fake certificate that holds only the name.
 pub(crate) fn certificate(name: &MemberName) -> Option<MemberCertificate> {
     let delegation = Delegation { epoch: Epoch::new(0)?, expires: u64::MAX };
     let own = Bytes::copy_from_slice(name.as_str().as_bytes());
     MemberCertificate::new(vec![own], delegation, 0, Bytes::new()).ok()
 }
 
-/// Whether a record is its node's, and has the name of its certificate.
+/// Checks that a record is signed by its node and has the name in its certificate.
 pub(crate) fn verify_member(mesh: &MeshId, record: &MemberRecord) -> bool {
     let facts = record.facts();
     let certified =

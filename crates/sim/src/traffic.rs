@@ -1,8 +1,8 @@
-//! What nodes send, in bytes, by what it is.
+//! Classification of sent traffic by kind.
 
 use peerchannel_wire::{ControlFrame, DataFrame};
 
-/// What bytes are sent for.
+/// A category of sent traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Connections and admission.
@@ -21,11 +21,11 @@ pub(crate) enum Kind {
     Probes,
     /// Member records.
     Members,
-    /// Comparing member tables, asking for records, and doubts.
+    /// Member table digests, record pulls and doubts.
     Comparisons,
-    /// Telling of nodes that can be dialed.
+    /// Shuffles of dialable nodes.
     Shuffles,
-    /// Comparing and announcing positions.
+    /// Position digests and announcements.
     Digests,
     /// Pulls and their refusals.
     Repair,
@@ -37,10 +37,10 @@ pub(crate) enum Kind {
     Other,
 }
 
-/// How many kinds there are.
+/// Number of `Kind` variants.
 pub(crate) const KINDS: usize = Kind::Other as usize + 1;
 
-/// Their names in reports.
+/// The name of each `Kind` in reports.
 pub(crate) const NAMES: [&str; KINDS] = [
     "dial",
     "keep-alive",

@@ -1,4 +1,4 @@
-//! What is noted while the world runs.
+//! Records measurements, violations and the transcript during a run.
 
 use std::collections::BTreeMap;
 
@@ -11,29 +11,29 @@ use crate::meter::Meter;
 use crate::outcome::{Counts, Mark, Sample, VIOLATIONS_KEPT, Violation};
 use crate::traffic::KINDS;
 
-/// A process that died without a word, or said goodbye.
+/// A crash or a graceful leave.
 #[derive(Debug)]
 pub(crate) struct Departure {
-    /// Who.
+    /// Index of the departed node.
     pub(crate) node: u32,
-    /// When, in ns.
+    /// Time of the departure, in ns.
     pub(crate) at: u64,
-    /// Whether it died.
+    /// Whether the node crashed.
     pub(crate) crash: bool,
-    /// The mark it belongs to.
+    /// Index of the mark of the scripted event that caused the departure.
     pub(crate) mark: Option<usize>,
-    /// Nodes that ran then and told of it, and when they first did.
+    /// For each node that was running at the departure and reported it, the time of its first report.
     pub(crate) told: BTreeMap<u32, u64>,
 }
 
-/// Everything noted for the outcome.
+/// All measurements from which the outcome is built.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     pub(crate) counts: Counts,
     pub(crate) samples: Vec<Sample>,
     pub(crate) marks: Vec<Mark>,
     pub(crate) departures: Vec<Departure>,
-    /// What was wrong in member tables at the end.
+    /// Number of wrong member table entries at the end.
     pub(crate) members_wrong: Option<u64>,
     pub(crate) latency: Meter,
     pub(crate) last_arrival: Meter,
@@ -50,24 +50,24 @@ pub(crate) struct Watch {
     pub(crate) sent: [u64; KINDS],
     /// Frames sent by kind, in all.
     pub(crate) frames: [u64; KINDS],
-    /// Time that nodes ran, in ns, of lives that are over.
+    /// Total uptime of the processes that have ended, in ns.
     pub(crate) uptime: u128,
     pub(crate) false_events: u64,
     pub(crate) false_cases: u64,
-    /// When a case began: a member that had not failed was told to have.
+    /// Start time of each member's latest false-failure incident.
     pub(crate) false_began: BTreeMap<u32, u64>,
     pub(crate) recent: Recent,
     pub(crate) violations: Vec<Violation>,
     pub(crate) violations_total: u64,
     sometimes: BTreeMap<String, u64>,
     transcript: [u64; 2],
-    /// Times the same two nodes became neighbors in the present minute.
+    /// Number of times each pair of nodes became neighbors in the current minute.
     pub(crate) pairs: BTreeMap<(u32, u32), u32>,
-    /// Since when two nodes disagree about their link.
+    /// For each pair of nodes that disagree about their link, when the disagreement began.
     pub(crate) disagreements: BTreeMap<(u32, u32), u64>,
 }
 
-/// What happened since the last sample.
+/// Counters since the last sample.
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     pub(crate) at: u64,
@@ -84,7 +84,7 @@ pub(crate) struct Recent {
     pub(crate) complete: Complete,
 }
 
-/// Sums over messages that reached all, to each of whom there was a way over links.
+/// Sums over the messages that reached all members, provided that all were reachable over links.
 #[derive(Debug, Default)]
 pub(crate) struct Complete {
     messages: u64,
@@ -94,7 +94,7 @@ pub(crate) struct Complete {
 }
 
 impl Recent {
-    /// A message came to the last of all, so many ms after it was published.
+    /// Records that a message reached its last member `took_ms` after its publication.
     pub(crate) fn note_complete(&mut self, took_ms: f64, message: &Message) {
         let Some(by_links) = message.by_links.filter(|delay| *delay > 0) else { return };
         self.complete.messages += 1;
@@ -103,7 +103,7 @@ impl Recent {
         self.complete.hops += f64::from(message.hops);
     }
 
-    /// What became of messages.
+    /// Fills in the message statistics of `sample`.
     pub(crate) fn tell_messages(&self, sample: &mut Sample) {
         let Complete { messages, last_arrival_ms, detour, hops } = self.complete;
         let mean = |sum: f64| if messages == 0 { 0.0 } else { sum / messages as f64 };
@@ -122,7 +122,7 @@ impl Recent {
     }
 }
 
-/// Virtual seconds.
+/// Converts nanoseconds to seconds.
 pub(crate) fn seconds(ns: u64) -> f64 {
     ns as f64 / 1e9
 }
@@ -141,7 +141,7 @@ impl Watch {
         }
     }
 
-    /// Adds what a node counted in its life.
+    /// Adds a node's lifetime statistics to the totals.
     pub(crate) fn note_stats(&mut self, stats: &Stats) {
         self.counts.repairs += stats.repairs;
         self.counts.overloads += stats.overloads;
@@ -186,7 +186,7 @@ impl Watch {
         &self.sometimes
     }
 
-    /// Notes that something does not hold.
+    /// Records an invariant violation.
     pub(crate) fn violated(&mut self, now: u64, node: Option<u32>, rule: &str, text: String) {
         self.violations_total += 1;
         if self.violations.len() < VIOLATIONS_KEPT {
@@ -195,7 +195,7 @@ impl Watch {
         }
     }
 
-    /// Adds to the transcript: something of this kind happened at a node.
+    /// Mixes an event at a node into the transcript hash.
     pub(crate) fn write(&mut self, kind: u64, now: u64, node: u32, detail: u64) {
         let [a, b] = &mut self.transcript;
         *a = (*a ^ now ^ (kind << 56)).wrapping_mul(0x9fb2_1c65_1e98_df25).rotate_left(23) ^ *b;

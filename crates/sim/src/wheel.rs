@@ -1,37 +1,36 @@
-//! What happens next: a timing wheel of events, and one alarm per node.
+//! The event queue: a hierarchical timing wheel of events, with one alarm per node.
 //!
-//! Two wheels of 4096 slots: 131 µs each, which covers half a second, and half a second each,
-//! which covers 37 minutes. What is farther away waits in an ordered map. Slots are sorted only when
-//! their time comes, so that an event costs a push and its share of a small sort: several times
-//! faster than a heap of everything. Within the slot that is being worked off,
-//! a small heap takes what is still added.
+//! There are two wheels of 4096 slots: a fine one with 131 µs per slot, which covers half a second, and a
+//! coarse one with half a second per slot, which covers 37 minutes. Later events wait in an ordered map. A
+//! slot is sorted only when it becomes current, so an event costs a push and its share of a small sort, which
+//! is several times faster than one global heap. Events added to the current slot go into a small heap.
 //!
-//! The order is total and independent of the wheel's geometry: (time, node, kind, sequence of
-//! insertion), where events come before the alarm. So the same pushes give the same run.
+//! The order is total and independent of the wheel's geometry: (time, node, kind, insertion sequence), with
+//! events before the alarm. The same pushes therefore give the same run.
 //!
-//! An alarm is a node's next deadline. It is a member of an intrusive list of its slot: moving
-//! it costs nothing that grows with the number of nodes, and there is never a stale one in a
-//! slot. Only one that was drawn into the present slot can be stale; it is recognised by its time.
+//! An alarm is a node's next deadline. It is linked into an intrusive list of its slot, so moving it takes
+//! constant time and leaves no stale entry in a slot. Only an alarm already moved into the current slot's
+//! heap can be stale, which its time reveals.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Bits of nanoseconds below a fine slot: 131 µs. At 10^4 nodes with traffic, a slot has some
-/// dozen events.
+/// Log2 of a fine slot's width in nanoseconds: 131 µs. At 10^4 nodes with traffic, a slot has a few dozen
+/// events.
 const FINE_BITS: u32 = 17;
 
-/// Bits of the number of slots.
+/// Log2 of the number of slots per wheel.
 const SLOT_BITS: u32 = 12;
 
 const SLOTS: usize = 1 << SLOT_BITS;
 
-/// Bits of nanoseconds below a coarse slot: 537 ms.
+/// Log2 of a coarse slot's width in nanoseconds: 537 ms.
 const COARSE_BITS: u32 = FINE_BITS + SLOT_BITS;
 
-/// Room for so many events is kept in a fine slot: 3 MB in all slots.
+/// Maximum event capacity that a drained fine slot retains: 3 MB over all slots.
 const SLOT_KEPT: usize = 16;
 
-/// No node, in the lists of alarms.
+/// The null link in alarm lists.
 const NOBODY: u32 = u32::MAX;
 
 /// An event at a node.
@@ -45,7 +44,7 @@ struct Entry<T> {
 }
 
 impl<T> Entry<T> {
-    /// The order of the run.
+    /// Returns the sort key that defines the order of the run.
     fn key(&self) -> (u64, u32, Kind, u64) {
         (self.at, self.node, self.kind, self.sequence)
     }
@@ -77,18 +76,18 @@ enum Kind {
     Alarm,
 }
 
-/// What happens next.
+/// The next due event or alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Next<T> {
-    /// When, in ns.
+    /// The due time, in ns.
     pub(crate) at: u64,
-    /// At which node.
+    /// Index of the node.
     pub(crate) node: u32,
-    /// What; `None` is the node's alarm.
+    /// The event, or `None` for the node's alarm.
     pub(crate) item: Option<T>,
 }
 
-/// Where a node's alarm is.
+/// A node's alarm, with its position in a slot's linked list.
 #[derive(Debug, Clone, Copy)]
 struct Alarm {
     at: u64,
@@ -105,7 +104,7 @@ enum Place {
     Fine(u16),
     /// In the list of a coarse slot.
     Coarse(u16),
-    /// Among what is far away.
+    /// In the overflow map, beyond the coarse wheel.
     Far,
     /// In the heap of the present slot.
     Present,
@@ -116,7 +115,7 @@ enum Place {
 struct Ring<T> {
     events: Vec<Vec<Entry<T>>>,
     heads: Vec<u32>,
-    // One bit per slot that is not empty, or was not when it was looked at last.
+    // One bit per slot that may be non-empty.
     used: [u64; SLOTS / 64],
 }
 
@@ -133,7 +132,7 @@ impl<T> Ring<T> {
         self.used[slot / 64] |= 1 << (slot % 64);
     }
 
-    /// The first used slot from `from` on, not going round.
+    /// Returns the first used slot at or after `from`, without wrapping around.
     fn first_used(&self, from: usize) -> Option<usize> {
         let mut word = from / 64;
         let mut bits = self.used.get(word)? & (u64::MAX << (from % 64));
@@ -147,11 +146,11 @@ impl<T> Ring<T> {
     }
 }
 
-/// Everything that will happen.
+/// The queue of all pending events and alarms.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
-    /// The number of the present fine slot since the start. Invariant: nothing outside of
-    /// `present` is in it or before it.
+    /// Absolute number of the current fine slot. Invariant: every entry due in or before this slot is in
+    /// `present`.
     now: u64,
     present: BinaryHeap<Reverse<Entry<T>>>,
     fine: Ring<T>,
@@ -160,7 +159,7 @@ pub(crate) struct Queue<T> {
     far_alarms: BTreeMap<u64, u32>,
     alarms: Vec<Alarm>,
     sequence: u64,
-    /// Events that wait.
+    /// Number of pending events.
     length: usize,
 }
 
@@ -187,13 +186,13 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// Events that wait, alarms not counted.
+    /// Returns the number of pending events, excluding alarms.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.length
     }
 
-    /// Adds an event. One in the past happens next.
+    /// Adds an event. An event in the past is due immediately.
     pub(crate) fn push(&mut self, at: u64, node: u32, item: T) {
         self.sequence += 1;
         self.length += 1;
@@ -215,7 +214,7 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// Where something of this time belongs now.
+    /// Returns the wheel and slot for an entry due at `at`.
     fn where_to(&self, at: u64) -> Place {
         let slot = fine_slot(at);
         let (turn, present_turn) = (slot >> SLOT_BITS, self.now >> SLOT_BITS);
@@ -296,12 +295,12 @@ impl<T: Copy> Queue<T> {
             Place::Far => {
                 self.far_alarms.insert(at >> COARSE_BITS, after);
             }
-            // What is in the heap is recognised as stale when it comes up.
+            // A heap entry is detected as stale when it is popped.
             Place::Present | Place::Unset => {}
         }
     }
 
-    /// Takes what happens next, unless it is after `end`.
+    /// Removes and returns the next event or alarm, unless it is due after `end`.
     pub(crate) fn pop(&mut self, end: u64) -> Option<Next<T>> {
         loop {
             while let Some(Reverse(entry)) = self.present.peek() {
@@ -326,7 +325,7 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// Goes to the next slot with something in it; false if there is none up to `end`.
+    /// Advances to the next non-empty slot. Returns `false` if there is none up to `end`.
     fn advance(&mut self, end: u64) -> bool {
         loop {
             let from = index(self.now) + 1;
@@ -343,7 +342,7 @@ impl<T: Copy> Queue<T> {
                 }
                 continue;
             }
-            // The fine wheel is worked off: the next turn with something in it.
+            // The fine wheel is exhausted: skip to the next non-empty revolution.
             let Some(turn) = self.next_turn() else { return false };
             if turn > end >> COARSE_BITS {
                 return false;
@@ -356,7 +355,7 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// The next turn of the fine wheel with something in it.
+    /// Returns the next non-empty revolution of the fine wheel.
     fn next_turn(&self) -> Option<u64> {
         let turn = self.now >> SLOT_BITS;
         let at = index(turn);
@@ -368,12 +367,12 @@ impl<T: Copy> Queue<T> {
         coarse.into_iter().chain(far).chain(far_alarm).min()
     }
 
-    /// Moves a fine slot into the present.
+    /// Moves a fine slot's entries into the current heap.
     fn draw(&mut self, slot: usize) {
         self.fine.used[slot / 64] &= !(1 << (slot % 64));
         let mut events = std::mem::take(&mut self.fine.events[slot]);
         self.present.extend(events.drain(..).map(Reverse));
-        // The memory of the slot is kept for its next turn, that of a burst is not.
+        // Reuse the slot's allocation, unless a burst made it large.
         if events.capacity() <= SLOT_KEPT {
             self.fine.events[slot] = events;
         }
@@ -386,7 +385,7 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// Spreads a coarse slot, and what was far away of the same turn, over the fine wheel.
+    /// Cascades a coarse slot, and the overflow entries of the same revolution, into the fine wheel.
     fn spread(&mut self, turn: u64) {
         let slot = index(turn);
         self.coarse.used[slot / 64] &= !(1 << (slot % 64));

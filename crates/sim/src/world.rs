@@ -1,10 +1,9 @@
-//! The world of one run: the clock, what happens next, and to whom.
+//! The state of one run: the clock, the event queue and the nodes.
 //!
-//! One thread, one queue. Each event belongs to a node; what a process has to handle itself
-//! waits while the process stands still or is busy. What an event means is in the file of its
-//! noun: `dial`, `send` (frames), `sybil` (members that are of no use), `silence` (how links end without a word), `life` (processes),
-//! `obey` (a node's orders), `messages`, `script` (what is made to happen), `look` (samples and
-//! checks).
+//! A run has one thread and one queue. Each event belongs to a node, and events that its process must handle
+//! are deferred while the process is paused or busy. The submodules handle the events: `dial`, `send`
+//! (frames), `sybil` (malicious members), `silence` (idle timeouts and resets), `life` (processes), `obey` (a
+//! node's outputs), `messages`, `script` (injected faults) and `look` (samples and checks).
 
 mod dial;
 mod life;
@@ -40,85 +39,85 @@ use crate::wheel::{Next, Queue};
 use self::dial::{Dial, DialRef};
 use self::script::Wall;
 
-/// The node of events that belong to none: after all nodes at the same moment.
+/// The pseudo node of global events, which sorts after all real nodes at the same time.
 const NOBODY: u32 = u32::MAX - 1;
 
-/// A deadline that is due already is handled after this pause at the earliest, as a real
-/// driver's is, so that virtual time goes on.
+/// Minimum delay in ns before an already expired deadline is handled, as in a real driver, so that virtual
+/// time advances.
 const ALARM_PAUSE: u64 = 100_000;
 
 /// The channel everything is published in.
 const CHANNEL: &str = "sim";
 
-/// Something that happens.
+/// A scheduled simulation event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Event {
     /// A packet arrives.
     Arrive(u32),
-    /// A deadline that had to wait.
+    /// A node's deadline, deferred while its process was paused or busy.
     Alarm,
     /// A dial's first packet arrives.
     DialArrives(DialRef),
     /// A dial is admitted.
     DialAdmits(DialRef),
-    /// The node that dialed learns what came of it.
+    /// The dialer learns the result of its dial.
     DialEnds(DialRef),
-    /// The node that dialed gives up, if nothing came of it.
+    /// A dial times out, unless it has already ended.
     DialLate(DialRef),
-    /// A silent end may have to give up.
+    /// The idle timer of a silent end may have expired.
     Idle(EndRef),
-    /// Something comes again to a silent end.
+    /// A silent end receives a packet again.
     Hear(EndRef),
-    /// The peer's process knows of no such connection.
+    /// A stateless reset arrives from a peer that no longer knows the connection.
     Reset(EndRef),
-    /// A goodbye was taken.
+    /// A graceful close was acknowledged or timed out.
     Closed(EndRef),
     /// A queue may have drained.
     Drained(EndRef, u8),
     /// The resolver's answer.
     Resolved(u32),
 
-    /// A busy or resting process looks at what came.
+    /// A busy or resumed process handles its deferred events.
     Wake,
-    /// Held packets are sent again.
+    /// Packets blocked by a partition are retransmitted.
     Release(EndRef),
-    /// A process starts. Whether a stranger takes the place.
+    /// A process starts, with a new identity if the flag is set.
     Start { stranger: bool },
-    /// The process of this life goes, by churn.
+    /// Churn removes the process with this number.
     Depart(u32),
-    /// A lease runs out.
+    /// A registration's lease expires.
     Lease(u32),
-    /// The process of this life registers, if it reaches the directory.
+    /// The process with this number registers, if it can reach the directory.
     Register(u32),
-    /// A process begins to stand still, by this entry of the script.
+    /// A process is paused by the script entry with this index.
     Pause(u32),
-    /// A process goes on.
+    /// A paused process resumes.
     Resume(u32),
     /// A swizzled node is cut off.
     Cut,
-    /// A swizzled node is free.
+    /// A swizzled node is reconnected.
     Uncut,
-    /// A node of a rolling restart goes down, by this entry of the script.
+    /// A node goes down in the rolling restart of the script entry with this index.
     Restart(u32),
 
-    /// Somebody publishes.
+    /// A random publisher publishes a message.
     Publish,
-    /// The mesh is looked at.
+    /// The mesh is sampled and checked.
     Sample,
     /// An entry of the script begins.
     Script(u32),
     /// An entry of the script is over.
     ScriptEnds(u32),
-    /// A message should have reached nearly everyone.
+    /// The deadline by which a message should have reached nearly every member.
     Soon(u32),
-    /// A message should have reached everyone.
+    /// The deadline by which a message must have reached every member.
     Due(u32),
-    /// Nodes begin to come and go.
+    /// Churn begins.
     ChurnBegins,
 }
 
 impl Event {
-    /// Whether the process itself has to handle it.
+    /// Returns whether the event needs the node's process, and so waits while that is paused or busy.
     fn is_for_process(self) -> bool {
         matches!(
             self,
@@ -136,7 +135,7 @@ impl Event {
     }
 }
 
-/// A question to the resolver that is under way.
+/// A pending resolver query.
 #[derive(Debug)]
 struct Question {
     life: u32,
@@ -147,7 +146,7 @@ struct Question {
 #[derive(Debug)]
 pub struct World {
     plan: Plan,
-    /// The plan's, shared by all nodes.
+    /// The plan's node configuration, shared by all nodes.
     config: Arc<Config>,
     now: u64,
     end: u64,
@@ -161,14 +160,14 @@ pub struct World {
     questions: Slab<Question>,
     directory: Directory,
     walls: Vec<Wall>,
-    /// Nodes that are cut off by themselves.
+    /// Number of active faults that cut off a single node.
     cut_off: u32,
-    /// Nodes made slow: by which entry of the script, and who.
+    /// The slowed-down nodes, as (script entry, node).
     slowed: Vec<(u32, u32)>,
     publishers: Vec<u32>,
     /// When the last scripted fault is over, in ns.
     faults_end: u64,
-    /// Facts that arose while orders were carried out.
+    /// Inputs for the current node that arose while its outputs were executed.
     facts: VecDeque<Input>,
     channel: ChannelName,
     ledger: Ledger,
@@ -182,17 +181,17 @@ pub struct World {
     churning: bool,
 }
 
-/// Nanoseconds of a duration; plans are far shorter than the 584 years that fit.
+/// Converts a duration to nanoseconds. Plans are far shorter than the 584 years that fit.
 fn ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl World {
-    /// Carries a plan out. Takes as long as it takes: some 10 ms for each node that joins, and
-    /// then, with a message a second, some 0.1 ms for each node and virtual second.
+    /// Runs a plan to completion. This takes about 10 ms per joining node and then, at one message per
+    /// second, about 0.1 ms per node and virtual second.
     ///
     /// # Errors
-    /// [`PlanError`] if the plan cannot be carried out.
+    /// [`PlanError`] if the plan is invalid.
     pub fn run(plan: Plan) -> Result<Outcome, PlanError> {
         let started = Instant::now();
         let mut world = Self::new(plan)?;
@@ -265,7 +264,7 @@ impl World {
         self.happen(next.node, event);
     }
 
-    /// A busy process looks again when it is done with the present event.
+    /// Schedules a wake-up for when a busy process finishes its current event.
     fn wake_later(&mut self, node: u32) {
         let standing = &mut self.hosts[node as usize].standing;
         if !standing.woken && standing.paused.is_none() {
@@ -274,7 +273,7 @@ impl World {
         }
     }
 
-    /// A process that is not standing still takes what waited, one thing at a time if it is slow.
+    /// Handles the deferred events of a process that is not paused, one at a time if it is slowed down.
     fn wake(&mut self, node: u32) {
         self.hosts[node as usize].standing.woken = false;
         loop {

@@ -1,4 +1,4 @@
-//! What a plan may not ask for.
+//! Validation of a plan.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use thiserror::Error;
 
 use super::{Happening, NODES_MAX, Plan, Who};
 
-/// Farther than any place on earth, in milliseconds: above, delays could not be computed.
+/// Maximum distance in milliseconds. It exceeds any delay on earth, and keeps delay arithmetic from
+/// overflowing.
 const FAR_MS: f64 = 60_000.0;
 
 /// A plan that cannot be run. The text names the field and what is wrong.

@@ -1,4 +1,4 @@
-//! Where an axis has its numbers: round values, few enough to read.
+//! Axis ranges and ticks: round values, few enough to read.
 
 use super::Scale;
 
@@ -9,13 +9,13 @@ pub(super) struct TimeAxis {
     step_s: f64,
 }
 
-/// Steps people count time in, in seconds.
+/// Candidate tick intervals for the time axis, in seconds.
 const TIME_STEPS: [f64; 17] = [
     0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0, 60.0, 120.0, 300.0, 600.0, 900.0, 1800.0, 3600.0, 7200.0,
 ];
-/// Numbers on the time axis at most.
+/// Maximum number of tick intervals on the time axis.
 const TIME_TICKS_MAX: f64 = 12.0;
-/// From here on the axis counts minutes.
+/// Run length from which the axis is labelled in minutes.
 const MINUTES_FROM_S: f64 = 180.0;
 
 impl TimeAxis {
@@ -30,7 +30,7 @@ impl TimeAxis {
     }
 
     pub(super) fn ticks(self) -> Vec<(f64, String)> {
-        // Multiples rather than sums: a sum of tenths drifts.
+        // Multiply instead of accumulating, to avoid floating-point drift.
         (0..=TIME_TICKS_MAX as u32)
             .map(|index| f64::from(index) * self.step_s)
             .take_while(|at| *at <= self.until_s * (1.0 + 1e-9))
@@ -61,7 +61,7 @@ pub(super) struct ValueAxis {
     log: bool,
 }
 
-/// Numbers on a linear value axis, about.
+/// Approximate number of ticks on a linear value axis.
 const VALUE_TICKS: f64 = 5.0;
 
 impl ValueAxis {
@@ -79,7 +79,7 @@ impl ValueAxis {
         })
     }
 
-    /// How far up a value is, 0 to 1.
+    /// Returns a value's relative height on the axis, from 0 to 1.
     pub(super) fn height(&self, value: f64) -> f64 {
         let place = |value: f64| if self.log { value.log10() } else { value };
         let (low, high) = (place(self.low), place(self.high));
@@ -107,14 +107,14 @@ impl ValueAxis {
     }
 }
 
-/// The next of 1, 2, 5 times a power of ten.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 fn round_step(rough: f64) -> f64 {
     let power = 10f64.powf(rough.log10().floor());
     let factor = [1.0, 2.0, 5.0].into_iter().find(|factor| factor * power >= rough * (1.0 - 1e-9));
     factor.unwrap_or(10.0) * power
 }
 
-/// A number of an axis: as many decimals as it needs, thousands apart.
+/// Formats a tick label, without trailing zeros and with thousands separators.
 pub(super) fn number(value: f64) -> String {
     let text = format!("{value:.6}");
     let text = text.trim_end_matches('0').trim_end_matches('.');

@@ -1,12 +1,11 @@
-//! A run as a picture: curves over virtual time, one panel per quantity, as one SVG file.
+//! Plots a run as one SVG file: curves over virtual time, one panel per quantity.
 //!
-//! Owns the picture's parts ([`Plot`], [`Panel`], [`Curve`], [`Mark`]) and their layout. Promises
-//! the same bytes for the same plot: fixed decimals, no clock, no fonts measured, nothing in
-//! hash order, so that a picture can be compared like any other output. Colours are Okabe and
-//! Ito's, which people with any kind of color vision can tell apart; every curve is named in words
-//! besides, and the background is white so that the picture reads on a dark page.
+//! Owns the plot's parts ([`Plot`], [`Panel`], [`Curve`], [`Mark`]) and their layout. The output is
+//! deterministic (fixed decimals, no clock, no font metrics, no hash order), so plots can be compared like
+//! any other output. Colors are Okabe and Ito's colorblind-safe palette, every curve has a legend entry, and
+//! the background is white so that the plot is legible on a dark page.
 //!
-//! Leaves to others: which quantities are worth a panel (`report::picture`).
+//! `report::picture` chooses the quantities to plot.
 
 mod axis;
 mod panel;
@@ -15,90 +14,90 @@ mod svg;
 use self::axis::TimeAxis;
 use self::svg::{Anchor, Svg};
 
-/// A picture: panels under each other over one time axis.
+/// A plot of vertically stacked panels that share a time axis.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plot {
-    /// What was run.
+    /// The scenario's title.
     pub title: String,
-    /// How: nodes, seed, command.
+    /// The run's parameters: nodes, seed and command.
     pub subtitle: String,
     /// Where the time axis ends, in virtual seconds from the start of the run.
     pub until_s: f64,
-    /// From top to bottom.
+    /// The panels, from top to bottom.
     pub panels: Vec<Panel>,
-    /// What was done to the mesh, drawn through all panels.
+    /// The injected events, drawn across all panels.
     pub marks: Vec<Mark>,
 }
 
 /// One quantity over time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Panel {
-    /// What is drawn.
+    /// The name of the quantity.
     pub title: String,
-    /// Of the vertical axis; empty for a plain number.
+    /// The unit of the vertical axis; empty for a plain number.
     pub unit: String,
-    /// How values become heights.
+    /// The scale of the vertical axis.
     pub scale: Scale,
-    /// At most as many as there are colors are told apart by color.
+    /// The curves. Colors repeat if there are more curves than the palette has.
     pub curves: Vec<Curve>,
     /// Values to compare with, drawn as thin horizontal lines: (name, value).
     pub levels: Vec<(String, f64)>,
 }
 
-/// How values become heights.
+/// The scale of a vertical axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scale {
-    /// In proportion, from 0.
+    /// Linear, starting at 0.
     Linear,
-    /// In proportion, from the smallest value: for what stays near its top.
+    /// Linear, starting at the smallest value. For quantities that stay near their maximum.
     Zoomed,
-    /// Each factor of ten takes the same height. Values of 0 and below are not drawn.
+    /// Logarithmic. Values of 0 and below are not drawn.
     Log,
 }
 
 /// A named line through points.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Curve {
-    /// What it is, for the legend.
+    /// The label in the legend.
     pub name: String,
     /// (virtual seconds, value) in order of time. A value that is not finite interrupts the line.
     pub points: Vec<(f64, f64)>,
 }
 
-/// Something that happened to the mesh.
+/// An injected event on the time axis.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Mark {
-    /// When it began, in virtual seconds.
+    /// Start time, in virtual seconds.
     pub from_s: f64,
-    /// When it ended; `None` for what has no duration.
+    /// End time, or `None` for an instantaneous event.
     pub until_s: Option<f64>,
-    /// In a few words.
+    /// A short description.
     pub label: String,
 }
 
-/// Of the whole picture, in pixels: fits a page of documentation.
+/// Width of the plot in pixels, chosen to fit a documentation page.
 const WIDTH: f64 = 960.0;
-/// Left of the panels: the numbers of the axis.
+/// Left margin, for the tick labels.
 const LEFT: f64 = 76.0;
-/// Right of the panels: the legend.
+/// Right margin, for the legend.
 const RIGHT: f64 = 176.0;
 /// Height of one panel's drawing area.
 const PANEL: f64 = 168.0;
-/// Between two panels: the title of the lower one.
+/// Gap between two panels, for the title of the lower one.
 const GAP: f64 = 40.0;
-/// Above the first panel: the two lines of the head.
+/// Top margin, for the title and subtitle.
 const HEAD: f64 = 56.0;
-/// Below the last panel: the time axis.
+/// Bottom margin, for the time axis.
 const FOOT: f64 = 52.0;
-/// Height of one row of labels of marks.
+/// Height of one row of mark labels.
 const LABEL_ROW: f64 = 15.0;
-/// Rows of labels of marks; what finds no room is drawn without a label.
+/// Maximum number of rows of mark labels. Marks that do not fit are drawn without a label.
 const LABEL_ROWS_MAX: usize = 4;
-/// Width of a character of a label, on the safe side.
+/// A conservative estimate of a label character's width.
 const LABEL_CHARACTER: f64 = 6.3;
 
 impl Plot {
-    /// The picture as the text of an SVG file.
+    /// Renders the plot as SVG.
     #[must_use]
     pub fn to_svg(&self) -> String {
         let labels = place_labels(&self.marks, |at| self.x(at));
@@ -162,13 +161,13 @@ fn drawn_width() -> f64 {
     WIDTH - LEFT - RIGHT
 }
 
-/// A label begins at its mark, or ends there where it would leave the picture.
+/// Positions a label to start at its mark, or to end there if it would overflow the plot.
 fn label_place(x: f64, label: &str) -> (f64, Anchor) {
     let width = label.chars().count() as f64 * LABEL_CHARACTER;
     if x + width > WIDTH - 8.0 { (x - 4.0, Anchor::End) } else { (x, Anchor::Start) }
 }
 
-/// The row of each label, so that none covers another; `None` where all rows are taken.
+/// Assigns each label a row so that none overlap, or `None` if all rows are taken.
 fn place_labels(marks: &[Mark], x: impl Fn(f64) -> f64) -> Vec<Option<usize>> {
     let mut taken: Vec<Vec<(f64, f64)>> = vec![Vec::new(); LABEL_ROWS_MAX];
     marks

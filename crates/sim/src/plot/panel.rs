@@ -7,7 +7,7 @@ use super::{Curve, Panel};
 /// Okabe and Ito's colours, without their yellow (too faint on white) and black (the frame's).
 const COLORS: [&str; 6] = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9"];
 
-/// Where a panel draws.
+/// A panel's drawing area.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Frame {
     pub(super) x: f64,
@@ -49,8 +49,8 @@ pub(super) fn draw(svg: &mut Svg, panel: &Panel, frame: Frame, x: impl Fn(f64) -
     }
 }
 
-/// A curve in pixels, cut where it has no value, with at most four points per column of pixels:
-/// the first, the lowest, the highest and the last, so that no peak is lost.
+/// Converts a curve to pixel polylines, split at missing values. Keeps at most four points per pixel column
+/// (first, lowest, highest and last), so that no peak is lost.
 fn pieces(
     curve: &Curve,
     axis: &ValueAxis,
@@ -82,7 +82,7 @@ fn pieces(
     pieces
 }
 
-/// Moves a column of pixels into the piece, thinned.
+/// Moves the points of one pixel column into `piece`, downsampled to at most four.
 fn thin(column: &mut Vec<(f64, f64)>, piece: &mut Vec<(f64, f64)>) {
     if column.len() <= 4 {
         piece.append(column);

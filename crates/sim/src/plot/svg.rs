@@ -10,7 +10,7 @@ pub(super) struct Svg {
     text: String,
 }
 
-/// Where a text is held.
+/// Horizontal text alignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Anchor {
     Start,
@@ -18,7 +18,7 @@ pub(super) enum Anchor {
     End,
 }
 
-/// Classes rather than attributes: the file stays small and a page can restyle it.
+/// The style sheet. Classes keep the file smaller than attributes would, and let a page restyle it.
 const STYLE: &str = "\
 text{font-family:system-ui,-apple-system,'Segoe UI',Roboto,Helvetica,Arial,sans-serif;font-size:11px;fill:#333}\
 .title{font-size:17px;font-weight:600;fill:#111}.note{fill:#666}.panel-title{font-size:13px;font-weight:600;fill:#111}\
@@ -65,7 +65,7 @@ impl Svg {
         self.push(format_args!("<text class=\"{class}\" x=\"{x:.1}\" y=\"{y:.1}\"{anchor}>{text}</text>"));
     }
 
-    /// A line through points; one point alone becomes a dot.
+    /// Draws a polyline, or a dot for a single point.
     pub(super) fn curve(&mut self, points: &[(f64, f64)], color: &str) {
         if let [(x, y)] = points {
             self.push(format_args!("<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"2\" fill=\"{color}\"/>"));

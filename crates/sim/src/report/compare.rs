@@ -1,9 +1,8 @@
-//! Two reports side by side: what changed, by how much, and whether that means anything.
+//! Compares two reports: what changed, by how much, and whether the change is significant.
 //!
-//! Runs of different code are different samples of the same world, even with equal seeds: one
-//! early difference changes all that follows. A change therefore counts only where it exceeds
-//! twice the standard error of the difference of the means (Welch). With one seed on either side
-//! nothing can be said, and nothing is.
+//! Runs of different code are independent samples even with equal seeds, because one early difference changes
+//! everything after it. A change is therefore significant only if it exceeds twice the standard error of the
+//! difference of the means (Welch). With a single seed on either side, no verdict is given.
 
 use std::cmp::Ordering;
 
@@ -14,42 +13,41 @@ use super::{Better, Metric, Report, Row, Side, Summary, Table, Unit};
 /// Two reports, row by row.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Comparison {
-    /// Rows that both have, in the order of the later.
+    /// The rows common to both reports, in the later report's order.
     pub rows: Vec<Compared>,
-    /// What makes the two less comparable, for people.
+    /// Human-readable warnings about differences that limit comparability.
     pub cautions: Vec<String>,
 }
 
-/// A row of both.
+/// One row compared between two reports.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Compared {
-    /// What it is about.
+    /// The row's description.
     pub what: String,
     before: Row,
     after: Row,
-    /// From the earlier mean to the later, as a share of the earlier; `None` where either is
-    /// missing or the earlier is 0.
+    /// Relative change of the mean; `None` if either mean is missing or the earlier one is 0.
     pub relative: Option<f64>,
-    /// What it comes to.
+    /// The verdict on the change.
     pub change: Change,
 }
 
-/// What a difference comes to.
+/// The verdict on a difference between two reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
-    /// Improved beyond chance.
+    /// A significant improvement.
     Better,
-    /// Worsened beyond chance.
+    /// A significant regression.
     Worse,
-    /// The same value, or a difference that chance explains.
+    /// No significant difference.
     Same,
     /// One seed, or not measured on one side.
     Unknown,
 }
 
 impl Change {
-    /// In a word or two.
+    /// Returns a short label.
     #[must_use]
     pub fn words(self) -> &'static str {
         match self {
@@ -86,7 +84,7 @@ impl Comparison {
             let (relative, change) = match (&before.summary, &after.summary) {
                 (Some(old), Some(new)) => {
                     let relative = (old.mean != 0.0).then(|| (new.mean - old.mean) / old.mean.abs());
-                    // A seed that no longer comes to it at all weighs more than the others' mean.
+                    // A change in the number of seeds without a value outweighs the mean of the others.
                     let change = match after.unmeasured().cmp(&before.unmeasured()) {
                         Ordering::Greater => Change::Worse,
                         Ordering::Less => Change::Better,
@@ -113,7 +111,7 @@ impl Comparison {
         Self { rows, cautions }
     }
 
-    /// Whether something got worse beyond chance, or a target that was met no longer is.
+    /// Returns whether a row regressed significantly, or a previously met target is now missed.
     #[must_use]
     pub fn is_worse(&self) -> bool {
         use super::Verdict::{Met, Missed};
@@ -122,7 +120,7 @@ impl Comparison {
         })
     }
 
-    /// The comparison as it is printed.
+    /// Formats the comparison as a text table.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut table = Table::new([

@@ -1,9 +1,8 @@
-//! The numbers a report knows by name, and how each is read from an outcome.
+//! The named metrics, and how each is computed from an outcome.
 //!
-//! One table, [`METRICS`]: a scenario's targets, the report's rows and the documentation take
-//! names, units and meanings from it. A metric is `None` where a run did not measure it: nothing
-//! was published, nothing crashed, or what was awaited never came. A target on such a metric is
-//! missed, never met by default.
+//! [`METRICS`] is the single source of names, units and meanings for scenario targets, report rows and the
+//! documentation. A metric is `None` if a run did not measure it: nothing was published, nothing crashed, or
+//! the awaited state was never reached. A target on such a metric counts as missed.
 
 use std::time::Duration;
 
@@ -11,18 +10,18 @@ use crate::outcome::{Mark, Outcome, Sample};
 
 use super::summary::Better;
 
-/// A number with a name.
+/// A named quantity computed from an outcome.
 #[derive(Debug)]
 pub struct Metric {
-    /// As scenario files and reports write it. Ends in its unit where that is a time or a size.
+    /// The name used in scenario files and reports. Times and sizes end in their unit.
     pub name: &'static str,
     /// How values are shown.
     pub unit: Unit,
-    /// Which way it improves.
+    /// The direction in which the metric improves.
     pub better: Better,
-    /// What it is, in one line, beginning with what it looks at: see [`METRICS`].
+    /// A one-line description, prefixed with the metric's scope: see [`METRICS`].
     about: &'static str,
-    /// Reads it from an outcome.
+    /// Computes the metric from an outcome.
     measure: fn(&Outcome, &Part) -> Option<f64>,
 }
 
@@ -52,7 +51,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// A value in words: enough digits to judge it by, and no more.
+    /// Formats a value with its unit, to about three significant digits.
     #[must_use]
     pub fn show(self, value: f64) -> String {
         if value.is_infinite() {
@@ -70,7 +69,7 @@ impl Unit {
     }
 }
 
-/// About three digits.
+/// Formats a value to about three significant digits.
 fn rounded(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 || size == 0.0 => format!("{value:.0}"),
@@ -80,23 +79,22 @@ fn rounded(value: f64) -> String {
     }
 }
 
-/// At most so many decimals, without zeros at the end. Cut rather than rounded, so that 99.9996 %
-/// is never shown as all.
+/// Formats a value with at most `decimals` decimals and no trailing zeros. Truncates rather than rounds, so
+/// that 99.9996 % is never shown as 100 %.
 fn shortened(value: f64, decimals: i32) -> String {
     let scale = 10f64.powi(decimals);
-    // What is a rounding error of the machine away from the next digit is that digit.
+    // The epsilon keeps floating-point error from truncating to the digit below.
     let cut = (value * scale + value.signum() * 1e-6).trunc() / scale;
     let text = format!("{cut:.0$}", decimals as usize);
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
 }
 
-/// The part of a run that a metric looks at. Metrics of the whole run say so in their line of
-/// [`METRICS`] and take no notice of it.
+/// The part of a run that a metric evaluates. Whole-run metrics ignore it: see [`METRICS`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Part {
-    /// Samples from here on. Default: the start.
+    /// Time of the first sample to include. Default: the start.
     pub from: Option<Duration>,
-    /// Samples up to here. Default: the end.
+    /// Time of the last sample to include. Default: the end.
     pub until: Option<Duration>,
     /// Marks whose text contains this. Default: all that the metric applies to.
     pub mark: Option<String>,
@@ -113,7 +111,7 @@ impl Part {
         self.from.map_or(0.0, |at| at.as_secs_f64())
     }
 
-    /// The worst over the marks; `None` if there is none or one of them never came to it.
+    /// Returns the highest value over the selected marks, or `None` if there is no mark or one has no value.
     fn worst_mark(
         &self,
         outcome: &Outcome,
@@ -127,26 +125,26 @@ impl Part {
 }
 
 impl Metric {
-    /// The metric of this name.
+    /// Looks up a metric by name.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         METRICS.iter().find(|metric| metric.name == name)
     }
 
-    /// What it is, in a few words.
+    /// Returns a short description.
     #[must_use]
     pub fn about(&self) -> &'static str {
         self.about.split_once(": ").map_or(self.about, |(_, words)| words)
     }
 
-    /// What a run measured; `None` if it did not.
+    /// Computes the metric for a run, or returns `None` if the run did not measure it.
     #[must_use]
     pub fn of(&self, outcome: &Outcome, part: &Part) -> Option<f64> {
         (self.measure)(outcome, part).filter(|value| value.is_finite())
     }
 }
 
-/// Rows of a report where a scenario names no other, if they were measured.
+/// The metrics that a report shows, if measured, when a scenario has no targets.
 pub const USUAL: [&str; 12] = [
     "giant_of_members_min",
     "components_end",
@@ -174,8 +172,8 @@ macro_rules! metrics {
     };
 }
 
-/// Every metric. Those that say *part* look at the samples between a target's `from` and `until`,
-/// those that say *mark* at its `mark`; the others look at the whole run.
+/// All metrics. Those described with *part* evaluate the samples between a target's `from` and `until`, those
+/// with *mark* evaluate its `mark`, and the others cover the whole run.
 pub const METRICS: &[Metric] = metrics! {
     "giant_share_min" Share More "part: smallest share of running nodes in the largest component"
         |o, p| least(p.samples(o).map(|s| s.giant_share));
@@ -185,7 +183,7 @@ pub const METRICS: &[Metric] = metrics! {
         "part: smallest share of members (nodes that had a neighbor) in the largest component"
         |o, p| least(p.samples(o).filter_map(|s| {
             let members = s.online + s.isolated;
-            // Before there are any, nobody is missing.
+            // Samples without any member are skipped.
             ratio(s.giant_share * s.up as f64, members as f64).map(|share| share.min(1.0))
         }));
     "components_max" Plain Less "part: most components of the running nodes"
@@ -343,7 +341,7 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
 
-/// The mean over messages that reached all, from the means of samples.
+/// Returns the mean over messages that reached all members, by weighting the samples' means.
 fn mean_of_complete(outcome: &Outcome, part: &Part, value: fn(&Sample) -> f64) -> Option<f64> {
     let add = |(sum, count): (f64, f64), sample: &Sample| {
         let complete = sample.complete as f64;
@@ -353,7 +351,7 @@ fn mean_of_complete(outcome: &Outcome, part: &Part, value: fn(&Sample) -> f64) -
     ratio(sum, count)
 }
 
-/// Time that all nodes ran, from the samples.
+/// Returns the total uptime of all nodes in seconds, computed from the samples.
 fn node_seconds(outcome: &Outcome) -> Option<f64> {
     let mut before = 0.0;
     let mut sum = 0.0;
@@ -466,7 +464,7 @@ mod tests {
 
     #[test]
     fn who_has_not_joined_yet_is_not_missing_from_the_component() {
-        // Of ten that run, one is still joining and one has lost its last neighbor.
+        // Of ten running nodes, one is still joining and one has lost its last neighbor.
         let sample =
             Sample { up: 10, online: 8, isolated: 1, components: 3, giant_share: 0.8, ..Sample::default() };
         let outcome = Outcome { samples: vec![sample], ..Outcome::default() };

@@ -1,12 +1,11 @@
-//! What runs come to: metrics over seeds, verdicts, tables, pictures and comparisons.
+//! Evaluation of runs: metrics over seeds, verdicts, tables, plots and comparisons.
 //!
-//! A [`Report`] is the runs of one scenario with several seeds: a row per target, summarized over
-//! the seeds and judged. It is printed for people ([`Report::to_text`]), kept as JSON for machines
-//! ([`Report::to_json`], with a version that readers check), and two of them are compared
-//! ([`Comparison`]).
+//! A [`Report`] covers the runs of one scenario with several seeds. It has a row per target, summarized over
+//! the seeds and checked against its bound. It can be printed ([`Report::to_text`]), saved as versioned JSON
+//! ([`Report::to_json`]) and compared with another ([`Comparison`]).
 //!
-//! A report passes when no seed broke an invariant and every target is met. What a run did not
-//! measure never counts as met.
+//! A report passes if no seed violated an invariant and every target is met. A target that a run did not
+//! measure counts as missed.
 
 mod compare;
 mod metrics;
@@ -27,8 +26,8 @@ pub use self::picture::picture;
 pub use self::summary::{Better, Summary, nearest_rank};
 pub use self::table::{Side, Table};
 
-/// The layout of a report's JSON. Raised when a field changes its meaning or goes; fields may be
-/// added without.
+/// Version of the report's JSON format. Incremented when a field is removed or changes its meaning, but not
+/// when one is added.
 pub const REPORT_VERSION: u32 = 1;
 
 /// The runs of one scenario.
@@ -39,11 +38,11 @@ pub struct Report {
     pub version: u32,
     /// The scenario's name.
     pub scenario: String,
-    /// Its title.
+    /// The scenario's title.
     pub title: String,
-    /// The command that makes this report.
+    /// The command that produces this report.
     pub command: String,
-    /// What ran: a hash of the sources that decide what happens, and the build profile.
+    /// The code fingerprint: a hash of the sources that determine a run, and the build profile.
     pub code: String,
     /// Nodes at the start.
     pub nodes: usize,
@@ -53,7 +52,7 @@ pub struct Report {
     pub rows: Vec<Row>,
     /// A run per seed, in the order of the seeds.
     pub runs: Vec<Run>,
-    /// Links a node should have at least and may have at most, for the picture.
+    /// The lower and upper bounds on a node's neighbor count, for the plot.
     pub neighbors: (usize, usize),
 }
 
@@ -61,67 +60,67 @@ pub struct Report {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Row {
-    /// What it is about.
+    /// The row's description.
     pub what: String,
     /// The metric's name.
     pub metric: String,
-    /// Which way it improves.
+    /// The direction in which the metric improves.
     pub better: Better,
-    /// What it must keep to; `None` if it is only shown.
+    /// The target's bound, or `None` for an informational row.
     pub bound: Option<Bound>,
-    /// Which value over the seeds is judged.
+    /// The statistic over the seeds that is checked against the bound.
     pub over: Over,
     /// What each run measured, in the order of the runs.
     pub values: Vec<Option<f64>>,
-    /// Over the seeds that measured it; `None` if none did.
+    /// Statistics over the seeds that measured the metric; `None` if none did.
     pub summary: Option<Summary>,
-    /// What it comes to.
+    /// Whether the target is met.
     pub verdict: Verdict,
 }
 
-/// One seed.
+/// The run of one seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Run {
     /// The seed.
     pub seed: u64,
-    /// The command that repeats it.
+    /// The command that reproduces the run.
     pub replay: String,
     /// Whether every invariant held and every target was met by this seed alone.
     pub passed: bool,
-    /// What came of it.
+    /// The run's results.
     pub outcome: Outcome,
 }
 
-/// What a row comes to.
+/// Whether a row meets its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     /// The target is reached.
     Met,
-    /// It is not, or a seed did not measure it.
+    /// The target is not reached, or a seed did not measure it.
     Missed,
-    /// Nothing was asked.
+    /// The row is informational and has no bound.
     Shown,
 }
 
-/// A file that is not a report this program understands.
+/// An error from reading or writing a report's JSON.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReportError {
     /// Not JSON, or not a report.
     #[error("not a report: {0}")]
     Unreadable(#[from] serde_json::Error),
-    /// Of another layout.
+    /// The report has a different format version.
     #[error("the report has layout {found}, this program reads {REPORT_VERSION}: make it again with --json")]
     Version {
-        /// Its version.
+        /// The version in the file.
         found: u64,
     },
 }
 
 impl Report {
-    /// Judges the runs of a scenario.
+    /// Evaluates the runs of a scenario against its targets.
     #[must_use]
     pub fn new(scenario: &Scenario, overrides: Overrides, code: &str, mut outcomes: Vec<Outcome>) -> Self {
         outcomes.sort_by_key(|outcome| outcome.seed);
@@ -156,19 +155,19 @@ impl Report {
             && self.rows.iter().all(|row| row.verdict != Verdict::Missed)
     }
 
-    /// How often something that must hold did not, in all seeds.
+    /// Returns the number of invariant violations over all seeds.
     #[must_use]
     pub fn violations(&self) -> u64 {
         self.runs.iter().map(|run| run.outcome.violations_total).sum()
     }
 
-    /// The run most worth a picture: the first that did not pass, or else the first.
+    /// Returns the run to plot: the first that failed, or else the first.
     #[must_use]
     pub fn most_telling(&self) -> Option<&Run> {
         self.runs.iter().find(|run| !run.passed).or(self.runs.first())
     }
 
-    /// For machines.
+    /// Serializes the report as JSON.
     ///
     /// # Errors
     /// None in practice: every value of a report can be written as JSON.
@@ -193,7 +192,7 @@ impl Report {
     }
 }
 
-/// `--seed 3` for one, `--seeds 10` for the first ten.
+/// Returns the options that select these runs' seeds: `--seed 3` for one, `--seeds 10` for the first ten.
 fn seeds_option(runs: &[Run]) -> String {
     match runs {
         [only] => format!("--seed {}", only.seed),
@@ -246,7 +245,7 @@ impl Row {
         }
     }
 
-    /// Whether this run alone keeps to the bound; a mean is not asked of a single run.
+    /// Returns whether a single run is within the bound. A bound on the mean always holds for a single run.
     fn is_met_by(&self, run: usize) -> bool {
         match (self.bound, self.over) {
             (None, _) | (Some(_), Over::Mean) => true,
@@ -254,7 +253,7 @@ impl Row {
         }
     }
 
-    /// Runs that did not come to it.
+    /// Returns the number of runs without a value.
     fn unmeasured(&self) -> usize {
         self.values.iter().filter(|value| value.is_none()).count()
     }

@@ -1,17 +1,17 @@
-//! A run as a picture: which of its samples become panels.
+//! Builds the plot of a run from its samples.
 
 use crate::outcome::{Outcome, Sample};
 use crate::plot::{Curve, Mark, Panel, Plot, Scale};
 
-/// Kinds of traffic that have a curve of their own.
+/// Number of traffic kinds that get their own curve.
 const KINDS_DRAWN: usize = 3;
-/// Samples over which copies are compared with deliveries.
+/// Window size, in samples, for the redundancy curve.
 const COPIES_SAMPLES: usize = 10;
-/// Messages further apart than this share of the run are not joined by a line.
+/// Gap between deliveries, as a share of the run, beyond which the latency curve is interrupted.
 const PAUSE_SHARE: f64 = 0.1;
 
-/// Latency, neighbors, redundancy, components and traffic over virtual time. `neighbors` are the
-/// fewest a node should have and the most it wants.
+/// Plots latency, neighbors, redundancy, components and traffic over virtual time. `neighbors` holds the
+/// lower and upper bounds on a node's neighbor count.
 #[must_use]
 pub fn picture(title: &str, outcome: &Outcome, neighbors: (usize, usize)) -> Plot {
     let (low, high) = neighbors;
@@ -76,8 +76,8 @@ fn curve(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> Curve
     Curve { name: name.to_owned(), points }
 }
 
-/// A curve through the samples in which something was delivered: nothing delivered is no latency
-/// rather than none.
+/// Returns a curve through only the samples with deliveries, since the others have no latency rather than a
+/// zero one.
 fn delivered(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> Curve {
     let mut points: Vec<(f64, f64)> = Vec::new();
     for sample in outcome.samples.iter().filter(|sample| sample.delivered > 0) {
@@ -91,8 +91,8 @@ fn delivered(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> C
     Curve { name: name.to_owned(), points }
 }
 
-/// Copies per delivery over a few samples at a time: the copies of one message are often counted in
-/// the sample after its deliveries.
+/// Returns copies per delivery over a sliding window, because a message's copies are often counted one sample
+/// after its deliveries.
 fn copies(outcome: &Outcome) -> Curve {
     let point = |recent: &[Sample]| {
         let delivered: f64 = recent.iter().map(|sample| sample.delivered as f64).sum();
@@ -104,7 +104,7 @@ fn copies(outcome: &Outcome) -> Curve {
     Curve { name: "redundancy".to_owned(), points }
 }
 
-/// All that was sent, and what most of it was.
+/// Returns curves for the total traffic and for its largest kinds.
 fn traffic(outcome: &Outcome) -> Vec<Curve> {
     let mut kinds: Vec<(&String, f64)> =
         outcome.bytes_by_kind.iter().map(|(kind, rate)| (kind, *rate)).collect();

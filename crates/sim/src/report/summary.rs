@@ -1,8 +1,7 @@
-//! What a metric comes to over seeds: mean, p99 and worst.
+//! Statistics of a metric over seeds: mean, p99 and worst.
 //!
-//! Percentiles are by nearest rank: always a value that was measured, never one between two.
-//! With fewer than 100 seeds the p99 is therefore the worst; both are shown so that a run with
-//! many seeds needs no other reading than one with ten.
+//! Percentiles use the nearest rank, without interpolation. With fewer than 100 seeds the p99 therefore
+//! equals the worst value. Both are shown, so that reports read the same for any number of seeds.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,16 +9,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Better {
-    /// Latencies, losses, bytes.
+    /// Lower is better, as for latencies, losses and bytes.
     Less,
-    /// Shares of members reached or connected.
+    /// Higher is better, as for the share of members reached or connected.
     More,
 }
 
 /// A metric over the seeds of one row.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Seeds that measured it.
+    /// Number of seeds that measured the metric.
     pub seeds: usize,
     /// The arithmetic mean of the seeds.
     pub mean: f64,
@@ -43,7 +42,7 @@ impl Summary {
         }
         let worst = *sorted.last()?;
         let count = sorted.len() as f64;
-        // Summed in order of size, so that the order of the seeds cannot show in the last digit.
+        // Sum in sorted order, so that rounding does not depend on the order of the seeds.
         let mean = sorted.iter().sum::<f64>() / count;
         let squares: f64 = sorted.iter().map(|value| (value - mean).powi(2)).sum();
         let deviation = if sorted.len() > 1 { (squares / (count - 1.0)).sqrt() } else { 0.0 };

@@ -1,4 +1,4 @@
-//! Rows of text under each other: for a terminal, and the same as Markdown.
+//! Tables, rendered as aligned text or as Markdown.
 
 /// A table being filled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -8,12 +8,12 @@ pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
-/// Where a column is held.
+/// The alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// Words.
+    /// Left-aligned, for text.
     Left,
-    /// Numbers.
+    /// Right-aligned, for numbers.
     Right,
 }
 
@@ -38,7 +38,7 @@ impl Table {
         self.rows.is_empty()
     }
 
-    /// Aligned columns with two spaces between them, no spaces at the ends of lines.
+    /// Renders the table as aligned text, with two spaces between columns and no trailing spaces.
     #[must_use]
     pub fn to_text(&self) -> String {
         let widths: Vec<usize> = (0..self.head.len())
@@ -59,7 +59,7 @@ impl Table {
         text
     }
 
-    /// A Markdown table.
+    /// Renders the table as Markdown.
     #[must_use]
     pub fn to_markdown(&self) -> String {
         let line = |cells: &[String]| {

@@ -1,4 +1,4 @@
-//! What reports say of outcomes.
+//! Tests of report evaluation and formatting.
 
 use super::*;
 use crate::outcome::{Distribution, Mark, Sample, Violation};
@@ -89,8 +89,7 @@ fn report(outcomes: Vec<Outcome>) -> Report {
     Report::new(&scenario(), Overrides::default(), "c0de-release", outcomes)
 }
 
-/// Compares with a file of `tests/golden`; the text as it is now is left beside it where it
-/// differs, to be looked at and moved over it if it is right.
+/// Compares `text` with a file in `tests/golden`. On a mismatch, writes a `.new` file beside it for review.
 fn check_golden(name: &str, text: &str) {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     let golden = std::fs::read_to_string(&path).unwrap_or_default().replace("\r\n", "\n");

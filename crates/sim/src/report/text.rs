@@ -1,4 +1,4 @@
-//! A report for people: a table, then what went wrong and how to see it again.
+//! Formats a report as text: a table, then the failures and the commands that replay them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,15 +7,15 @@ use crate::outcome::{Outcome, VIOLATIONS_KEPT};
 
 use super::{Report, Row, Run, Side, Table, Unit, Verdict};
 
-/// Rules of which a violation is shown per seed; the JSON has more of them.
+/// Maximum number of violated rules shown per seed. The JSON has more.
 const RULES_SHOWN: usize = 5;
-/// Columns after which a list goes on in the next line.
+/// Line width at which lists wrap.
 const COLUMNS: usize = 110;
-/// Failing seeds shown; the last line counts the others.
+/// Maximum number of failing seeds shown. The others are only counted.
 const SEEDS_SHOWN: usize = 10;
 
 impl Verdict {
-    /// In a word.
+    /// Returns a one-word label.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ impl Row {
 }
 
 impl Report {
-    /// The report as it is printed.
+    /// Formats the report as text.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = format!("{}: {}\n{}\n\n", self.scenario, self.title, self.circumstances());
@@ -80,7 +80,7 @@ impl Report {
         text
     }
 
-    /// Nodes, time, seeds and what it took, in a line.
+    /// Returns a one-line summary of nodes, virtual time, seeds and computing time.
     fn circumstances(&self) -> String {
         let seeds = match self.runs.as_slice() {
             [] => "no seed".to_owned(),
@@ -99,7 +99,7 @@ impl Report {
         )
     }
 
-    /// What did not hold, seed by seed, with the commands that show it again.
+    /// Lists the failures of each seed, with the commands that replay them.
     fn failures(&self) -> String {
         let failed: Vec<(usize, &Run)> =
             self.runs.iter().enumerate().filter(|(_, run)| !run.passed).collect();
@@ -133,7 +133,7 @@ impl Report {
     }
 }
 
-/// The first violation of each rule: a hundred of one kind must not hide the only one of another.
+/// Lists the first violation of each rule, so that a frequent kind does not hide a rare one.
 fn violations(outcome: &Outcome) -> String {
     let mut text = String::new();
     let mut shown: Vec<&str> = Vec::new();
@@ -153,7 +153,7 @@ fn violations(outcome: &Outcome) -> String {
     text
 }
 
-/// What one run tells beyond its rows.
+/// Formats the details of a single run: marks, traffic by kind, reached branches and transcript hash.
 fn details(outcome: &Outcome) -> String {
     let mut text = String::new();
     if !outcome.marks.is_empty() {
@@ -204,7 +204,7 @@ fn details(outcome: &Outcome) -> String {
     text
 }
 
-/// A heading and what belongs under it, in lines that fit.
+/// Formats a heading and a comma-separated list, wrapped to the line width.
 fn list(heading: &str, words: &[String]) -> String {
     let mut text = format!("\n{heading}:\n");
     let mut line = String::from(" ");
@@ -219,7 +219,7 @@ fn list(heading: &str, words: &[String]) -> String {
     text + &line + "\n"
 }
 
-/// What was sent, by kind, when all that happened early has passed.
+/// Returns the traffic by kind in the last quarter of the run, after early transients have passed.
 fn at_last(outcome: &Outcome) -> BTreeMap<String, f64> {
     let late: Vec<_> = outcome.samples.iter().filter(|s| s.at >= outcome.duration_s * 0.75).collect();
     let mut kinds: BTreeMap<String, f64> = BTreeMap::new();

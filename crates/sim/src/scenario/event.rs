@@ -1,7 +1,6 @@
-//! What happens when: one `[[event]]` of a scenario file.
+//! Parses one `[[event]]` of a scenario file.
 //!
-//! All events share one layout, so that a key that does not belong to a kind is refused with the
-//! keys that do.
+//! All kinds of event share one layout, so that the error for a misplaced key can list the valid keys.
 
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ enum Kind {
     Move,
 }
 
-/// What a resolver does, by name.
+/// A resolver mode, as named in a scenario file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum MoodName {
@@ -68,8 +67,10 @@ pub(super) enum MoodName {
 }
 
 impl MoodName {
+    /// Converts the name to a resolver mode.
+    ///
     /// # Errors
-    /// A slow resolver without its delay.
+    /// If the mode is slow and `delay` is missing.
     pub(super) fn mood(self, delay: Option<Duration>) -> Result<Mood, String> {
         Ok(match self {
             Self::Honest => Mood::Honest,
@@ -83,7 +84,7 @@ impl MoodName {
     }
 }
 
-/// Keys that say whom an event befalls.
+/// The keys that select an event's nodes.
 const WHO: [&str; 4] = ["share", "count", "region", "nodes"];
 
 impl Kind {
@@ -105,7 +106,7 @@ impl Kind {
         }
     }
 
-    /// Whether it befalls chosen nodes, and the keys it has beside.
+    /// Returns whether this kind takes a node selection, and its other keys.
     fn keys(self) -> (bool, &'static [&'static str]) {
         match self {
             Self::Crash | Self::Leave => (true, &[]),
@@ -124,8 +125,10 @@ impl Kind {
 }
 
 impl EventText {
+    /// Converts the parsed event to a scripted one.
+    ///
     /// # Errors
-    /// Which event, which key, and what would be right.
+    /// A message that names the event, the invalid key and the expected value.
     pub(super) fn scripted(self, index: usize) -> Result<Scripted, String> {
         let name = format!("event {} ({} at {:?})", index + 1, self.kind.name(), self.at.get());
         self.refuse_strange_keys().map_err(|why| format!("{name}: {why}"))?;
@@ -227,7 +230,7 @@ impl EventText {
             Kind::Pause => {
                 let stands = self.stands.map(Span::get).ok_or_else(|| needed("stands", "\"5s\""))?;
                 let every = self.every.map(Span::get);
-                // A single pause lasts as long as it stands.
+                // For a single pause, `lasts` defaults to `stands`.
                 let lasts = if every.is_none() { self.lasts.map_or(stands, Span::get) } else { lasts? };
                 Happening::Pause { who: self.who()?, stands, every, lasts }
             }

@@ -12,9 +12,9 @@ use super::target::TargetText;
 use super::values::{Rate, Share, Span, Whole};
 use super::{Scenario, ScenarioError};
 
-/// Seeds of a scenario that does not say: as many as the table asks for.
+/// Default number of seeds per scenario.
 const SEEDS: usize = 10;
-/// Scenarios that extend each other: beyond, nobody can say what a file means.
+/// Maximum depth of an `extends` chain. Deeper chains would be hard to follow.
 const EXTENDS_MAX: usize = 4;
 
 /// A whole file.
@@ -104,7 +104,7 @@ struct NetworkText {
     regions: Option<Vec<(f64, f64)>>,
     spread_ms: Option<f64>,
     last_mile_ms: Option<(f64, f64)>,
-    /// One-way delay of each two nodes, instead of their distance.
+    /// Range of random pairwise one-way delays, which replace distances.
     pair_ms: Option<(f64, f64)>,
     handling: Option<Span>,
     bandwidth: Option<Vec<BandwidthText>>,
@@ -137,7 +137,7 @@ struct TrafficText {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JoinText {
-    /// 0s: all at once.
+    /// The period over which the initial nodes join; 0s means all at once.
     over: Option<Span>,
 }
 
@@ -164,7 +164,7 @@ struct SybilsText {
 struct ChurnText {
     from: Option<Span>,
     until: Option<Span>,
-    /// May exceed 1: more go in a minute than there are.
+    /// Share of nodes that depart per minute. Exceeds 1 if sessions are shorter than a minute.
     per_minute: Option<Rate>,
     shape: Option<f64>,
     absence: Option<Span>,
@@ -187,7 +187,7 @@ struct ChecksText {
     deadlines_per_second: Option<Whole<1, 1_000_000>>,
 }
 
-/// A duration, or `false` for a check that is not made.
+/// A duration, or `false` to disable a check.
 #[derive(Debug, Clone, Copy)]
 struct OrOff(Option<Span>);
 
@@ -222,7 +222,7 @@ pub(super) fn read(
     };
     let mut merged = table(name, text)?;
     if !merged.contains_key("extends") {
-        // From the text rather than from the table: errors show the line.
+        // Parse the text rather than the table, so that errors show the line.
         return toml::from_str(text).map_err(|error| invalid(error.to_string()));
     }
     for _ in 0..EXTENDS_MAX {
@@ -238,7 +238,8 @@ pub(super) fn read(
     Err(invalid(format!("extends more than {EXTENDS_MAX} scenarios one after another, or itself")))
 }
 
-/// What the upper table says wins; tables in both are laid over each other, lists are replaced.
+/// Merges `above` into `below`. Nested tables are merged recursively; other values, including lists, are
+/// replaced.
 fn laid_over(mut below: toml::Table, above: toml::Table) -> toml::Table {
     for (key, value) in above {
         match (below.remove(&key), value) {
@@ -254,8 +255,10 @@ fn laid_over(mut below: toml::Table, above: toml::Table) -> toml::Table {
 }
 
 impl File {
+    /// Converts the parsed file to a scenario.
+    ///
     /// # Errors
-    /// What is wrong, with the key.
+    /// A message that names the invalid key.
     pub(super) fn scenario(self, name: &str) -> Result<Scenario, String> {
         let title = self.title.trim().to_owned();
         if title.is_empty() || title.lines().count() > 1 {
@@ -304,7 +307,7 @@ impl File {
     }
 }
 
-/// Replaces fields that the file names.
+/// Overwrites the fields that are set in the file.
 macro_rules! replace {
     ($from:ident -> $into:ident { $($field:ident $read:path),* $(,)? }) => {
         $(if let Some(value) = $from.$field {

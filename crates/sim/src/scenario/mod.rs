@@ -1,15 +1,13 @@
-//! Scenarios: runs that people keep, as TOML files, with what is expected of them.
+//! Scenarios: runs and their targets, stored as TOML files.
 //!
-//! A file says who takes part, over which network, what befalls them (all of it becomes a
-//! [`Plan`]) and which numbers are to be reached ([`Target`]). Owns the format: every key is
-//! checked, and what is unknown or out of range is refused with its line, its key, what would be
-//! right, and nothing run. Leaves to others what a number means (`report::METRICS`) and what is
-//! run (the world).
+//! A file describes the nodes, the network and the faults, which become a [`Plan`], and the values to reach
+//! ([`Target`]). This module owns the format. Every key is validated before anything runs, and an unknown or
+//! out-of-range one is rejected with its line, its name and the expected value. `report::METRICS` defines the
+//! metrics, and the world executes the plan.
 //!
-//! A variant needs only its difference: `extends = "crash-30"` takes everything from that
-//! scenario of the same folder, and what the file says itself wins, table by table. Lists
-//! (events, targets) are replaced as a whole. `judge = false` keeps the targets' rows without
-//! judging them.
+//! A variant states only its differences: `extends = "crash-30"` inherits from that scenario in the same
+//! folder, and the file's own keys override it, table by table. Lists (events, targets) are replaced as a
+//! whole. `judge = false` shows the targets' rows without checking their bounds.
 
 mod event;
 mod file;
@@ -27,27 +25,27 @@ use crate::plan::{Plan, PlanError};
 pub use self::shelf::{Shelf, find};
 pub use self::target::{Bound, Over, Target};
 
-/// A run with a name, and what is expected of it.
+/// A named plan with its targets.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Scenario {
     /// The file's name without `.toml`.
     pub name: String,
-    /// Where it was read from, as it has to be written in a command: a name of the shelf, or a path.
+    /// The command-line argument that selects the scenario: its name in the scenario folder, or a path.
     pub place: String,
-    /// In one line.
+    /// A one-line title.
     pub title: String,
-    /// What it shows and why its targets are what they are.
+    /// A description of what the scenario demonstrates, and the rationale for its targets.
     pub shows: String,
-    /// Seeds it takes to judge it. Default 10.
+    /// Number of seeds needed to evaluate the scenario. Default 10.
     pub seeds: usize,
-    /// What is run. Its seed is 1.
+    /// The plan to run, with seed 1.
     pub plan: Plan,
-    /// What is expected.
+    /// The targets to meet.
     pub targets: Vec<Target>,
 }
 
-/// What the command line changes about a scenario.
+/// Command-line overrides for a scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Overrides {
     /// Nodes at the start.
@@ -56,16 +54,16 @@ pub struct Overrides {
     pub duration: Option<Duration>,
 }
 
-/// A scenario that cannot be read. The text names the file, the place in it and what to do.
+/// An error from loading a scenario. The message names the file, the location and the remedy.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ScenarioError {
     /// No scenario of this name, and no file.
     #[error("no scenario `{name}` and no such file: `cargo xtask sim --list` names them{}", did_you_mean(.near))]
     Unknown {
-        /// What was asked for.
+        /// The requested name.
         name: String,
-        /// The name most like it.
+        /// The most similar known name.
         near: Option<String>,
     },
     /// The file cannot be read.
@@ -73,23 +71,23 @@ pub enum ScenarioError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// The text is not a scenario.
     #[error("scenario {name}: {why}")]
     Invalid {
-        /// Which.
+        /// The scenario's name.
         name: String,
-        /// Where and why, possibly with the lines concerned.
+        /// The location and cause, possibly with the offending lines.
         why: String,
     },
     /// The values are each valid, but not together.
     #[error("scenario {name}: {source}")]
     Plan {
-        /// Which.
+        /// The scenario's name.
         name: String,
-        /// Why.
+        /// The validation error.
         source: PlanError,
     },
 }
@@ -99,11 +97,10 @@ fn did_you_mean(near: &Option<String>) -> String {
 }
 
 impl Scenario {
-    /// Reads a scenario from its text. `base` gives the text of the scenario that this one
-    /// extends.
+    /// Parses a scenario. `base` returns the text of a scenario that this one extends.
     ///
     /// # Errors
-    /// [`ScenarioError::Invalid`] or [`ScenarioError::Plan`]; those of `base`.
+    /// [`ScenarioError::Invalid`], [`ScenarioError::Plan`], or an error from `base`.
     pub fn parse(
         name: &str,
         text: &str,
@@ -116,7 +113,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// What is run with this seed, and the command that repeats it.
+    /// Returns the plan for `seed`, including the command that reproduces it.
     ///
     /// # Errors
     /// [`ScenarioError::Plan`] if the overrides do not fit the scenario.
@@ -130,7 +127,7 @@ impl Scenario {
         Ok(plan)
     }
 
-    /// The command that runs this scenario with these overrides and further options.
+    /// Returns the command that runs this scenario with the given overrides and extra options.
     #[must_use]
     pub fn command(&self, overrides: Overrides, options: &str) -> String {
         let mut command = format!("cargo xtask sim {}", self.place);

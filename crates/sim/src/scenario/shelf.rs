@@ -1,4 +1,4 @@
-//! Where scenarios are kept: the folder `scenarios` of this crate, or any file.
+//! Loads scenarios from this crate's `scenarios` folder, or from any file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,19 +12,19 @@ pub struct Shelf {
 }
 
 impl Shelf {
-    /// The scenarios that come with the simulator.
+    /// Returns the scenarios that ship with the simulator.
     #[must_use]
     pub fn own() -> Self {
         Self::at(Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios"))
     }
 
-    /// Those of another folder.
+    /// Returns the scenarios in `folder`.
     #[must_use]
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self { folder: folder.into() }
     }
 
-    /// The names of all, in alphabetical order.
+    /// Returns the names of all scenarios, in alphabetical order.
     ///
     /// # Errors
     /// [`ScenarioError::Unreadable`] if the folder cannot be listed.
@@ -43,15 +43,15 @@ impl Shelf {
         Ok(names)
     }
 
-    /// Reads the scenario of this name.
+    /// Loads a scenario by name.
     ///
     /// # Errors
-    /// [`ScenarioError`]; [`ScenarioError::Unknown`] tells the name most like it.
+    /// [`ScenarioError`]; [`ScenarioError::Unknown`] suggests the most similar name.
     pub fn load(&self, name: &str) -> Result<Scenario, ScenarioError> {
         Scenario::parse(name, &self.text(name)?, |base| self.text(base))
     }
 
-    /// The text of the scenario of this name, for one that extends it.
+    /// Returns the source text of a scenario, as needed to resolve `extends`.
     ///
     /// # Errors
     /// [`ScenarioError::Unknown`] or [`ScenarioError::Unreadable`].
@@ -64,7 +64,7 @@ impl Shelf {
     }
 }
 
-/// Reads the scenario that a person named: one of the shelf, or a path to a file.
+/// Loads a scenario given either its name in `shelf` or the path of a file.
 ///
 /// # Errors
 /// [`ScenarioError`].
@@ -74,7 +74,7 @@ pub fn find(shelf: &Shelf, place: &str) -> Result<Scenario, ScenarioError> {
         return shelf.load(place);
     }
     let name = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or(place);
-    // A file extends its neighbors in its folder, and what the simulator brings along.
+    // A file may extend scenarios in its own folder, or those that ship with the simulator.
     let beside = Shelf::at(path.parent().unwrap_or(Path::new("")));
     let base = |base: &str| beside.text(base).or_else(|_| shelf.text(base));
     let mut scenario = Scenario::parse(name, &read(path)?, base)?;
@@ -86,13 +86,13 @@ fn read(path: &Path) -> Result<String, ScenarioError> {
     fs::read_to_string(path).map_err(|source| ScenarioError::Unreadable { path: path.to_owned(), source })
 }
 
-/// The name that takes the fewest changes of a letter, if they are few.
+/// Returns the name with the smallest edit distance, if it is close enough.
 fn nearest(name: &str, names: &[String]) -> Option<String> {
     let best = names.iter().map(|known| (changes(name, known), known)).min()?;
     (best.0 <= 3 || best.1.starts_with(name)).then(|| best.1.clone())
 }
 
-/// Letters to insert, remove or replace (Levenshtein).
+/// Returns the Levenshtein distance between two strings.
 fn changes(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,4 +1,4 @@
-//! What is expected of a scenario: a metric, a bound, and over which seeds.
+//! A scenario's targets: a metric, a bound, and the statistic over seeds to which it applies.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,46 +6,46 @@ use crate::report::{Metric, Part, Summary};
 
 use super::values::Span;
 
-/// A number to be reached, or only to be shown.
+/// A metric to check against a bound, or only to show.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Target {
-    /// What it is about, in the words of the table. Default: the metric's own.
+    /// The description in the report's table. Default: the metric's description.
     pub what: String,
-    /// The number.
+    /// The metric to evaluate.
     pub metric: &'static Metric,
-    /// Where in the run.
+    /// The part of the run to evaluate.
     pub part: Part,
-    /// What it must keep to. `None`: it is shown and not judged.
+    /// The bound to meet, or `None` for an informational row.
     pub bound: Option<Bound>,
-    /// Which value over the seeds must keep to it.
+    /// The statistic over the seeds that must meet the bound.
     pub over: Over,
 }
 
-/// A limit in the units of the metric, itself allowed.
+/// An inclusive limit, in the metric's unit.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Bound {
-    /// Not more of its units than this.
+    /// An upper limit, in the metric's unit.
     AtMost(f64),
-    /// Not fewer of its units than this.
+    /// A lower limit, in the metric's unit.
     AtLeast(f64),
 }
 
-/// Which value over the seeds is judged.
+/// The statistic over the seeds that is checked against a bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Over {
-    /// Every seed keeps to the bound.
+    /// Every seed must meet the bound.
     #[default]
     Worst,
-    /// 99 % of the seeds do.
+    /// 99 % of the seeds must meet the bound.
     P99,
-    /// The mean does.
+    /// The mean over the seeds must meet the bound.
     Mean,
 }
 
 impl Bound {
-    /// Whether a value keeps to it, in the same units.
+    /// Returns whether `value`, in the metric's unit, is within the bound.
     #[must_use]
     pub fn holds(self, value: f64) -> bool {
         match self {
@@ -54,7 +54,7 @@ impl Bound {
         }
     }
 
-    /// As the table shows it.
+    /// Formats the bound with the metric's unit.
     #[must_use]
     pub fn show(self, metric: &Metric) -> String {
         match self {
@@ -65,7 +65,7 @@ impl Bound {
 }
 
 impl Over {
-    /// The value to judge, in the units of the metric.
+    /// Returns this statistic from `summary`, in the metric's unit.
     #[must_use]
     pub fn of(self, summary: &Summary) -> f64 {
         match self {
@@ -91,8 +91,10 @@ pub(super) struct TargetText {
 }
 
 impl TargetText {
+    /// Converts the parsed entry to a target.
+    ///
     /// # Errors
-    /// What is wrong, with the key.
+    /// A message that names the invalid key.
     pub(super) fn target(self, judge: bool) -> Result<Target, String> {
         let metric = self.metric.0;
         let bound = match (self.at_most, self.at_least) {
@@ -127,7 +129,7 @@ impl TargetText {
     }
 }
 
-/// A metric by its name; unknown names are refused with all that exist.
+/// A metric parsed from its name. The error for an unknown name lists all valid ones.
 #[derive(Debug, Clone, Copy)]
 struct MetricName(&'static Metric);
 

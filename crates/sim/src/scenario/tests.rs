@@ -1,4 +1,4 @@
-//! What scenario files say, rightly and wrongly.
+//! Tests of parsing valid and invalid scenario files.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! The values of a scenario file, valid by construction.
+//! The value types of a scenario file, valid by construction.
 //!
-//! Each type refuses what is out of its range while the file is read, so that the error shows the
-//! line, the key and the value, and says what would be right.
+//! Each type checks its range during deserialization, so that the error shows the line, the key, the value
+//! and the allowed range.
 
 use std::fmt;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(crate) struct Whole<const MIN: u64, const MAX: u64>(u64);
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Default)]
 pub(crate) struct Rate(f64);
 
-/// The longest time a scenario may name: a day. A typo ends here rather than in a run without end.
+/// Maximum duration in a scenario: a day. It keeps a typo from causing an endless run.
 pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The highest rate a scenario may name, per second: beyond any mesh's capacity.
 pub(crate) const RATE_MAX: f64 = 100_000.0;
@@ -49,7 +49,7 @@ impl Span {
         self.0
     }
 
-    /// Reads a duration as people write it.
+    /// Parses a number followed by a unit.
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '_')?;
@@ -71,7 +71,7 @@ impl<const MIN: u64, const MAX: u64> Whole<MIN, MAX> {
         self.0
     }
 
-    /// For tables and counts of this machine. Lossless where `MAX` fits, which is checked here.
+    /// Returns the value as a `usize`. A compile-time check of `MAX` makes this lossless.
     pub(crate) fn size(self) -> usize {
         const { assert!(MAX <= u32::MAX as u64) };
         self.0 as usize
@@ -135,7 +135,7 @@ impl<'de, const MIN: u64, const MAX: u64> Deserialize<'de> for Whole<MIN, MAX> {
     }
 }
 
-/// A number, whole or not, that passes the check.
+/// Deserializes an integer or float that satisfies `is_valid`.
 fn number<'de, D: Deserializer<'de>>(
     from: D,
     help: &'static str,

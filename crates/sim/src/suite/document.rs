@@ -1,46 +1,46 @@
-//! What came of a suite, as a page of documentation.
+//! Renders a suite's results as a Markdown page.
 
 use crate::report::{Report, Side, Table, Verdict};
 use crate::scenario::Scenario;
 
-/// One scenario of the suite and what came of it.
+/// One scenario of the suite, with its results.
 #[derive(Debug)]
 pub struct Section {
     /// The scenario.
     pub scenario: Scenario,
-    /// What came of it.
+    /// The scenario's results.
     pub report: Report,
-    /// Seeds it should have been run with.
+    /// Number of seeds planned, which may exceed the number run so far.
     pub seeds: usize,
-    /// What the suite's list says about its figures.
+    /// The suite file's note on the results.
     pub note: String,
-    /// Its picture, relative to the document.
+    /// Path of the scenario's plot, relative to the document.
     pub picture: Option<String>,
 }
 
-/// A scenario that takes too much for a suite, and what it came to when somebody ran it.
+/// A scenario that is too expensive for the suite and is run manually.
 #[derive(Debug)]
 pub struct ByHand {
     /// The scenario.
     pub scenario: Scenario,
-    /// Its figures, in words.
+    /// The results of a manual run, as prose.
     pub note: String,
 }
 
-/// All that the page tells.
+/// The content of the results page.
 #[derive(Debug, Default)]
 pub struct Page {
-    /// What the suite's list says about all rows.
+    /// The suite file's introductory text.
     pub words: String,
-    /// What was run.
+    /// The scenarios that were run.
     pub sections: Vec<Section>,
-    /// What was not.
+    /// The scenarios that are only run manually.
     pub by_hand: Vec<ByHand>,
-    /// That of the code, if it is known.
+    /// The commit of the simulated code, if known.
     pub commit: Option<String>,
 }
 
-/// The page: one table of all that is judged, then each scenario.
+/// Renders the page: a table of all checked targets, then a section per scenario.
 #[must_use]
 pub fn document(page: &Page) -> String {
     let Page { words, sections, by_hand, commit } = page;
@@ -137,12 +137,12 @@ fn one(section: &Section) -> String {
     text
 }
 
-/// What tells a row from others of the same scenario.
+/// Returns a heading that distinguishes rows of the same scenario by node count.
 fn heading(section: &Section) -> String {
     format!("{}, {} nodes", section.scenario.name, section.report.nodes)
 }
 
-/// A title as a sentence.
+/// Capitalizes a title and appends a full stop.
 fn sentence(title: &str) -> String {
     let mut letters = title.chars();
     let first: String = letters.next().map(|first| first.to_uppercase().collect()).unwrap_or_default();

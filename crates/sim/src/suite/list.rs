@@ -10,10 +10,10 @@ use thiserror::Error;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Suite {
-    /// What the document says about all of them.
+    /// Introductory text for the results page.
     #[serde(default)]
     pub words: String,
-    /// From the first to the last.
+    /// The scenarios, in page order.
     #[serde(rename = "entry")]
     pub entries: Vec<Entry>,
 }
@@ -22,23 +22,23 @@ pub struct Suite {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// Its name.
+    /// The scenario's name.
     pub scenario: String,
-    /// Nodes at the start; default: as many as the scenario says. One scenario may have several
-    /// rows, of different sizes.
+    /// Initial number of nodes; default: the scenario's own. One scenario may have several rows of different
+    /// sizes.
     pub nodes: Option<usize>,
-    /// Seeds; default: as many as the scenario says. With none it is not run, and the document has
-    /// its note alone: who wants it runs the scenario by its name.
+    /// Number of seeds; default: the scenario's own. With zero, the suite skips the scenario and the page
+    /// shows only its note. It can still be run by name.
     pub seeds: Option<usize>,
-    /// Whether the document shows a picture of it.
+    /// Whether the page includes a plot of the scenario.
     #[serde(default)]
     pub picture: bool,
-    /// What the document says about its figures, as of a shortfall.
+    /// A note on the results, for example to explain a missed target.
     #[serde(default)]
     pub note: String,
 }
 
-/// A list that cannot be read.
+/// An error from loading the suite file.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SuiteError {
@@ -47,10 +47,10 @@ pub enum SuiteError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// It is no list.
+    /// The file is not a valid suite definition.
     #[error("suite.toml: {0}")]
     Invalid(#[from] toml::de::Error),
 }
@@ -64,7 +64,7 @@ impl Suite {
         Ok(toml::from_str(text)?)
     }
 
-    /// The list that comes with the simulator.
+    /// Loads the suite that ships with the simulator.
     ///
     /// # Errors
     /// [`SuiteError`].
@@ -76,10 +76,10 @@ impl Suite {
         }
     }
 
-    /// Only these scenarios, in the list's order.
+    /// Retains only the named scenarios, in the suite's order.
     ///
     /// # Errors
-    /// The first name that the list does not have.
+    /// A message with the first name that is not in the suite.
     pub fn only(mut self, names: &[String]) -> Result<Self, String> {
         if let Some(unknown) =
             names.iter().find(|name| self.entries.iter().all(|entry| entry.scenario != **name))

@@ -1,13 +1,12 @@
-//! Many scenarios with many seeds: what is to be run, what has been, and what it comes to.
+//! Runs many scenarios with many seeds, caches the outcomes and reports the results.
 //!
-//! A [`Job`] is one scenario with one seed. It has a key, a hash of everything that decides what
-//! happens in it, and its outcome is kept in a file of that name ([`Store`]): what was run once
-//! is never run again, until the scenario or the code changes. So a suite that was interrupted
-//! goes on where it stopped, and one that ran out of time is continued by the same command.
+//! A [`Job`] is one scenario with one seed. Its key is a hash of everything that determines the run, and its
+//! outcome is cached under that key ([`Store`]) until the scenario or the code changes. Repeating the command
+//! therefore resumes a suite that was interrupted or ran out of time.
 //!
-//! [`carry_out`] runs jobs on a few threads. How one is run is an argument: the command starts a
-//! process for each, so that one that panics or needs too much memory takes no other with it, and
-//! the memory it needed can be told. [`document`] writes what came of all.
+//! [`carry_out`] runs jobs on a few threads, with a runner that the caller supplies. The command spawns a
+//! process per job, which isolates panics and memory exhaustion and lets it measure peak memory. [`document`]
+//! renders the results.
 
 mod document;
 mod list;
@@ -22,21 +21,21 @@ pub use self::list::{Entry, Suite, SuiteError};
 pub use self::store::Store;
 pub use self::work::{Finished, carry_out};
 
-/// What decides about runs in this build: a hash of the sources, and the build profile.
+/// The code fingerprint of this build: a hash of the sources that determine a run, and the build profile.
 pub const CODE: &str = env!("PEERCHANNEL_SIM_CODE");
 
 /// One scenario with one seed.
 #[derive(Debug, Clone)]
 pub struct Job {
-    /// Which of the suite's scenarios.
+    /// Index of the scenario in the suite.
     pub section: usize,
-    /// As a command names the scenario.
+    /// The command-line argument that selects the scenario.
     pub place: String,
-    /// What differs from the scenario.
+    /// The overrides applied to the scenario.
     pub overrides: Overrides,
-    /// What is run.
+    /// The plan to run.
     pub plan: Plan,
-    /// What decides what happens, in 16 hexadecimal digits.
+    /// The cache key: a hash of the plan and the code, in 16 hexadecimal digits.
     pub key: String,
 }
 
@@ -57,10 +56,10 @@ impl Job {
     }
 }
 
-/// Everything of a plan that decides what happens, with the code that carries it out.
+/// Hashes the parts of a plan that determine the run, together with the code fingerprint.
 fn key(plan: &Plan, code: &str) -> String {
     let mut plan = plan.clone();
-    // Only shown.
+    // The replay command is only displayed, and does not affect the run.
     plan.replay.clear();
     let text = format!("{code} {plan:?}");
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

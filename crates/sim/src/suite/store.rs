@@ -10,7 +10,7 @@ use crate::outcome::Outcome;
 
 use super::Job;
 
-/// The layout of a file of the store; one of another layout counts as absent.
+/// Version of the cache file format. Files of another version are ignored.
 const STORE_VERSION: u32 = 1;
 
 /// A folder of outcomes: `<folder>/<scenario>/<nodes>-<seed>-<key>.json`.
@@ -27,27 +27,26 @@ struct Kept<O> {
 }
 
 impl Store {
-    /// The store in this folder, which is made when something is put there.
+    /// Returns a store in `folder`, which is created on the first write.
     #[must_use]
     pub fn at(folder: impl Into<PathBuf>) -> Self {
         Self { folder: folder.into() }
     }
 
-    /// What came of a job, if it was finished; `None` also for a file that is damaged or of
-    /// another layout.
+    /// Returns a job's cached outcome, or `None` if the file is missing, corrupt or of another version.
     #[must_use]
     pub fn get(&self, job: &Job) -> Option<Outcome> {
         let text = fs::read(self.file(job)).ok()?;
         let kept: Kept<Outcome> = serde_json::from_slice(&text).ok()?;
-        // The command to repeat it is not part of the key.
+        // The replay command is not part of the key, so the cached one may be outdated.
         let outcome = Outcome { replay: job.plan.replay(), ..kept.outcome };
         (kept.version == STORE_VERSION && kept.key == job.key).then_some(outcome)
     }
 
-    /// Keeps what came of a job. A process that dies here leaves the old state or the new one.
+    /// Saves a job's outcome atomically.
     ///
     /// # Errors
-    /// What the file system says, with the file.
+    /// The I/O error, with the file's path.
     pub fn put(&self, job: &Job, outcome: &Outcome) -> io::Result<()> {
         let file = self.file(job);
         let with_name = |path: &Path, error: io::Error| {
@@ -62,10 +61,10 @@ impl Store {
         fs::rename(&unfinished, &file).map_err(|error| with_name(&file, error))
     }
 
-    /// Forgets what came of a job.
+    /// Removes a job's cached outcome.
     ///
     /// # Errors
-    /// What the file system says; nothing where there was nothing.
+    /// The I/O error. A missing file is not an error.
     pub fn forget(&self, job: &Job) -> io::Result<()> {
         match fs::remove_file(self.file(job)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

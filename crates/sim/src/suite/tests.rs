@@ -1,4 +1,4 @@
-//! Suites that are interrupted, continued and told about.
+//! Tests of caching, resuming and reporting a suite.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -43,7 +43,8 @@ fn what_decides_about_a_run_is_in_its_key_and_nothing_else() {
     assert_eq!(keys.len(), 20, "each seed has its own");
 }
 
-/// Runs what the store lacks, as the command does; the run after `dies_after` others dies.
+/// Runs the uncached jobs as the command does, failing all after the first `dies_after`. Returns the number
+/// completed.
 fn go_on(store: &Store, jobs: &[Job], dies_after: usize) -> usize {
     let missing: Vec<Job> = jobs.iter().filter(|job| store.get(job).is_none()).cloned().collect();
     let begun = Mutex::new(0);

@@ -1,4 +1,4 @@
-//! Jobs on a few threads, until all are done or the time is up.
+//! Runs jobs on a few threads until all are done or the deadline passes.
 
 use std::sync::Mutex;
 use std::sync::mpsc;
@@ -8,17 +8,17 @@ use crate::outcome::Outcome;
 
 use super::Job;
 
-/// A job that came to an end.
+/// A finished job.
 #[derive(Debug)]
 pub struct Finished {
     /// Index of the job in the list.
     pub job: usize,
-    /// What came of it, or why nothing did.
+    /// The job's outcome, or the reason why it failed.
     pub result: Result<Outcome, String>,
 }
 
-/// Runs the jobs in their order on so many threads and tells of each as it ends. After the
-/// deadline no job is begun. Returns those that were not.
+/// Runs the jobs in order on `workers` threads, and passes each result to the callback. Starts no job after
+/// the deadline, and returns the indices of those not started.
 pub fn carry_out(
     jobs: &[Job],
     workers: usize,
@@ -31,7 +31,7 @@ pub fn carry_out(
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return None;
         }
-        // Only a panic while taking a number could poison it, and taking one cannot panic.
+        // The lock cannot be poisoned, because taking the next index cannot panic.
         next.lock().unwrap_or_else(std::sync::PoisonError::into_inner).next()
     };
     let (sender, finished) = mpsc::channel();

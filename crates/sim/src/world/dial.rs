@@ -1,4 +1,4 @@
-//! Dials: from the first packet to two ends of an admitted link.
+//! Dials: from the first packet to the two ends of an admitted link.
 //!
 //! ```text
 //!  dialer   ──────┐        ┌──────┐        ┌──────┐        ┌─> LinkOpened
@@ -6,8 +6,8 @@
 //!  dialed         └────────┘      └────────┘      └────────┘
 //!                 DialArrives                      DialAdmits: LinkOpened
 //! ```
-//! One round trip for QUIC's handshake; then one of admission in an open mesh, two under a
-//! password. A lost packet costs a second at first, a probe time-out later.
+//! A dial takes one round trip for QUIC's handshake, then one for admission in an open mesh or two with a
+//! password. A lost packet costs one second in the first flight, and a probe timeout later on.
 
 use std::time::Duration;
 
@@ -24,24 +24,24 @@ use crate::transport::{
     VAIN_DIAL_BYTES, probe_timeout,
 };
 
-/// How long QUIC waits before it repeats its first packet (RFC 9002 section 6.2.2: three times
-/// an initial round-trip time of 333 ms).
+/// Delay before QUIC retransmits its first packet (RFC 9002 section 6.2.2: three times an initial round-trip
+/// time of 333 ms).
 const FIRST_REPEAT: Duration = Duration::from_secs(1);
 
-/// A process that stands still while it is being admitted is looked at again after this.
+/// Retry interval for an admission whose dialer is paused.
 const STANDING_RETRY: Duration = Duration::from_millis(500);
 
-/// A delay for places that are not on the map.
+/// One-way delay to nodes of other meshes, which are not on the map.
 const ABROAD_DELAY: Duration = Duration::from_millis(60);
 
-/// A dial under way, so that events can name it after it is gone.
+/// A reference to a pending dial. The serial lets events detect that the dial is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DialRef {
     slot: u32,
     serial: u32,
 }
 
-/// A dial under way.
+/// A pending dial.
 #[derive(Debug)]
 pub(super) struct Dial {
     serial: u32,
@@ -67,7 +67,7 @@ impl World {
         self.watch.counts.dials += 1;
         let host = &self.hosts[index as usize];
         let (from, life, started) = (index, host.life, self.now);
-        // The first address that leads to a node, each tried a little after the one before.
+        // Addresses are tried with a stagger, so find the first that reaches a node.
         let found = (0u32..).zip(&candidate.addresses).find_map(|(attempt, address)| match leads(address) {
             Leads::Nowhere => None,
             Leads::Abroad => Some((attempt, None)),
@@ -123,7 +123,7 @@ impl World {
         self.dials.get_mut(dial.slot).filter(|entry| entry.serial == dial.serial)
     }
 
-    /// What losses cost a dial in all.
+    /// Draws the total delay that packet loss adds to a dial, in ns.
     fn dial_losses(&mut self, delay: u64) -> u64 {
         let loss = self.plan.packets.loss;
         if loss <= 0.0 {
@@ -134,7 +134,7 @@ impl World {
         first * ns(FIRST_REPEAT) + later * probe_timeout(2 * delay, delay)
     }
 
-    /// Nothing will come back: the dialer notices by its time-out.
+    /// Fails a dial as unanswered, `after` its start.
     fn no_answer(&mut self, dial: DialRef, after: Duration) {
         let text = format!("no answer within {} s", after.as_secs());
         if let Some(entry) = self.dial_mut(dial) {
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    /// A step of a dial waits for a process that stands still: who dialed does not wait for ever.
+    /// Schedules the dialer's timeout when a step of its dial is deferred by a paused or busy process.
     pub(super) fn dial_waits(&mut self, event: Event) {
         let (dial, after) = match event {
             Event::DialArrives(dial) => (dial, HANDSHAKE_TIMEOUT),
@@ -279,7 +279,7 @@ impl World {
         }
     }
 
-    /// An end of a new link is told to its node.
+    /// Notifies a node that its end of a new link is open.
     fn open_end(&mut self, end: EndRef, dial: Option<DialId>) {
         let Some(link) = self.links.get(end) else { return };
         let (us, them) = link.ends(end.side);

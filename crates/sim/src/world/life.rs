@@ -1,4 +1,4 @@
-//! Processes: how they start, leave, crash, stand still, and come and go by themselves.
+//! The lifecycle of processes: start, leave, crash, pause and churn.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,11 +20,12 @@ use crate::watch::{Departure, seconds};
 /// The mesh of all nodes.
 pub(super) const MESH: MeshId = MeshId::from_bytes([9; 32]);
 
-/// The wall clock at the start of a run: epochs and dates are as long as real ones.
+/// The wall clock at the start of a run, chosen so that epochs and timestamps encode to realistic sizes.
 const WALL_CLOCK_MS: u64 = 1_800_000_000_000;
 
 impl World {
-    /// Everything that is certain to happen.
+    /// Creates the initial hosts and schedules their starts, the traffic, the sampling and the scripted
+    /// events.
     pub(super) fn set_the_scene(&mut self) {
         let nodes = u32::try_from(self.plan.nodes).unwrap_or(u32::MAX);
         for index in 0..nodes {
@@ -54,7 +55,7 @@ impl World {
         }
     }
 
-    /// A place for one more node.
+    /// Adds a host and returns its index.
     pub(super) fn add_host(&mut self) -> u32 {
         let index = u32::try_from(self.hosts.len()).unwrap_or(u32::MAX);
         let dice = &mut self.life_dice;
@@ -143,7 +144,7 @@ impl World {
             }
             self.drain(index, Box::new(core));
         }
-        // What is left of the process before is unknown to this one.
+        // The new process does not know the previous one's connections, so their peers may get a reset.
         for (end, open) in self.links_of(index) {
             if !open {
                 self.listen(end.other());
@@ -154,8 +155,8 @@ impl World {
         }
     }
 
-    /// Another node starts where one went. It has an address of its own: the dead one's links and
-    /// registration end as if nobody came.
+    /// Gives a host a new identity and a new address. The old identity's links and registration time out as
+    /// if the host had stayed down.
     fn take_the_place(&mut self, index: u32) {
         let host = &self.hosts[index as usize];
         self.directory.bury(index, host.life, candidate(index, host));
@@ -166,7 +167,7 @@ impl World {
         host.id = node_id(self.plan.seed, index, host.identity);
     }
 
-    /// No packet reaches a node over its links any more.
+    /// Breaks all of a node's links, so that no packet arrives over them any more.
     fn sever(&mut self, index: u32) {
         let ends: Vec<EndRef> = self.links_of(index).into_iter().map(|(end, _)| end).collect();
         for end in ends {
@@ -177,7 +178,7 @@ impl World {
         self.listen_around(index);
     }
 
-    /// The process dies without a word.
+    /// Kills a process without notifying its peers.
     pub(super) fn crash(&mut self, index: u32, mark: Option<usize>) {
         let now = self.now;
         if !self.hosts[index as usize].up {
@@ -210,7 +211,7 @@ impl World {
         self.hosts[index as usize].life_story.departure = Some(number);
     }
 
-    /// The node leaves in good order; one that stands still crashes instead.
+    /// Makes a node leave gracefully. A paused node crashes instead.
     pub(super) fn leave(&mut self, index: u32, mark: Option<usize>) {
         let host = &mut self.hosts[index as usize];
         if !host.up || host.leaving {
@@ -229,7 +230,7 @@ impl World {
         self.drain(index, core);
     }
 
-    /// The node has left: its process ends, its transport says the last goodbyes.
+    /// Stops the process of a node that has left. Links that are already closing gracefully may finish.
     pub(super) fn ended(&mut self, index: u32, core: Box<Node>) {
         self.hosts[index as usize].core = Some(core);
         self.take_down(index);
@@ -262,7 +263,7 @@ impl World {
             self.watch.isolation.add(seconds(now - since));
         }
         for event in waiting {
-            // Who dialed gives up by its own clock.
+            // Deferred dial events can be dropped, since the dialer has its own timeout.
             if let Event::Arrive(packet) = event {
                 self.packets.take(packet);
             }
@@ -282,7 +283,7 @@ impl World {
         }
     }
 
-    /// Whether a wall is between a node and the directory, which stands where the first node does.
+    /// Returns whether a partition separates a node from the directory, which is located with the first node.
     pub(super) fn off_directory(&self, index: u32) -> bool {
         self.hosts[index as usize].cut > 0 || self.walled(index, 0) || self.walled(0, index)
     }
@@ -293,7 +294,7 @@ impl World {
         }
     }
 
-    /// A wall rose: who is behind it is not heard of any more, and its lease runs out.
+    /// Schedules lease expiry for the nodes that a new partition cuts off from the directory.
     pub(super) fn let_leases_run(&mut self) {
         let at = self.now + ns(self.plan.resolver.lease);
         for (index, life) in self.lives() {
@@ -303,7 +304,7 @@ impl World {
         }
     }
 
-    /// A wall fell: whose lease ran out registers again, at the next of its tries.
+    /// Schedules every node's next registration attempt after a partition has healed.
     pub(super) fn register_again(&mut self) {
         for (index, life) in self.lives() {
             let at = self.now + ns(self.resolver_dice.part(REGISTER_PAUSE));
@@ -319,7 +320,7 @@ impl World {
             .collect()
     }
 
-    // ---- standing still ----------------------------------------------------
+    // ---- pauses ------------------------------------------------------------
 
     pub(super) fn stand_still(&mut self, index: u32) {
         let now = self.now;
@@ -330,9 +331,9 @@ impl World {
         }
     }
 
-    /// The process goes on with what waited. Its connections hear first what came meanwhile,
-    /// and look at their idle timers then, as those of the transport do (docs/protocol.md
-    /// section 1): only a peer that fell silent itself is given up.
+    /// Resumes a paused process. As in the transport (docs/protocol.md section 1), its connections process
+    /// the queued packets before they check their idle timers, so only peers that really went silent time
+    /// out.
     pub(super) fn go_on(&mut self, index: u32) {
         let now = self.now;
         let host = &mut self.hosts[index as usize];
@@ -349,7 +350,7 @@ impl World {
         self.wake(index);
     }
 
-    /// The node's address changes.
+    /// Changes a node's address, with or without connection migration.
     pub(super) fn move_away(&mut self, index: u32, migrates: bool) {
         let host = &mut self.hosts[index as usize];
         if !host.up {
@@ -366,7 +367,7 @@ impl World {
 
     // ---- churn -------------------------------------------------------------
 
-    /// When nodes stop to come and go.
+    /// Returns the time at which churn ends.
     pub(super) fn churn_ends(&self) -> u64 {
         let Some(churn) = self.plan.churn else { return 0 };
         let settle = self.plan.checks.delta.map_or(0, ns);
@@ -382,7 +383,8 @@ impl World {
         }
     }
 
-    /// Draws the session of a node, or the rest of it if it is under way.
+    /// Schedules a node's departure by drawing its session length, or the residual length if the session is
+    /// `under_way`.
     fn plan_departure(&mut self, index: u32, under_way: bool) {
         let Some(churn) = self.plan.churn.filter(|churn| churn.per_minute > 0.0) else { return };
         let scale = 60.0 / churn.per_minute / mean_of_weibull(churn.shape);
@@ -406,7 +408,7 @@ impl World {
             self.crash(index, None);
         }
         let stranger = !self.life_dice.chance(churn.returning);
-        // A goodbye takes up to two seconds.
+        // A graceful leave takes up to two seconds.
         let absence = churn.absence.max(Duration::from_millis(2500));
         self.queue.push(self.now + ns(absence), index, Event::Start { stranger });
     }
@@ -433,13 +435,13 @@ fn mean_of_weibull(shape: f64) -> f64 {
     std::f64::consts::TAU.sqrt() * t.powf(x + 0.5) * (-t).exp() * sum
 }
 
-/// Epochs are wall-clock milliseconds: below 2^53 for a quarter of a million years.
+/// Converts wall-clock milliseconds to an epoch. They stay below 2^53 for a quarter of a million years.
 fn name_epoch(number: u64) -> Epoch {
     Epoch::new(number).expect("runs last less than half a year")
 }
 
 impl Happening {
-    /// Until when after its beginning it is a fault.
+    /// Returns how long the event counts as a fault.
     fn lasts(&self) -> Duration {
         match self {
             Self::Crash { .. } | Self::Leave { .. } | Self::Move { .. } => Duration::ZERO,

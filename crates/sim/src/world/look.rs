@@ -1,4 +1,4 @@
-//! Looking at the whole mesh: samples over time, and what must hold.
+//! Periodic sampling of the whole mesh, and the invariants checked at each sample.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::traffic::{KINDS, Kind, NAMES};
 use crate::transport::{ACK_PACKET, PING_PACKET};
 use crate::watch::{Recent, seconds};
 
-/// A pair's count of links is looked at, and forgotten, this often.
+/// The window in ns over which each pair's new links are counted.
 const MINUTE: u64 = 60_000_000_000;
 
-/// Neighbors beyond the limit that may be there to mend a split (docs/protocol.md section 3.11).
+/// Maximum number of extra neighbors allowed for healing a partition (docs/protocol.md section 3.11).
 const MENDING_MAX: usize = 4;
 
-/// Of what changed this late not every member has to know.
+/// Grace period at the end of a run, in which membership changes need not have reached every member.
 const SETTLED: Duration = Duration::from_secs(30);
 
-/// Disjoint sets of nodes.
+/// A union-find structure over nodes.
 struct Sets(Vec<u32>);
 
 impl Sets {
@@ -47,9 +47,9 @@ impl Sets {
     }
 }
 
-/// Who is whose neighbor, as the nodes see it.
+/// The directed neighbor graph as the nodes see it, in compressed sparse row form.
 struct Graph {
-    // By node: where its neighbors begin in `others`; one more for the end.
+    // Each node's offset into `others`, plus a final entry for the end.
     starts: Vec<u32>,
     // Sorted within each node.
     others: Vec<u32>,
@@ -93,10 +93,10 @@ impl World {
         sample.arrivals = recent.arrivals;
         sample.false_failures = recent.false_failures;
         self.watch.counts.links_made += recent.neighbors_up / 2;
-        // The memory of the histogram is kept.
+        // Reuse the histogram's allocation.
         let mut latency = recent.latency;
         latency.clear();
-        // An odd half is counted with the next sample.
+        // Each link is counted at both ends, so carry an odd count over to the next sample.
         let (neighbors_up, neighbors_down) = (recent.neighbors_up % 2, recent.neighbors_down % 2);
         self.watch.recent =
             Recent { at: self.now, latency, neighbors_up, neighbors_down, ..Recent::default() };
@@ -112,7 +112,7 @@ impl World {
         self.watch.samples.push(sample);
     }
 
-    /// Keep-alives of idle connections are computed, not simulated.
+    /// Adds the traffic of keep-alives, which is computed rather than simulated.
     fn account_keep_alives(&mut self) {
         for slot in self.links.slots() {
             let now = self.now;
@@ -166,7 +166,7 @@ impl World {
             sample.degree_min = sample.degree_min.min(degree);
             sample.degree_max = sample.degree_max.max(degree);
             links += degree;
-            // Stricter than what is allowed for a moment: what a settled mesh should have.
+            // This is the bound for a settled mesh, which is stricter than the transient limit.
             within += usize::from(degree >= low && degree <= self.plan.config.neighbors_high);
             if let Some(stats) = host.core.as_ref().map(|core| core.stats()) {
                 members += stats.members;
@@ -191,8 +191,8 @@ impl World {
         sample
     }
 
-    /// Most neighbors a node may have now. It knows best how many mend a split, and whether the mesh
-    /// is small; whether anybody can dial it is not for it to say.
+    /// Returns a node's current neighbor limit. The node's own limit reflects partition healing and small
+    /// meshes, but is capped according to whether the host is really dialable.
     fn neighbors_max(&self, host: &Host) -> usize {
         let config = &self.plan.config;
         let own = host.core.as_deref().map_or(config.neighbors_high, Node::neighbors_at_most);
@@ -200,7 +200,7 @@ impl World {
         self.plan.checks.neighbors_max.unwrap_or(own.min(most + MENDING_MAX))
     }
 
-    /// Both ends of a settled link agree.
+    /// Checks that the two ends of a link do not disagree about it for too long.
     fn check_agreement(&mut self, graph: &Graph) {
         let Some(within) = self.plan.checks.agree_within else { return };
         let mut disagreements = BTreeMap::new();
@@ -225,7 +225,7 @@ impl World {
         self.watch.disagreements = disagreements;
     }
 
-    /// What holds of every node at any time.
+    /// Checks the invariants that hold for every node at all times.
     fn check_nodes(&mut self) {
         let now = self.now;
         let span = seconds(now - self.watch.recent.at).max(0.001);
@@ -264,7 +264,7 @@ impl World {
                     "streams within their limit",
                     &|| stats.streams.to_string(),
                 ),
-                // Neighbors outside the sample and those that recently went count up to as much again.
+                // Neighbors outside the sample and recently departed members can double the count.
                 (stats.members as usize <= 2 * config.members_max + 1, "members within their limit", &|| {
                     stats.members.to_string()
                 }),
@@ -277,7 +277,7 @@ impl World {
         }
     }
 
-    /// The same two nodes do not link and part again and again.
+    /// Checks that no pair of nodes has a flapping link.
     fn check_pairs(&mut self) {
         if self.now / MINUTE == self.watch.recent.at / MINUTE {
             return;
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    /// The last look.
+    /// Takes the final sample and runs the end-of-run checks.
     pub(super) fn finish(&mut self) {
         if self.watch.recent.at < self.now {
             self.sample();
@@ -321,9 +321,9 @@ impl World {
         self.check_rest();
     }
 
-    /// Compares every member table with who runs.
+    /// Returns the number of member table entries that disagree with the nodes actually running.
     fn wrong_members(&self) -> u64 {
-        // Of these not everybody has to know yet.
+        // Ignore nodes that started or departed too recently for every member to know.
         let settled = |host: &Host| {
             let story = &host.life_story;
             let ended = story.departure.and_then(|d| self.watch.departures.get(d as usize));
@@ -351,7 +351,7 @@ impl World {
     }
 }
 
-/// Bytes or frames by the name of their kind, those that are none left out.
+/// Maps each kind's name to its byte or frame count, omitting zeros.
 pub(super) fn by_kind(sent: &[u64; KINDS]) -> BTreeMap<String, u64> {
     NAMES
         .iter()

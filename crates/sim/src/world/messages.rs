@@ -1,4 +1,4 @@
-//! Messages: who publishes, when each of the others has it, and who should have it by then.
+//! Publishes messages, records their deliveries and checks their deadlines.
 
 use std::time::Duration;
 
@@ -11,24 +11,24 @@ use crate::ledger::{AT_MOST_ONCE, Message, Wrong};
 use crate::outcome::SOON_S;
 use crate::watch::seconds;
 
-/// The end of a run without messages, unless the plan says otherwise.
+/// Default length of the period without publishing at the end of a run.
 const QUIET_END: Duration = Duration::from_secs(10);
 
-/// The members that a message was for: those that had a neighbor for a while when it was
-/// published and ran ever since, the origin not counted.
+/// The delivery state of a message at its expected recipients: the members, other than the origin, that were
+/// settled at its publication and have run ever since.
 #[derive(Debug, Default)]
 struct Readers {
     with: u32,
-    /// Neither have it nor were told that it will not come.
+    /// The members that have neither received the message nor reported it as a gap.
     without: Vec<u32>,
-    /// Were told so.
+    /// Number of members that reported the message as a gap.
     told: u32,
-    /// Nobody has it who could pass it on: it went with its origin.
+    /// Whether the message was lost with its origin, before any member received it.
     gone: bool,
 }
 
 impl World {
-    /// Somebody publishes, and the next one is set.
+    /// Publishes a message from a random publisher, and schedules the next one.
     pub(super) fn publish(&mut self) {
         let traffic = &self.plan.traffic;
         let until = traffic.until.map_or(self.end.saturating_sub(ns(QUIET_END)), ns);
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// A message should have reached nearly every member.
+    /// Counts the expected and the completed deliveries of a message at its early deadline.
     pub(super) fn soon(&mut self, number: u32) {
         let Readers { with, without, told, gone } = self.readers(number);
         if !gone {
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// A message should have reached every member that was there all the while.
+    /// Checks that a message has reached every member that ran throughout, or was reported as a gap.
     pub(super) fn due(&mut self, number: u32) {
         let Readers { with, without, told, gone } = self.readers(number);
         let message = &self.ledger.messages[number as usize];

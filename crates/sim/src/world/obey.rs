@@ -1,4 +1,4 @@
-//! A node is told what happened, and its orders are carried out.
+//! Feeds inputs to a node and executes its outputs.
 
 use std::time::Duration;
 
@@ -18,28 +18,28 @@ use crate::seal;
 use crate::transport::RESOLVE_TIMEOUT;
 use crate::watch::seconds;
 
-/// Events about one member within this time of the first are one false failure.
+/// Window in which false failure events about one member count as one incident.
 const SAME_CASE: Duration = Duration::from_secs(60);
 
-/// A member that started so recently may still be reported for what it was before.
+/// Grace period after a start, in which a failure report may refer to the member's previous process.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
 impl World {
-    /// Tells a node one fact.
+    /// Passes one input to a node and executes the resulting outputs.
     pub(super) fn feed(&mut self, index: u32, input: Input) {
         let Some(mut core) = self.hosts[index as usize].core.take() else { return };
         core.handle(self.time(), input);
         self.drain(index, core);
     }
 
-    /// The node's deadline has come.
+    /// Handles the expiry of a node's deadline.
     pub(super) fn alarm(&mut self, index: u32) {
         self.hosts[index as usize].life_story.deadlines += 1;
         self.watch.counts.deadlines += 1;
         self.feed(index, Input::Timeout);
     }
 
-    /// Carries out what the node wants done, and sets its alarm.
+    /// Executes a node's pending outputs and sets its alarm.
     pub(super) fn drain(&mut self, index: u32, mut core: Box<Node>) {
         loop {
             while let Some(output) = core.poll_output() {
@@ -80,7 +80,7 @@ impl World {
                 }
                 self.dial(index, dial, &candidate);
             }
-            // No scenario has private messages, which ask for it.
+            // Only direct messages need a knock, and no scenario sends any.
             Output::Knock(_) => {}
             Output::Establish { link, .. } => self.establish(EndRef::from_id(link)),
             Output::Control { link, frame } if self.is_sybil(index) => {
@@ -95,7 +95,7 @@ impl World {
                 self.send_close(EndRef::from_id(link), cause_text(cause));
                 self.facts.push_back(Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
             }
-            // Whom they belong to does not count what they received.
+            // Deliveries to sybils are not counted.
             Output::Deliver(_) | Output::Event(Told::Gap { .. }) if self.is_sybil(index) => {}
             Output::Deliver(delivery) => self.deliver(index, &delivery),
             // No scenario subscribes late.
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    /// A question to the resolver.
+    /// Starts a resolver query for a node.
     fn ask(&mut self, index: u32) {
         let resolver = self.plan.resolver;
         let host = &self.hosts[index as usize];

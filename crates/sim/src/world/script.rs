@@ -1,4 +1,4 @@
-//! What is made to happen: the plan's events, and the walls some of them raise.
+//! Injects the plan's scripted events, including partitions.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::outcome::Mark;
 use crate::plan::{Happening, Mood, Who};
 use crate::watch::seconds;
 
-/// Packets that do not pass.
+/// An active partition, which blocks packets.
 #[derive(Debug)]
 pub(super) struct Wall {
     script: u32,
@@ -16,17 +16,17 @@ pub(super) struct Wall {
 
 #[derive(Debug)]
 enum WallKind {
-    /// By node: its group. Packets between groups are lost.
+    /// Each node's group. Packets between groups are lost.
     Groups(Vec<u8>),
-    /// By node: whether what it sends is lost.
+    /// For each node, whether its outbound packets are lost.
     Mute(Vec<bool>),
 }
 
-/// The group of nodes that join behind a wall of two groups.
+/// The group of nodes that join during a partition.
 const LATE: u8 = 0;
 
 impl World {
-    /// Whether packets from one node to another are lost at a wall.
+    /// Returns whether a partition blocks packets from one node to another.
     pub(super) fn walled(&self, from: u32, to: u32) -> bool {
         if self.walls.is_empty() && self.cut_off == 0 {
             return false;
@@ -48,7 +48,7 @@ impl World {
         self.plan.events.get(script as usize).map(|event| event.what.clone())
     }
 
-    /// The nodes something happens to, in random order.
+    /// Returns the running nodes that a selection picks, in random order.
     fn choose(&mut self, who: &Who) -> Vec<u32> {
         let all = (0u32..).zip(&self.hosts).filter(|(_, host)| host.up && !host.leaving);
         let mut chosen: Vec<u32> = match who {
@@ -70,7 +70,7 @@ impl World {
         chosen
     }
 
-    /// A moment within a span, at its `place`th of so many equal steps.
+    /// Returns the time of step number `place` when `span` is divided into `of` equal steps from now.
     fn step(&self, span: Duration, place: usize, of: usize) -> u64 {
         self.now + ns(span) * place as u64 / of.max(1) as u64
     }
@@ -91,7 +91,8 @@ impl World {
         }
     }
 
-    /// How many nodes it befalls, and for how long if its end needs doing something.
+    /// Starts a scripted event. Returns the number of affected nodes, and its duration if it must be undone
+    /// explicitly.
     fn begin(&mut self, script: u32, what: &Happening, mark: usize) -> (usize, Option<Duration>) {
         match what {
             Happening::Crash { who } => {
@@ -267,14 +268,14 @@ impl World {
         if upgrade {
             self.hosts[node as usize].older = false;
         }
-        // A goodbye takes up to two seconds.
+        // A graceful leave takes up to two seconds.
         let down = if clean { down.max(Duration::from_millis(2500)) } else { down };
         self.queue.push(self.now + ns(down), node, Event::Start { stranger: false });
     }
 }
 
 impl Happening {
-    /// How long it lasts, if it ends without anything that needs doing.
+    /// Returns the duration of an event that ends without being undone explicitly.
     fn passes_after(&self) -> Option<Duration> {
         match self {
             Self::Join { over, .. } => Some(*over),
@@ -286,7 +287,7 @@ impl Happening {
         }
     }
 
-    /// What people call it.
+    /// Returns the event's name in reports.
     fn name(&self) -> String {
         match self {
             Self::Crash { .. } => "crash".to_owned(),

@@ -1,8 +1,8 @@
-//! Frames: from a node's order to their arrival.
+//! Carries frames from a node's output to their arrival.
 //!
-//! A frame waits for the uplink (which all links of a node share, lanes before it first), for
-//! the stream's window, and travels for the delay of the path and some jitter. A lost packet is
-//! sent again by QUIC: it delays its frame and, on its lane, those behind it.
+//! A frame waits for the uplink, which all links of a node share and on which lower-numbered lanes have
+//! priority, and for the stream's window. It then travels for the path delay plus jitter. QUIC retransmits a
+//! lost packet, which delays its frame and the later frames of the same lane.
 
 use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkLoss};
 use peerchannel_wire::{
@@ -20,7 +20,7 @@ use crate::transport::{
 /// A frame that leaves within this time never counts as queued.
 const AT_ONCE_NS: u64 = 1_000_000;
 
-/// The lanes in the core's terms.
+/// Converts a lane index to the core's lane type.
 const fn core_lane(lane: usize) -> CoreLane {
     match lane {
         CONTROL => CoreLane::Control,
@@ -64,7 +64,7 @@ impl World {
             };
             return self.send(end, lane, bytes, kind, content);
         }
-        // Encoded only if it will be sent: the receiver's dictionary follows.
+        // Encode only frames that will be sent, or the receiver's dictionary would diverge.
         if !self.has_room(end, lane, bytes + 256) {
             return;
         }
@@ -74,7 +74,7 @@ impl World {
         self.send(end, lane, bytes.len() as u64, kind, Content::Encoded(lane, bytes.into()));
     }
 
-    /// In a small run, the computed length of every frame is compared with its real one.
+    /// Checks that a frame's computed length equals its encoded length, in runs that use the real codec.
     fn compare_length(&mut self, end: EndRef, computed: u64, real: usize) {
         if computed != real as u64 {
             let host = self.links.end_mut(end).map(|end| end.host);
@@ -83,12 +83,12 @@ impl World {
         }
     }
 
-    /// Ends the link in good order.
+    /// Closes a link gracefully with a final frame.
     pub(super) fn send_farewell(&mut self, end: EndRef, farewell: Farewell) {
         let frame = ControlFrame::from(farewell);
         self.note_frame(&frame);
         let bytes = frame.encoded_len() as u64;
-        // It is read after the end of the data lanes.
+        // The peer reads the closing frame only after the end of the data lanes.
         if let Some(ours) = self.links.end_mut(end) {
             let last = ours.lanes.iter().map(|lane| lane.arrives).max().unwrap_or(0);
             ours.lanes[CONTROL].arrives = last;
@@ -99,19 +99,19 @@ impl World {
         let ours = &mut link.ends[usize::from(end.side)];
         if ours.open && !ours.finishing {
             ours.finishing = true;
-            // The last frame of the data lanes may still be on its way before it.
+            // The closing frame may be queued behind data that is still in flight.
             let (host, last) = (ours.host, ours.lanes[CONTROL].arrives.max(self.now));
             self.queue.push((last + wait / 2).min(self.now + ns(FINISH_TIMEOUT)), host, Event::Closed(end));
         }
     }
 
-    /// Ends the link at once.
+    /// Closes a link immediately.
     pub(super) fn send_close(&mut self, end: EndRef, cause: &'static str) {
         self.send(end, CONTROL, 4, Kind::Links, Content::Closed(cause));
         self.end_closes(end);
     }
 
-    /// The goodbye was taken, or nobody took it in time.
+    /// Completes a graceful close that was acknowledged or timed out.
     pub(super) fn closed(&mut self, end: EndRef) {
         let Some(ours) = self.links.end_mut(end).filter(|ours| ours.open) else { return };
         let (host, life) = (ours.host, ours.life);
@@ -121,7 +121,7 @@ impl World {
         }
     }
 
-    /// Whether a frame can be queued; if not, the core is told.
+    /// Returns whether a frame can be queued, and notifies the node if the queue is full.
     fn has_room(&mut self, end: EndRef, lane: usize, bytes: u64) -> bool {
         let now = self.now;
         let Some(ours) = self.links.end_mut(end).filter(|end| end.open && !end.finishing) else {
@@ -153,7 +153,7 @@ impl World {
         let (host, there) = (ours.host, theirs.host);
         let held = !theirs.held.is_empty();
         let heard = theirs.acknowledged;
-        // What is sent at one moment shares packets.
+        // Frames sent at the same instant share packets.
         let began = u64::from(ours.said != now || bytes >= PACKET_PAYLOAD);
         let packets = began + bytes / PACKET_PAYLOAD;
         let total = bytes + packets * PACKET_OVERHEAD;
@@ -192,7 +192,7 @@ impl World {
         self.watch.write(5, now, host, bytes << 8 | kind as u64);
     }
 
-    /// Datagrams are lost, not repeated, and never wait.
+    /// Sends a datagram, which is never retransmitted or held in a lane's queue.
     fn send_datagram(&mut self, end: EndRef, bytes: u64, content: Content) {
         let now = self.now;
         let Some(link) = self.links.get_mut(end) else { return };
@@ -221,7 +221,7 @@ impl World {
         if jitter > 0.0 { (delay as f64 * jitter * self.net_dice.unit()) as u64 } else { 0 }
     }
 
-    /// How much later a frame of so many packets arrives because some were lost.
+    /// Draws the retransmission delay in ns for a frame that spans `packets` packets.
     pub(super) fn loss_delay(&mut self, delay: u64, packets: u64) -> u64 {
         let loss = self.plan.packets.loss;
         if loss <= 0.0 {
@@ -232,7 +232,7 @@ impl World {
             return 0;
         }
         let rtt = 2 * delay;
-        // Packets behind it tell soon; the last one is missed by a probe.
+        // Later packets reveal a loss quickly, but a tail loss needs a probe timeout.
         let last = self.net_dice.chance(1.0 / packets.max(1) as f64);
         let probe = probe_timeout(rtt, rtt / 16);
         let mut wait = if last { probe } else { rtt + rtt / 8 };
@@ -267,7 +267,7 @@ impl World {
             }
         } else if !open {
             self.packets.take(packet);
-            // A process that knows of no such connection says so.
+            // A running process answers packets of an unknown connection with a stateless reset.
             if self.hosts[host as usize].up {
                 self.queue.push(now + delay, there, Event::Reset(to.other()));
             }
@@ -283,7 +283,7 @@ impl World {
         }
     }
 
-    /// Data lanes are open: what came on them before is read.
+    /// Opens the data lanes of an end and delivers the messages buffered on them.
     pub(super) fn establish(&mut self, end: EndRef) {
         let Some(ours) = self.links.end_mut(end) else { return };
         ours.established = true;
@@ -293,7 +293,7 @@ impl World {
         }
     }
 
-    /// Hands what arrived to the node.
+    /// Passes a packet's content to the receiving node.
     fn bring(&mut self, host: u32, to: EndRef, content: Content) {
         let link = to.id();
         match content {
@@ -366,7 +366,7 @@ impl World {
     fn note_copies(&mut self, frame: &DataFrame) {
         let copies = match frame {
             DataFrame::Flood(flood) => flood.batch.count() as u64,
-            // One chunk stands for the message.
+            // Count a chunked message once, by its first chunk.
             DataFrame::Chunk(chunk) => u64::from(chunk.index == 0),
             DataFrame::Local(_) | DataFrame::Volatile(_) | DataFrame::Large(_) => 0,
         };
@@ -374,7 +374,7 @@ impl World {
         self.watch.recent.copies += copies;
     }
 
-    /// Branches of interest that show in frames.
+    /// Records the branches of interest that a control frame reveals.
     fn note_frame(&mut self, frame: &ControlFrame) {
         let branch = match frame {
             ControlFrame::Pull(_) => "a node asked for what it missed",
@@ -390,7 +390,7 @@ impl World {
         self.watch.reached(branch);
     }
 
-    /// Takes note of what was sent.
+    /// Adds sent bytes to the traffic counters.
     pub(super) fn account(&mut self, host: u32, kind: Kind, bytes: u64) {
         self.watch.sent[kind as usize] += bytes;
         self.watch.recent.sent[kind as usize] += bytes;

@@ -1,7 +1,7 @@
-//! What a settled mesh does not do: talk without need, and change its links and trees for ever.
+//! Checks that a settled mesh has little overhead, and stable links and trees.
 //!
-//! A mesh is settled some time after the last join, scripted fault and departure. From then on
-//! every run is looked at, if at least a minute of it is left.
+//! A mesh is settled some time after the last join, scripted fault and departure. The checks apply to every
+//! run that has at least a minute left after that.
 
 use std::time::Duration;
 
@@ -11,27 +11,27 @@ use crate::plan::Join;
 use crate::traffic::{Kind, NAMES};
 use crate::watch::seconds;
 
-/// Less than this is too short to judge.
+/// Minimum length of the settled period for the checks to apply.
 const LOOKED_AT: Duration = Duration::from_secs(60);
 
-/// What is sent because somebody publishes.
+/// The kinds of traffic that publishing causes.
 const OF_MESSAGES: [Kind; 6] =
     [Kind::Flood, Kind::Aside, Kind::Acknowledge, Kind::Repair, Kind::Positions, Kind::Baselines];
 
-/// What happened in the settled part of a run.
+/// Totals over the settled period of a run.
 #[derive(Debug, Default)]
 struct Rest {
     span: f64,
-    /// Bytes per node, those of messages left out.
+    /// Bytes per node, excluding the traffic that publishing causes.
     bytes: f64,
     /// Links made per node.
     links: f64,
-    /// Per node, the changes of trees at its beginning and at its end.
+    /// Cumulative tree changes per node, at the start and at the end of the period.
     trees: Option<(f64, f64)>,
 }
 
 impl World {
-    /// An idle mesh is quiet, and links do not come and go.
+    /// Checks the settled period's overhead, link turnover and tree changes against their limits.
     pub(super) fn check_rest(&mut self) {
         let rest = self.rest();
         if rest.span < LOOKED_AT.as_secs_f64() {
@@ -58,7 +58,7 @@ impl World {
 
     fn rest(&self) -> Rest {
         let from = seconds(self.last_trouble() + ns(self.plan.checks.settles_in));
-        // Who suspects a split dials members of the past for half an hour (section 3.11).
+        // A node that suspects a partition dials former members for half an hour (section 3.11).
         let cores = || self.hosts.iter().filter_map(|host| host.core.as_ref());
         let split = cores().any(|core| core.stats().splits_suspected > 0);
         let mut rest = Rest::default();
@@ -77,7 +77,7 @@ impl World {
         rest
     }
 
-    /// When the last node joined or went, or the last fault was over.
+    /// Returns the time of the last join or departure, or the end of the last fault if that is later.
     fn last_trouble(&self) -> u64 {
         let joined = match self.plan.join {
             Join::AtOnce => 0,
@@ -87,7 +87,8 @@ impl World {
     }
 }
 
-/// Bytes per second and node that no message asked for, nor the search for lost halves.
+/// Returns the overhead in bytes per second and node, excluding message traffic and dials for partition
+/// healing.
 fn unasked(sample: &Sample, split: bool) -> f64 {
     let excused = |name: &str| {
         let of_messages = OF_MESSAGES.iter().any(|kind| NAMES[*kind as usize] == name);

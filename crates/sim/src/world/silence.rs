@@ -1,4 +1,4 @@
-//! How links end without a word: the idle rule, stateless resets, walls that rise and fall.
+//! Silent link failures: idle timeouts, stateless resets, and partitions that begin and heal.
 
 use peerchannel_mesh::{Input, LinkLoss};
 
@@ -7,7 +7,8 @@ use crate::link::{EndRef, IDLE_NS, KEEP_ALIVE_NS};
 use crate::transport::probe_timeout;
 
 impl World {
-    /// An end is closed; what the other end makes of it depends on whether it hears of it.
+    /// Closes one end of a link. Frees the link if both ends are closed, and otherwise updates the peer's
+    /// end.
     pub(super) fn end_closes(&mut self, end: EndRef) {
         let Some(ours) = self.links.end_mut(end).filter(|ours| ours.open) else { return };
         ours.open = false;
@@ -29,8 +30,8 @@ impl World {
         }
     }
 
-    /// Whether packets of the peer reach this end: its process runs and knows the connection,
-    /// and nothing is between them.
+    /// Returns whether the peer's packets reach this end: its process is running and knows the connection,
+    /// and no partition separates them.
     fn hears(&self, end: EndRef) -> bool {
         let Some(link) = self.links.get(end) else { return false };
         let (ours, theirs) = link.ends(end.side);
@@ -42,7 +43,7 @@ impl World {
             && !self.walled(theirs.host, ours.host)
     }
 
-    /// Looks whether an end still hears its peer, after something changed.
+    /// Re-evaluates whether an end receives its peer's packets, and schedules its timeout or recovery.
     pub(super) fn listen(&mut self, end: EndRef) {
         let now = self.now;
         let hears = self.hears(end);
@@ -68,9 +69,9 @@ impl World {
         self.expect_reset(end);
     }
 
-    /// When something can come again over a link that was silent: what went to a process that
-    /// stood still waits for it, what went into a wall is sent again at QUIC's next probe. The
-    /// peer speaks first if it is silent as well, else it answers.
+    /// Returns when a silent end receives its next packet. Packets to a paused process are handled when it
+    /// resumes, and those lost to a partition are retransmitted at QUIC's next probe. The packet is the
+    /// peer's acknowledgement, or the peer's own probe if its end is silent too.
     fn speaks_again(&self, end: EndRef) -> u64 {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return now };
@@ -81,7 +82,7 @@ impl World {
         if theirs.silent { answered.min(sent(theirs.asks()) + link.delay) } else { answered }
     }
 
-    /// Something comes again, unless it is held up anew.
+    /// Ends the silence of a link end, unless the peer is unreachable again.
     pub(super) fn hear_again(&mut self, end: EndRef) {
         let now = self.now;
         if !self.hears(end) {
@@ -93,8 +94,8 @@ impl World {
         }
     }
 
-    /// Where the peer's process runs but knows nothing of the connection, it says so when the
-    /// next packet reaches it: a keep-alive at the latest.
+    /// Schedules a stateless reset if the peer's process is running but does not know the connection. The
+    /// next packet triggers it, which is a keep-alive at the latest.
     fn expect_reset(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };
@@ -108,7 +109,7 @@ impl World {
         }
     }
 
-    /// The idle timer may have run out.
+    /// Times out a silent end if its idle timer has expired, and otherwise reschedules the check.
     pub(super) fn idle(&mut self, end: EndRef) {
         let now = self.now;
         let Some(ours) = self.links.end_mut(end).filter(|end| end.open && end.silent) else { return };
@@ -119,7 +120,7 @@ impl World {
         self.lose(end, LinkLoss::TimedOut);
     }
 
-    /// A stateless reset arrives, if it still can.
+    /// Delivers a stateless reset, if the peer can still send one.
     pub(super) fn reset(&mut self, end: EndRef) {
         let Some(link) = self.links.get(end) else { return };
         let (ours, theirs) = link.ends(end.side);
@@ -140,7 +141,7 @@ impl World {
         }
     }
 
-    /// Looks at both ends of all links of a node.
+    /// Re-evaluates both ends of every link of a node.
     pub(super) fn listen_around(&mut self, node: u32) {
         for (end, _) in self.links_of(node) {
             self.listen(end);
@@ -148,7 +149,7 @@ impl World {
         }
     }
 
-    /// Links of a node, its end first, and whether that end is open.
+    /// Returns a node's link ends, each with whether it is open.
     pub(super) fn links_of(&mut self, node: u32) -> Vec<(EndRef, bool)> {
         let entries = self.hosts[node as usize].links.clone();
         let mut ends = Vec::with_capacity(entries.len());
@@ -162,7 +163,7 @@ impl World {
         ends
     }
 
-    /// Looks at every link, after a wall rose or fell.
+    /// Re-evaluates every link after a partition began or healed.
     pub(super) fn listen_everywhere(&mut self) {
         for end in self.links.all() {
             for end in [end, end.other()] {
@@ -172,20 +173,20 @@ impl World {
         }
     }
 
-    /// What a wall held back is sent again at QUIC's next probe, whose pauses have doubled.
+    /// Schedules the retransmission of packets that a partition blocked, at QUIC's next backed-off probe.
     pub(super) fn send_held_again(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };
         let (ours, theirs) = link.ends(end.side);
         let Some(first) = ours.held.first().and_then(|packet| self.packets.get(*packet)) else { return };
         if !self.walled(theirs.host, ours.host) {
-            // No longer than until the idle timer would have ended it.
+            // Cap the wait at the idle timeout, which would have ended the connection.
             let at = next_probe(first.sent, 2 * link.delay, now).min(now + IDLE_NS) + link.delay;
             self.queue.push(at, ours.host, Event::Release(end));
         }
     }
 
-    /// Held packets arrive after all, unless the wall is up again.
+    /// Delivers the blocked packets, unless a partition blocks them again.
     pub(super) fn release(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };
@@ -213,8 +214,8 @@ impl World {
     }
 }
 
-/// When QUIC sends next what it sent first at that time and nobody acknowledged: its probes come
-/// after pauses that double (RFC 9002 section 6.2).
+/// Returns when QUIC next retransmits an unacknowledged packet that was sent at `first`. Probes back off
+/// exponentially (RFC 9002 section 6.2).
 fn next_probe(first: u64, rtt: u64, now: u64) -> u64 {
     if first >= now {
         return first;

@@ -1,9 +1,8 @@
-//! Members that one attacker runs by the hundred: admitted, polite, and of no use.
+//! Sybils: admitted members that one attacker controls, which follow the protocol but withhold messages.
 //!
-//! A sybil runs the production state machine, so that it gets and keeps links as an honest node
-//! does. It announces and acknowledges what it has, and never sends a message, asked or not. Where
-//! it tells of other nodes, it tells of sybils alone. [`Sybils`](crate::Sybils) says how many there
-//! are.
+//! A sybil runs the production state machine, so it gets and keeps links like an honest node. It announces
+//! and acknowledges messages but never sends one, even when pulled. It refers peers only to other sybils.
+//! [`Sybils`](crate::Sybils) configures their number.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use crate::place::index_of;
 use crate::seal;
 
 impl World {
-    /// Whether the node at this place is one. The first never is.
+    /// Returns whether the node at `index` is a malicious sybil. The first node never is.
     pub(super) fn is_sybil(&self, index: u32) -> bool {
         !self.plan.sybils.helpful && self.is_of_many(index)
     }
@@ -30,7 +29,7 @@ impl World {
         self.is_sybil(index_of(node))
     }
 
-    /// What a node is called. By their certificate all sybils are the same member.
+    /// Returns a node's member name. Sybils that share a certificate also share its name.
     pub(super) fn name_of(&self, index: u32) -> MemberName {
         let name = if self.plan.sybils.one_certificate && self.is_of_many(index) {
             "many".to_owned()
@@ -40,13 +39,13 @@ impl World {
         MemberName::new(&name).unwrap_or_default()
     }
 
-    /// What a node shows, if the mesh asks for it.
+    /// Returns a node's certificate, if the mesh requires one.
     pub(super) fn certificate_of(&self, index: u32) -> Option<Arc<MemberCertificate>> {
         let sybils = self.plan.sybils.one_certificate;
         sybils.then(|| seal::certificate(&self.name_of(index))).flatten().map(Arc::new)
     }
 
-    /// What a sybil makes of a frame that its state machine wants to send.
+    /// Removes the references to honest nodes from a sybil's outgoing frame.
     pub(super) fn twisted(&self, frame: ControlFrame) -> ControlFrame {
         let own = |nodes: Vec<NodeAddress>| -> Vec<NodeAddress> {
             nodes.into_iter().filter(|node| self.is_sybil_id(&node.node())).collect()

@@ -1,4 +1,4 @@
-//! What came of a run.
+//! Builds the outcome at the end of a run.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::watch::seconds;
 
 const DAY_NS: f64 = 86_400e9;
 
-/// What happened this late in a run not everybody has to have heard of.
+/// Grace period at the end of a run, in which departures need not have been reported by every member.
 const SEEN_WITHIN: Duration = Duration::from_secs(30);
 
 fn per(count: u64, whole: f64) -> f64 {
@@ -71,8 +71,8 @@ impl World {
         }
     }
 
-    /// Per crash: until the last of those that ran all the while told of it. And how many
-    /// crashes and goodbyes some of those never told of, where each member is to know all.
+    /// Returns the times until each crash was reported by all continuously running nodes. If member tables
+    /// are complete, also returns the number of departures that one of those nodes never reported.
     fn seen_by_all(&self) -> (Meter, Option<u64>) {
         let (mut meter, mut unseen) = (Meter::default(), 0);
         let running = |node: &u32| self.hosts.get(*node as usize).is_some_and(|host| host.up);
@@ -87,7 +87,7 @@ impl World {
                 told += 1;
                 last = last.max(*at);
             }
-            // A node that ended and came back may have told in an earlier life.
+            // The count can exceed the witnesses: a restarted node may have reported from an earlier process.
             if told >= witnesses && witnesses > 0 {
                 if departure.crash {
                     meter.add(seconds(last - departure.at));
@@ -102,13 +102,13 @@ impl World {
         (meter, (self.tables_are_complete() && !self.watch.departures.is_empty()).then_some(unseen))
     }
 
-    /// Whether each node is to know every other.
+    /// Returns whether member tables are large enough to hold every node.
     pub(super) fn tables_are_complete(&self) -> bool {
         self.plan.config.members_max >= self.hosts.len()
     }
 }
 
-/// Most memory this process had so far; only Linux tells.
+/// Returns the peak memory of this process in bytes, which is only available on Linux.
 fn peak_memory() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

@@ -1,4 +1,4 @@
-//! The ways that the links of the mesh offer: no message that travels over links is faster.
+//! Shortest paths over the mesh's links, which are a lower bound on message latency.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,8 +7,8 @@ use super::{World, ns};
 use crate::place::index_of;
 
 impl World {
-    /// The delay, in ns, of the shortest way over links to the node that is farthest by them; `None`
-    /// if there is no way to some node that runs. (Dijkstra's algorithm.)
+    /// Returns the largest shortest-path delay from a node over links in ns, or `None` if a running node is
+    /// unreachable. Uses Dijkstra's algorithm.
     pub(super) fn farthest_by_links(&self, from: u32) -> Option<u64> {
         let mut shortest = vec![u64::MAX; self.hosts.len()];
         let mut ahead = BinaryHeap::from([Reverse((0, from))]);

@@ -1,4 +1,4 @@
-//! The link model's numbers are those of the transport.
+//! Checks that the link model's constants match the transport's.
 
 use peerchannel_sim::transport;
 use peerchannel_transport::{EndpointConfig, Lane, LaneLimits};

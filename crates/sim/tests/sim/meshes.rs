@@ -1,4 +1,4 @@
-//! Whole meshes in trouble: what holds in each, and that together they reach every recovery
+//! Whole meshes under faults: each run must keep its invariants, and together they must reach every recovery
 //! branch.
 //!
 //! Each scenario runs with a few dozen nodes, and in the module `full` with 200 or more. Only the large runs
@@ -25,7 +25,7 @@ fn plan(name: &str, nodes: usize, duration: u64) -> Plan {
     let replay = format!("PEERCHANNEL_SEED={seed} cargo test -p peerchannel-sim --test sim meshes");
     let mut plan =
         Plan { name: name.to_owned(), replay, nodes, seed, duration: seconds(duration), ..Plan::default() };
-    // Complete tables of a thousand members each are for release builds.
+    // Complete tables of a thousand members are too slow for debug builds.
     plan.config.members_max = 256;
     plan
 }
@@ -190,7 +190,8 @@ fn flash_crowd(size: Size) -> Outcome {
     run(size, Plan { join: Join::AtOnce, ..plan("flash_crowd", 200, 60) })
 }
 
-/// Whoever can be dialed takes in no more than the others: the last places go to whom it wants itself.
+/// Runs a flash crowd in which dialable nodes have no extra capacity, so each reserves its last slots for
+/// neighbors that it chooses itself.
 fn few_places(size: Size) -> Outcome {
     let mut plan = Plan { join: Join::AtOnce, ..plan("few_places", 200, 60) };
     plan.config.dialable_high = plan.config.neighbors_high;
@@ -251,8 +252,8 @@ fn resolver_troubles(size: Size) -> Outcome {
     )
 }
 
-/// What happens seldom: links are rotated every 20 minutes, whoever dies together with all its
-/// neighbors is found out by a check, and some die while others stand still.
+/// Exercises rare paths: link rotation every 20 minutes, audits that detect a node that crashed with all its
+/// neighbors, and crashes while other nodes are paused.
 fn half_an_hour(size: Size) -> Outcome {
     let pause = Happening::Pause { who: Who::Share(0.3), stands: seconds(8), every: None, lasts: seconds(9) };
     let crash = Happening::Crash { who: Who::Share(0.8) };

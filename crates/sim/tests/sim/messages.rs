@@ -1,4 +1,4 @@
-//! What a run says about its messages is what happened to them.
+//! Checks that a run's message metrics match what happened to the messages.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// Sixty nodes without jitter and queues: what a message takes is the delay of its way.
+/// Returns a plan of sixty nodes without jitter or queueing, so that latency equals path delay.
 fn plan() -> Plan {
     let mut plan = Plan { nodes: 60, duration: seconds(90), ..Plan::default() };
     plan.packets = Packets { loss: 0.0, jitter: 0.0 };
@@ -46,7 +46,7 @@ fn a_flood_takes_the_shortest_way_over_links_and_a_tree_a_little_longer() {
     let detour = measured(&tree, "detour_mean");
     assert!((0.999..1.3).contains(&detour), "{detour}");
     assert!(measured(&tree, "rmr") < 1.0, "{}", measured(&tree, "rmr"));
-    // What was received had been passed on by somebody, or was sent by the origin.
+    // Every received copy was either forwarded or sent by the origin.
     let passed_on = tree.forwarded.mean * tree.forwarded.count as f64;
     assert!(passed_on > 0.0 && passed_on < tree.counts.copies as f64, "{passed_on}");
     assert!(measured(&tree, "forwarded_peak") > 1.0);
@@ -57,7 +57,7 @@ fn without_a_map_delays_are_those_of_pairs() {
     let mut plan = plan();
     plan.map = Map { pair_ms: Some(20.0..20.0), handling: Duration::ZERO, ..Map::default() };
     let outcome = run(plan);
-    // Every link takes 20 ms: who is so many links away has the message after as many times that.
+    // Every link takes 20 ms, so the latency is the hop count times that.
     let links = measured(&outcome, "farthest_hops_mean");
     let took = measured(&outcome, "last_arrival_mean_ms");
     assert!((took / links - 20.0).abs() < 0.5, "{took} ms over {links} links");
@@ -69,7 +69,7 @@ fn what_comes_late_is_counted() {
     plan.events =
         vec![Scripted { at: seconds(40), what: Happening::Partition { groups: 2, lasts: seconds(40) } }];
     plan.traffic.until = Some(seconds(80));
-    // Behind the wall nothing comes within ten seconds, and everything after it fell.
+    // No message crosses the partition within ten seconds, but all arrive after it heals.
     let late = run(plan);
     let soon = measured(&late, "soon_share");
     assert!((0.4..0.9).contains(&soon), "{soon}");

@@ -1,5 +1,5 @@
-//! The world itself: same seed, same run; the codec changes nothing that matters; what is
-//! checked is really noticed.
+//! Tests of the simulator itself: runs are deterministic, the codec does not affect results, and the checks
+//! detect violations.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ fn a_mesh_that_does_not_come_to_rest_fails_its_checks() {
     plan.checks.quiet_bytes = None;
     plan.checks.links_per_node_minute = Some(-1.0);
     assert_eq!(rules(&plan), ["links do not come and go"]);
-    // With too little left to look at, nothing is said.
+    // The checks are skipped if the settled period is too short.
     plan.checks.settles_in = seconds(110);
     assert_eq!(rules(&plan), [""; 0]);
 }

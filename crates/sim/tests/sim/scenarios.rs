@@ -1,4 +1,4 @@
-//! The scenarios that come with the simulator: each is read, explained, and runs.
+//! Checks that every shipped scenario parses, is documented and runs.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn every_scenario_says_what_it_shows_and_what_it_looks_at() {
 #[test]
 fn every_scenario_runs_with_a_few_nodes_until_something_happened_in_it() {
     for scenario in shipped() {
-        // The first thing that befalls them, and what comes of it.
+        // Run until the first event, plus some time for its effects.
         let first = scenario.plan.events.first().map_or(Duration::ZERO, |event| event.at);
         let duration = (first + Duration::from_secs(40)).min(scenario.plan.duration);
         let overrides = Overrides { nodes: Some(30), duration: Some(duration) };

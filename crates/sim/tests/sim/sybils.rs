@@ -1,9 +1,9 @@
-//! Members that one attacker runs by the dozen, who all dial one node and pass nothing on: the
-//! others, and that one, still get everything.
+//! Sybils that all dial one victim and forward nothing. The victim and all other honest members must still
+//! receive every message.
 //!
 //! `PEERCHANNEL_NODES=1000 PEERCHANNEL_SYBILS=0.8 cargo test -p peerchannel-sim --test sim sybils::full -- --nocapture`
-//! tries other numbers; docs/attacks.md says how far it goes. With `PEERCHANNEL_MINUTES=10` members talk
-//! for at least that long.
+//! tries other numbers; docs/attacks.md gives the limits. With `PEERCHANNEL_MINUTES=10` members publish for
+//! at least that long.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -14,7 +14,7 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// What a variable says instead.
+/// Returns the value of an environment variable, or `default`.
 fn set<T: FromStr>(name: &str, default: T) -> T {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
@@ -57,7 +57,8 @@ mod full {
         assert!(soon >= 0.999, "{soon}");
     }
 
-    /// The first messages show who keeps them back. After half a minute hardly anybody waits for them.
+    /// The first messages expose the withholding nodes. After half a minute, hardly any member depends on
+    /// them.
     #[test]
     fn with_four_such_nodes_for_each_of_the_others_messages_take_at_most_twice_as_long_as_without_them() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
@@ -75,7 +76,7 @@ mod full {
         assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
     }
 
-    /// There is nothing to tell them by but that they send no messages.
+    /// Without certificates, sybils can be recognized only by their withholding.
     #[test]
     fn who_has_the_password_and_four_nodes_for_each_of_the_others_slows_messages_down_for_half_a_minute() {
         let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
@@ -84,14 +85,14 @@ mod full {
         assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
     }
 
-    /// What keeps an attacker out must not unsettle those who have a reason to share a certificate.
+    /// The sybil defenses must not destabilize honest nodes that legitimately share a certificate.
     #[test]
     fn machines_of_one_owner_and_others_are_one_mesh_that_comes_to_rest() {
         check_fleet(150, &[0.5, 0.9]);
     }
 }
 
-/// How many nodes publish for how long, unless the environment asks for more.
+/// The mesh size and publishing duration, unless the environment overrides them.
 #[derive(Clone, Copy)]
 struct Talk {
     nodes: usize,
@@ -103,18 +104,19 @@ impl Talk {
     const LONG: Self = Self { nodes: 60, lasts: seconds(600) };
 }
 
-/// How long the slowest hundredth of deliveries took, in ms.
+/// The p99 delivery latencies of a run, in ms.
 #[derive(Debug)]
 struct Slowest {
-    /// Of all.
+    /// The p99 over all deliveries.
     all: f64,
-    /// Of those in the worst half minute but the first.
+    /// The p99 of the worst half minute, excluding the first.
     later: f64,
-    /// Whether all came within 10 s.
+    /// Whether every delivery occurred within 10 s.
     all_soon: bool,
 }
 
-/// What does not hold where an attacker's nodes dial again and again, and members try out one after another.
+/// The stability invariants that do not hold while sybils keep redialing and members keep replacing
+/// neighbors.
 const RULES_OF_PEACE: [&str; 4] = [
     "no flapping links",
     "an idle mesh is quiet",
@@ -122,17 +124,17 @@ const RULES_OF_PEACE: [&str; 4] = [
     "trees do not change for ever",
 ];
 
-/// Has members publish. No message is to be missed, once this time has passed
-/// since the first.
+/// Runs a publishing mesh and returns its p99 latencies. Messages published more than `late_for` after the
+/// start of traffic must not be missed.
 fn last_hundredth(sybils: Sybils, Talk { nodes, lasts }: Talk, late_for: Duration) -> Slowest {
     let mut plan = surrounded(nodes, sybils);
     plan.sample_every = seconds(30);
     let talk = seconds(60 * set("PEERCHANNEL_MINUTES", 0)).max(lasts);
     plan.traffic.until = Some(plan.traffic.from + talk);
     plan.duration = plan.traffic.from + talk + seconds(25);
-    // What does not come for 20 s is told then.
+    // A missing message is reported 20 s after its publication.
     let from = (plan.traffic.from + late_for + seconds(20)).as_secs_f64();
-    // Samples are of the time before them.
+    // Each sample covers the interval before its timestamp.
     let sampled = (plan.traffic.from + seconds(30) + plan.sample_every).as_secs_f64();
     let nodes = plan.nodes;
     let outcome = World::run(plan).expect("a valid plan");
@@ -185,19 +187,19 @@ fn check_fleet(nodes: usize, shares: &[f64]) {
     }
 }
 
-/// Members of whom some are such, and who publish for 25 s once they have found each other.
+/// Returns a plan with the given sybils, in which members publish for 25 s once the mesh has formed.
 fn surrounded(nodes: usize, sybils: Sybils) -> Plan {
     let (nodes, seed) = (set("PEERCHANNEL_NODES", nodes), set("PEERCHANNEL_SEED", 1));
     let name = "surrounded".to_owned();
-    // Those who are one in twenty need a while to find each other.
+    // Honest nodes need longer to find each other when they are only one in twenty.
     let from = if sybils.one_certificate { seconds(60) } else { seconds(25) };
     let mut plan = Plan { name, nodes, seed, duration: from + seconds(50), sybils, ..Plan::default() };
     if sybils.one_certificate {
-        // As many as a node asks for.
+        // The number of addresses that a real node requests.
         plan.resolver.answers = 16;
     }
-    // Complete tables of a thousand members each are for release builds. Names are known of members that
-    // are in the table.
+    // Complete tables of a thousand members are too slow for debug builds. Certificate runs need them,
+    // because a node only knows the names of members in its table.
     plan.config.members_max = if sybils.one_certificate { 10_000 } else { 256 };
     plan.traffic.per_second = 4.0;
     plan.traffic.from = from;
@@ -206,7 +208,7 @@ fn surrounded(nodes: usize, sybils: Sybils) -> Plan {
     plan
 }
 
-/// Has these members pass nothing on. Returns the share of messages that came within 10 s.
+/// Runs a mesh with withholding sybils, and returns the share of deliveries that occurred within 10 s.
 fn run(nodes: usize, sybils: Sybils) -> f64 {
     let plan = surrounded(nodes, sybils);
     let nodes = plan.nodes;

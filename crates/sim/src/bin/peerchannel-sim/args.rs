@@ -66,7 +66,7 @@ impl Single {
     }
 }
 
-/// What differs from the scenario's file.
+/// Overrides for the scenario file.
 #[derive(Debug, Clone, Copy, Group)]
 pub(crate) struct Changes {
     /// Nodes at the start, instead of the scenario's.
@@ -117,9 +117,9 @@ pub(crate) struct OneOptions {
     pub(crate) key: Option<String>,
 }
 
-/// Runs at a time: one per core of the machine the issue names.
+/// Default number of parallel runs: one per core of a two-core machine.
 const WORKERS: usize = 2;
-/// Runs at a time at most: each holds a whole mesh in memory.
+/// Maximum number of parallel runs. Each holds a whole mesh in memory.
 const WORKERS_MAX: usize = 64;
 
 fn workers(text: &str) -> Result<usize, String> {
@@ -132,7 +132,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
     if !(minutes > 0.0 && minutes <= 24.0 * 60.0) {
         return Err("must be more than 0 and at most 1440 minutes (a day)".to_owned());
     }
-    // Whole milliseconds, so that what a command shows is what it is given.
+    // Round to milliseconds, so that a printed replay command reproduces the duration exactly.
     Ok(Duration::from_millis((minutes * 60_000.0).round().max(1.0) as u64))
 }
 

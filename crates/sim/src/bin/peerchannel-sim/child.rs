@@ -1,4 +1,4 @@
-//! One run, in a process of its own.
+//! Executes one run in a child process.
 
 use std::ffi::OsString;
 use std::process::{Command, Stdio};
@@ -10,24 +10,24 @@ use peerchannel_sim::{Outcome, World};
 use crate::args::OneOptions;
 use crate::{Failure, Verdict};
 
-/// Where glibc looks for settings of its allocator.
+/// The environment variable that configures glibc's allocator.
 const ALLOCATOR_SETTINGS: &str = "GLIBC_TUNABLES";
 
-/// Runs a job in a process of its own and reads its outcome.
+/// Runs a job in a child process and parses its outcome.
 ///
 /// # Errors
-/// Why there is none, for people; what the process said itself is on stderr.
+/// A human-readable reason why there is no outcome. The child's own messages go to stderr.
 pub(crate) fn run(job: &Job) -> Result<Outcome, String> {
     let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
     let mut command = Command::new(program);
     command.args(arguments(job)).stdin(Stdio::null()).stderr(Stdio::inherit());
-    // Thousands of nodes are visited in no order: with small pages every visit begins with
-    // misses of the address cache (measured: 13 % of the time at 300 nodes, more above). Only
-    // glibc's allocator reads it, and before the program begins.
+    // Use huge pages: thousands of nodes are accessed in random order, so small pages cause TLB misses
+    // (measured: 13 % of the time at 300 nodes, more above). Only glibc's allocator reads this variable, and
+    // only at process start.
     if std::env::var_os(ALLOCATOR_SETTINGS).is_none() {
-        // The bodies of large messages are zeros that no node writes: memory that was never touched,
-        // as long as each comes from the system by itself. By default the allocator gives that up once
-        // one was freed, and eighteen messages to a thousand nodes took 23 GB.
+        // Large payloads are zeros that no node writes, so they use no physical memory as long as each is
+        // mapped separately. By default glibc raises its mmap threshold after the first free, and eighteen
+        // messages to a thousand nodes took 23 GB.
         command.env(ALLOCATOR_SETTINGS, "glibc.malloc.hugetlb=1:glibc.malloc.mmap_threshold=524288");
     }
     let output = command.output().map_err(|error| format!("cannot start a process for it: {error}"))?;
@@ -45,7 +45,7 @@ fn arguments(job: &Job) -> Vec<OsString> {
     words.into_iter().map(OsString::from).collect()
 }
 
-/// Is such a process.
+/// Entry point of the child process: runs one seed and prints its outcome as JSON.
 pub(crate) fn be(options: &OneOptions) -> Result<Verdict, Failure> {
     let scenario = find(&Shelf::own(), &options.scenario)?;
     let job = Job::new(0, &scenario, options.changes.overrides(), options.seed)?;

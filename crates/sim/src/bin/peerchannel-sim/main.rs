@@ -1,10 +1,10 @@
-//! The command behind `cargo xtask sim`: runs scenarios and tells what came of them.
+//! The command behind `cargo xtask sim`: runs scenarios and reports their results.
 //!
-//! Tables go to stdout, progress to stderr. Status 0: every invariant held and every target was
-//! met. 1: not so, or it could not be done. 2: the command line or a scenario is wrong.
+//! Tables go to stdout, progress to stderr. Exit status 0: every invariant held and every target was met. 1:
+//! a check failed, or a runtime error occurred. 2: the command line or a scenario is invalid.
 //!
-//! Each run is a process of its own (`child`): one that panics takes no other with it and is
-//! reported with the command that repeats it, and the memory it needed is its own.
+//! Each run is a separate process (`child`). This isolates its memory usage and any panic, which is reported
+//! with the command that reproduces it.
 
 mod args;
 mod child;
@@ -20,11 +20,11 @@ use peerchannel_sim::scenario::{ScenarioError, Shelf};
 
 use crate::args::{Args, Command};
 
-/// Why a command did not come to its end.
+/// The reason why a command did not complete.
 enum Failure {
-    /// What was asked for makes no sense: status 2.
+    /// Invalid arguments or scenario: exit status 2.
     Usage(String),
-    /// It did not work: status 1.
+    /// A runtime error: exit status 1.
     Runtime(String),
 }
 
@@ -34,7 +34,7 @@ impl From<ScenarioError> for Failure {
     }
 }
 
-/// Whether all that was run passed.
+/// Whether all runs passed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Passed,
@@ -75,7 +75,7 @@ fn list() -> Result<Verdict, Failure> {
     Ok(Verdict::Passed)
 }
 
-/// Writes a file that was asked for; `-` is stdout.
+/// Writes an output file, or stdout if the path is `-`.
 fn write(file: &Path, text: &str) -> Result<(), Failure> {
     if file.as_os_str() == "-" {
         print!("{text}");

@@ -10,7 +10,7 @@ use crate::{Failure, Verdict, child, write};
 pub(crate) fn run(options: &Single) -> Result<Verdict, Failure> {
     let scenario = find(&Shelf::own(), options.scenario())?;
     let overrides = options.changes.overrides();
-    // Before the work rather than after it.
+    // Load the baseline first, so that a bad file fails before the runs.
     let earlier = options.compare.as_deref().map(earlier_report).transpose()?;
     let seeds = options.seed..options.seed.saturating_add(options.seeds);
     let jobs: Result<Vec<Job>, _> = seeds.map(|seed| Job::new(0, &scenario, overrides, seed)).collect();
@@ -37,7 +37,7 @@ pub(crate) fn run(options: &Single) -> Result<Verdict, Failure> {
     if let Some(earlier) = &earlier {
         let comparison = Comparison::of(earlier, &report).to_text();
         let text = format!("\ncompared with {} of code {}\n{comparison}", earlier.scenario, earlier.code);
-        // Stdout is for one of them: machines want nothing else on it.
+        // Keep stdout parseable when it carries the JSON.
         if only_json { eprint!("{text}") } else { print!("{text}") }
     }
     if let Some(file) = &options.json {

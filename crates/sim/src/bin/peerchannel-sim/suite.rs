@@ -1,4 +1,4 @@
-//! The whole table: what is missing is run, all that is there is told.
+//! The `suite` command: executes the runs that are not cached, then reports on all of them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,12 +12,12 @@ use peerchannel_sim::{Outcome, report};
 use crate::args::SuiteOptions;
 use crate::{Failure, Verdict, child, write};
 
-/// Nodes of a row with `--quick` at most.
+/// Maximum number of nodes per row with `--quick`.
 const QUICK_NODES: usize = 300;
-/// Seeds of a row with `--quick` at most.
+/// Maximum number of seeds per row with `--quick`.
 const QUICK_SEEDS: usize = 2;
 
-/// A row and what is to be run for it.
+/// A suite entry with its loaded scenario and run parameters.
 struct Row {
     entry: Entry,
     scenario: Scenario,
@@ -64,7 +64,7 @@ pub(crate) fn run(options: &SuiteOptions) -> Result<Verdict, Failure> {
         }
     });
     eprintln!("{done} runs in {:.1} minutes", begun.elapsed().as_secs_f64() / 60.0);
-    // The record has every row; part of it or a quick one is for the eye.
+    // Only a full run of all rows is written as the official report.
     let record = !options.quick && options.rows.is_empty();
     let page =
         Page { words: suite.words.clone(), by_hand: by_hand(&suite)?, commit: commit(), ..Page::default() };
@@ -103,7 +103,7 @@ fn rows(suite: &Suite, quick: bool) -> Result<Vec<Row>, Failure> {
     Ok(rows)
 }
 
-/// What the list only names.
+/// Returns the scenarios that the suite lists but does not run (those with zero seeds).
 fn by_hand(suite: &Suite) -> Result<Vec<ByHand>, Failure> {
     let named = suite.entries.iter().filter(|entry| entry.seeds == Some(0));
     let told = named.map(|entry| {
@@ -113,8 +113,8 @@ fn by_hand(suite: &Suite) -> Result<Vec<ByHand>, Failure> {
     told.collect()
 }
 
-/// The first seed of every row, then the second of every row: if time runs out, every row has
-/// something to show. The longest begin first, so that none is left to run alone at the end.
+/// Orders the jobs by seed, so that every row has a result if the time budget runs out. Within a seed the
+/// longest jobs start first, so that none is left running alone at the end.
 fn jobs(rows: &[Row]) -> Result<Vec<Job>, Failure> {
     let mut jobs = Vec::new();
     for (section, row) in rows.iter().enumerate() {
@@ -179,7 +179,7 @@ fn tell(
     Ok(if passed { Verdict::Passed } else { Verdict::Failed })
 }
 
-/// The commit that is checked out and its date, where this is a checkout and `git` is there.
+/// Returns the current commit and its date, or `None` outside a checkout or without `git`.
 fn commit() -> Option<String> {
     let output =
         Command::new("git").args(["log", "-1", "--format=%h, %cs"]).current_dir(root()).output().ok()?;
