@@ -9,7 +9,7 @@ use crate::member::{Member, PATIENCE};
 use crate::service::Service;
 use crate::{Access, Lab, Result};
 
-/// Target time for a pair to link, which allows for one handshake timeout.
+/// Target time for a pair to link: long enough for one handshake timeout.
 pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Time after which a broken link has certainly timed out.

@@ -105,11 +105,11 @@ pub struct Sample {
     pub components: usize,
     /// The share of running nodes in the largest component.
     pub giant_share: f64,
-    /// Lowest neighbor count of a running node.
+    /// Fewest neighbors of any running node.
     pub degree_min: usize,
     /// Mean neighbor count of the running nodes.
     pub degree_mean: f64,
-    /// Highest neighbor count of a running node.
+    /// Most neighbors of any running node.
     pub degree_max: usize,
     /// The share of running nodes whose neighbor count is between `neighbors_low` and their maximum.
     pub degree_in_bounds: f64,
@@ -194,11 +194,11 @@ pub struct Distribution {
     pub mean: f64,
     /// Median. All percentiles are accurate to 1 %.
     pub p50: f64,
-    /// 90th percentile.
+    /// 90th percentile of the values.
     pub p90: f64,
-    /// 99th percentile.
+    /// 99th percentile of the values.
     pub p99: f64,
-    /// 99.9th percentile.
+    /// 99.9th percentile of the values.
     pub p999: f64,
     /// Largest of the values, exact.
     pub max: f64,

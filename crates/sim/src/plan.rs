@@ -11,7 +11,7 @@ use peerchannel_mesh::Config;
 
 pub use self::validate::PlanError;
 
-/// Maximum number of nodes in a run, since simulated addresses have 24 bits for the index.
+/// Maximum number of nodes in a run: simulated addresses have 24 bits for the index.
 pub const NODES_MAX: usize = 1 << 24;
 
 /// The description of a run: its nodes, network, traffic and faults.
@@ -134,7 +134,7 @@ impl Default for Map {
 /// An uplink speed, and the proportion of nodes that have it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BandwidthClass {
-    /// Relative frequency of this class.
+    /// Relative share of the nodes in this class.
     pub weight: f64,
     /// Uplink speed in bits per second. Downlinks are unlimited, since home uplinks are the bottleneck.
     pub uplink_bits: u64,
