@@ -38,7 +38,7 @@ fn ends(group: NamedGroup) -> Ends {
 }
 
 /// Runs one handshake and returns the number of bytes exchanged.
-fn shake((client, server): &Ends) -> usize {
+fn run_handshake((client, server): &Ends) -> usize {
     let mut client = ClientConnection::new(client.clone(), "node.invalid".try_into().unwrap()).unwrap();
     let mut server = ServerConnection::new(server.clone()).unwrap();
     let mut bytes = 0;
@@ -67,8 +67,9 @@ fn shake((client, server): &Ends) -> usize {
 fn handshakes(criterion: &mut Criterion) {
     for (name, group) in [("X25519MLKEM768", NamedGroup::X25519MLKEM768), ("X25519", NamedGroup::X25519)] {
         let ends = ends(group);
-        println!("{name}: {} bytes", shake(&ends));
-        criterion.bench_function(&format!("handshake/{name}"), |bencher| bencher.iter(|| shake(&ends)));
+        println!("{name}: {} bytes", run_handshake(&ends));
+        criterion
+            .bench_function(&format!("handshake/{name}"), |bencher| bencher.iter(|| run_handshake(&ends)));
     }
 }
 

@@ -19,13 +19,13 @@ pub(crate) const CLIENTS: usize = 256;
 const PORTS: usize = 4;
 
 /// Only one reply in this many is decoded, so that the directory is the bottleneck.
-const READ_OF: usize = 16;
+const DECODE_EVERY: usize = 16;
 
 /// Number of nodes that a resolve request asks for.
 const NODES: u32 = 16;
 
 /// Builds a request from the client's index and the request's index.
-type Question = Arc<dyn Fn(usize, usize) -> ResolverRequest + Send + Sync>;
+type RequestFn = Arc<dyn Fn(usize, usize) -> ResolverRequest + Send + Sync>;
 
 /// Connected clients.
 pub(crate) struct Clients {
@@ -47,7 +47,7 @@ impl Delays {
 }
 
 /// Generates resolve requests that cycle through `meshes`.
-pub(crate) fn resolve(meshes: &[MeshKey]) -> Question {
+pub(crate) fn resolve(meshes: &[MeshKey]) -> RequestFn {
     let meshes: Arc<[MeshKey]> = meshes.into();
     Arc::new(move |client, count| ResolverRequest::Resolve {
         mesh: meshes[place(client, count, meshes.len())],
@@ -56,7 +56,7 @@ pub(crate) fn resolve(meshes: &[MeshKey]) -> Question {
 }
 
 /// Generates register requests that cycle through `meshes`.
-pub(crate) fn register(meshes: &[MeshKey]) -> Question {
+pub(crate) fn register(meshes: &[MeshKey]) -> RequestFn {
     let meshes: Arc<[MeshKey]> = meshes.into();
     Arc::new(move |client, count| ResolverRequest::Register {
         mesh: meshes[place(client, count, meshes.len())],
@@ -97,28 +97,42 @@ impl Clients {
 
     /// Runs a closed loop: each client sends its next request as soon as it has a reply. Returns the replies
     /// per second and their total.
-    pub(crate) async fn flat_out(&mut self, time: Duration, question: Question) -> Result<(f64, f64)> {
+    pub(crate) async fn closed_loop(
+        &mut self,
+        time: Duration,
+        make_request: RequestFn,
+    ) -> Result<(f64, f64)> {
         let started = Instant::now();
         #[expect(clippy::cast_precision_loss)]
-        let answers = self.ask(time, None, question).await?.0.len() as f64;
+        let answers = self.ask(time, None, make_request).await?.0.len() as f64;
         Ok((answers / started.elapsed().as_secs_f64(), answers))
     }
 
     /// Sends `rate` requests per second across all clients, regardless of reply latency.
-    pub(crate) async fn paced(&mut self, time: Duration, rate: f64, question: Question) -> Result<Delays> {
+    pub(crate) async fn paced(
+        &mut self,
+        time: Duration,
+        rate: f64,
+        make_request: RequestFn,
+    ) -> Result<Delays> {
         #[expect(clippy::cast_precision_loss)]
         let pause = Duration::from_secs_f64(self.streams.len() as f64 / rate);
-        self.ask(time, Some(pause), question).await
+        self.ask(time, Some(pause), make_request).await
     }
 
-    async fn ask(&mut self, time: Duration, pause: Option<Duration>, question: Question) -> Result<Delays> {
+    async fn ask(
+        &mut self,
+        time: Duration,
+        pause: Option<Duration>,
+        make_request: RequestFn,
+    ) -> Result<Delays> {
         let (started, mut asking) = (Instant::now(), JoinSet::new());
         let count = u32::try_from(self.streams.len())?;
         for (client, stream) in self.streams.drain(..).enumerate() {
-            let question = question.clone();
+            let make_request = make_request.clone();
             // Stagger the clients over one interval.
             let first = started + pause.unwrap_or_default() * u32::try_from(client)? / count;
-            asking.spawn(client_asks(client, stream, question, first, pause, started + time));
+            asking.spawn(run_client(client, stream, make_request, first, pause, started + time));
         }
         let mut delays = Vec::new();
         while let Some(asked) = asking.join_next().await {
@@ -131,10 +145,10 @@ impl Clients {
     }
 }
 
-async fn client_asks(
+async fn run_client(
     client: usize,
     mut stream: ControlStream,
-    question: Question,
+    make_request: RequestFn,
     first: Instant,
     pause: Option<Duration>,
     until: Instant,
@@ -156,10 +170,10 @@ async fn client_asks(
         };
         due += pause.unwrap_or_default();
         let number = delays.len();
-        stream.send(question(client, number).encode(number as u64)).await?;
+        stream.send(make_request(client, number).encode(number as u64)).await?;
         let reply = stream.recv().await?.ok_or("the directory closed a stream")?;
         delays.push(asked.elapsed());
-        if number % READ_OF != 0 {
+        if number % DECODE_EVERY != 0 {
             continue;
         }
         match ResolverReply::decode(reply)? {

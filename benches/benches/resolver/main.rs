@@ -44,12 +44,12 @@ const FILL: usize = 10_000;
 #[derive(Debug, Clone, Copy)]
 struct Pace {
     meshes: usize,
-    goes: usize,
-    stretch: Duration,
+    runs: usize,
+    duration: Duration,
 }
 
-const FULL: Pace = Pace { meshes: 10_000, goes: 5, stretch: Duration::from_secs(5) };
-const QUICK: Pace = Pace { meshes: 1_000, goes: 1, stretch: Duration::from_secs(1) };
+const FULL: Pace = Pace { meshes: 10_000, runs: 5, duration: Duration::from_secs(5) };
+const QUICK: Pace = Pace { meshes: 1_000, runs: 1, duration: Duration::from_secs(1) };
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -72,13 +72,13 @@ fn main() -> ExitCode {
 
 /// Runs the requested measurements. Fails if a target is missed.
 async fn measure(words: &[&str]) -> Result<ExitCode> {
-    let (mut pace, mut goes, mut json) = (FULL, None, None);
+    let (mut pace, mut runs, mut json) = (FULL, None, None);
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or_else(|| format!("{word} needs a value\n\n{USAGE}"));
         match *word {
             "--quick" => pace = QUICK,
-            "--goes" => goes = Some(value()?.parse()?),
+            "--goes" => runs = Some(value()?.parse()?),
             "--json" => json = Some((*value()?).to_owned()),
             // Cargo passes this flag to every benchmark.
             "--bench" => {}
@@ -95,35 +95,35 @@ async fn measure(words: &[&str]) -> Result<ExitCode> {
     eprintln!("{} registrations are written", pace.meshes * PER_MESH);
     let meshes = fill(&store, pace.meshes)?;
     let mut report = Report::new(pace.meshes * PER_MESH, pace.meshes);
-    for go in 1..=goes.unwrap_or(pace.goes) {
-        eprintln!("go {go}");
-        report.add(go_once(&store, &meshes, pace.stretch).await?);
+    for run in 1..=runs.unwrap_or(pace.runs) {
+        eprintln!("go {run}");
+        report.add(run_once(&store, &meshes, pace.duration).await?);
     }
     print!("\n{}", report.table());
     if let Some(file) = json {
         std::fs::write(&file, serde_json::to_string_pretty(&report.json())?)?;
         println!("\neach go: {file}");
     }
-    Ok(if report.is_as_wanted() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.meets_targets() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-async fn go_once(store: &Path, meshes: &[MeshKey], stretch: Duration) -> Result<Figures> {
+async fn run_once(store: &Path, meshes: &[MeshKey], duration: Duration) -> Result<Figures> {
     let started = Instant::now();
     let directory = Directory::start(store)?;
     let mut figures = Figures::from([(Metric::StartSeconds, started.elapsed().as_secs_f64())]);
     let mut clients = Clients::connect(&directory.place).await?;
     let cpu = || Some((cpu(directory.child.id())?, cpu(std::process::id())?));
     let before = cpu();
-    let (resolves, count) = clients.flat_out(stretch, resolve(meshes)).await?;
+    let (resolves, count) = clients.closed_loop(duration, resolve(meshes)).await?;
     figures.insert(Metric::ResolvesPerSecond, resolves);
     if let (Some(before), Some(after)) = (before, cpu()) {
         figures.insert(Metric::ResolveCpuUs, (after.0 - before.0) * 1e6 / count);
         figures.insert(Metric::ClientCpuUs, (after.1 - before.1) * 1e6 / count);
     }
-    let delays = clients.paced(stretch, resolves / 2.0, resolve(meshes)).await?;
+    let delays = clients.paced(duration, resolves / 2.0, resolve(meshes)).await?;
     figures.insert(Metric::ResolveP50Ms, delays.quantile_ms(0.5));
     figures.insert(Metric::ResolveP99Ms, delays.quantile_ms(0.99));
-    figures.insert(Metric::RegistrationsPerSecond, clients.flat_out(stretch, register(meshes)).await?.0);
+    figures.insert(Metric::RegistrationsPerSecond, clients.closed_loop(duration, register(meshes)).await?.0);
     if let Some(bytes) = directory.peak_memory() {
         figures.insert(Metric::MemoryMb, bytes / 1e6);
     }

@@ -22,7 +22,7 @@ pub(crate) enum Metric {
 pub(crate) type Figures = BTreeMap<Metric, f64>;
 
 #[derive(Debug, Clone, Copy)]
-enum Wanted {
+enum Target {
     AtLeast(f64),
     AtMost(f64),
 }
@@ -65,18 +65,18 @@ impl Metric {
         }
     }
 
-    const fn wanted(self) -> Option<Wanted> {
+    const fn wanted(self) -> Option<Target> {
         match self {
-            Self::ResolvesPerSecond => Some(Wanted::AtLeast(20_000.0)),
-            Self::ResolveP99Ms => Some(Wanted::AtMost(5.0)),
-            Self::RegistrationsPerSecond => Some(Wanted::AtLeast(5_000.0)),
-            Self::MemoryMb => Some(Wanted::AtMost(1_000.0)),
+            Self::ResolvesPerSecond => Some(Target::AtLeast(20_000.0)),
+            Self::ResolveP99Ms => Some(Target::AtMost(5.0)),
+            Self::RegistrationsPerSecond => Some(Target::AtLeast(5_000.0)),
+            Self::MemoryMb => Some(Target::AtMost(1_000.0)),
             Self::ResolveCpuUs | Self::ClientCpuUs | Self::ResolveP50Ms | Self::StartSeconds => None,
         }
     }
 }
 
-impl Wanted {
+impl Target {
     fn holds(self, value: f64) -> bool {
         match self {
             Self::AtLeast(least) => value >= least,
@@ -95,7 +95,7 @@ impl Wanted {
 /// The results of all runs.
 pub(crate) struct Report {
     title: String,
-    goes: Vec<Figures>,
+    runs: Vec<Figures>,
 }
 
 impl Report {
@@ -104,16 +104,16 @@ impl Report {
             "A directory of {registrations} registrations in {meshes} meshes, its clients on the same \
              machine; store: a file, synced to the disk (fdatasync) before a registration is acknowledged"
         );
-        Self { title, goes: Vec::new() }
+        Self { title, runs: Vec::new() }
     }
 
     pub(crate) fn add(&mut self, figures: Figures) {
-        self.goes.push(figures);
+        self.runs.push(figures);
     }
 
     /// Returns the median over all runs (the lower one for an even count).
     fn median(&self, metric: Metric) -> Option<f64> {
-        let mut values: Vec<f64> = self.goes.iter().filter_map(|go| go.get(&metric).copied()).collect();
+        let mut values: Vec<f64> = self.runs.iter().filter_map(|run| run.get(&metric).copied()).collect();
         values.sort_by(f64::total_cmp);
         values.get(values.len().saturating_sub(1) / 2).copied()
     }
@@ -122,12 +122,12 @@ impl Report {
         Metric::ALL.into_iter().filter_map(|metric| Some((metric, self.median(metric)?)))
     }
 
-    pub(crate) fn is_as_wanted(&self) -> bool {
+    pub(crate) fn meets_targets(&self) -> bool {
         self.medians().all(|(metric, median)| metric.wanted().is_none_or(|wanted| wanted.holds(median)))
     }
 
     pub(crate) fn table(&self) -> String {
-        let mut text = format!("{}; median of {}\n", self.title, self.goes.len());
+        let mut text = format!("{}; median of {}\n", self.title, self.runs.len());
         for (metric, median) in self.medians() {
             let wanted = metric.wanted();
             let mark = if wanted.is_some_and(|wanted| !wanted.holds(median)) { "!" } else { " " };
@@ -148,18 +148,18 @@ impl Report {
                 "median": median,
                 "shown": shown(median),
                 "met": metric.wanted().map(|wanted| wanted.holds(median)),
-                "target": metric.wanted().map(Wanted::text),
+                "target": metric.wanted().map(Target::text),
             })
         });
-        let goes = self.goes.iter().map(|go| {
+        let runs = self.runs.iter().map(|run| {
             let figures: BTreeMap<&str, f64> =
-                go.iter().map(|(metric, value)| (metric.name(), *value)).collect();
+                run.iter().map(|(metric, value)| (metric.name(), *value)).collect();
             json!({ "figures": figures })
         });
         let ours = json!({
             "system": "ours",
             "medians": medians.collect::<Vec<_>>(),
-            "runs": goes.collect::<Vec<_>>(),
+            "runs": runs.collect::<Vec<_>>(),
         });
         json!({ "rows": [{ "row": "resolver", "title": self.title, "systems": [ours] }] })
     }

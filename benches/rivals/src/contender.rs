@@ -71,7 +71,7 @@ mod tests {
     use super::contacts;
 
     #[test]
-    fn contacts_are_others_and_connect_all() {
+    fn contacts_exclude_self_and_connect_all_nodes() {
         for count in [2, 10, 50, 100, 200] {
             let mut known = vec![false; count];
             let mut next = vec![0];

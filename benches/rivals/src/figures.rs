@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_short() {
+    fn numbers_format_compactly() {
         let cases = [
             (3_400_000.0, "3.40 M"),
             (11_900.0, "11.9 k"),

@@ -65,14 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_sent_over_loopback_are_found() {
+    fn sent_bytes_parses_loopback_row() {
         let table = "Inter-|   Receive |  Transmit\n    lo:  11 2 0 0 0 0 0 0  77 2 0 0 0 0 0 0\n  eth0: 1 1 0 0 0 0 0 0 9 1 0 0 0 0 0 0\n";
         assert_eq!(sent_bytes(table), Some(77));
         assert_eq!(sent_bytes("eth0: 1"), None);
     }
 
     #[test]
-    fn cpu_time_is_spent() {
+    fn meter_counts_cpu_of_all_threads() {
         const WORK: Duration = Duration::from_millis(20);
         let begun = Instant::now();
         let spin = |meter: &Meter| {

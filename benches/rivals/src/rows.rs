@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_name_is_that_row_alone() {
+    fn exact_name_selects_only_that_row() {
         let called = |name: &str| ROWS.iter().filter(|row| row.is_called(name)).count();
         assert_eq!((called("lone"), called("lone-2"), called("join-10"), called("nothing")), (5, 1, 1, 0));
     }

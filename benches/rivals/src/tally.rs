@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_others_messages_of_this_phase_count() {
+    async fn tally_ignores_own_and_stale_messages() {
         let tally = Tally::new(3);
         let ears = tally.ears();
         tally.begin(Note::Count, |_| true);
