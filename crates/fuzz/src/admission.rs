@@ -14,15 +14,15 @@ use peerchannel_security::{
 };
 use peerchannel_wire::{AdmissionFrame, CredentialKind, MeshName, NodeId, limits};
 
-use crate::certificates::{Plant, UNIX_TIME};
+use crate::certificates::{TestPki, UNIX_TIME};
 use crate::steps::{push, steps};
 
 const ANN: NodeId = NodeId::from_bytes([1; 32]);
 const BOB: NodeId = NodeId::from_bytes([2; 32]);
 
-const PASS_ON: u8 = 0;
+const FORWARD: u8 = 0;
 const CHANGE: u8 = 1;
-const INVENT: u8 = 2;
+const FORGE: u8 = 2;
 const DROP: u8 = 3;
 const WAIT: u8 = 4;
 
@@ -34,8 +34,9 @@ fn members() -> &'static [[Admission; 2]; 4] {
         let words = Password::new("violet anchor tundra pickle orbit lamp").expect("strong");
         let password = StretchedPassword::stretch(&words, &name).expect("memory");
         let beside = StretchedPassword::stretch_beside_certificate(&words, &name).expect("memory");
-        let certified =
-            |kind, node| Certification::new(Plant::get().delegated(kind, node), Plant::get().authorities());
+        let certified = |kind, node| {
+            Certification::new(TestPki::get().delegated(kind, node), TestPki::get().authorities())
+        };
         [
             [ANN, BOB].map(|_| Admission::open(&name)),
             [ANN, BOB].map(|_| Admission::password(password.clone())),
@@ -87,21 +88,21 @@ pub(crate) fn run(input: &[u8]) {
     for step in steps(rest) {
         of_ann.take(|| opener.poll_output());
         of_bob.take(|| responder.poll_output());
-        let to_bob = step.whom % 2 == 0;
+        let to_bob = step.target % 2 == 0;
         let queue = if to_bob { &mut of_ann.frames } else { &mut of_bob.frames };
         let frame = match step.what % 5 {
-            PASS_ON => queue.pop_front(),
+            FORWARD => queue.pop_front(),
             CHANGE => {
                 let Some(frame) = queue.pop_front() else { continue };
                 changed(&frame, step.body)
             }
-            INVENT => AdmissionFrame::decode(Bytes::copy_from_slice(step.body)).ok(),
+            FORGE => AdmissionFrame::decode(Bytes::copy_from_slice(step.body)).ok(),
             DROP => {
                 queue.pop_front();
                 continue;
             }
             WAIT => {
-                now += Duration::from_millis(u64::from(step.whom) * 50);
+                now += Duration::from_millis(u64::from(step.target) * 50);
                 opener.handle_timeout(now);
                 responder.handle_timeout(now, &mut gate);
                 continue;
@@ -147,8 +148,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     for choice in 0..8 {
         let mut honest = vec![choice];
         for _ in 0..4 {
-            push(&mut honest, PASS_ON, 0, &[]);
-            push(&mut honest, PASS_ON, 1, &[]);
+            push(&mut honest, FORWARD, 0, &[]);
+            push(&mut honest, FORWARD, 1, &[]);
         }
         seeds.push(honest);
         let mut altered = vec![choice];
@@ -162,8 +163,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         AdmissionFrame::Refused { reason: peerchannel_wire::AdmissionRefusal::Busy, retry_after: None };
     for frame in [refused, AdmissionFrame::Admitted, AdmissionFrame::Confirm { confirmation: [7; 32] }] {
         let mut invented = vec![1];
-        push(&mut invented, INVENT, 0, &frame.encode()[1..]);
-        push(&mut invented, INVENT, 1, &frame.encode()[1..]);
+        push(&mut invented, FORGE, 0, &frame.encode()[1..]);
+        push(&mut invented, FORGE, 1, &frame.encode()[1..]);
         seeds.push(invented);
     }
     seeds

@@ -20,17 +20,17 @@ pub(crate) const UNIX_TIME: Duration = Duration::from_secs(1_800_000_000);
 const ANN: NodeId = NodeId::from_bytes([1; 32]);
 
 /// A CA and one member certificate. The keys are generated for each process.
-pub(crate) struct Plant {
+pub(crate) struct TestPki {
     authority: String,
     revocations: String,
     member: String,
     holder: CertificateHolder,
 }
 
-impl Plant {
+impl TestPki {
     pub(crate) fn get() -> &'static Self {
-        static PLANT: OnceLock<Plant> = OnceLock::new();
-        PLANT.get_or_init(|| Self::make().expect("fixed parameters"))
+        static PKI: OnceLock<TestPki> = OnceLock::new();
+        PKI.get_or_init(|| Self::make().expect("fixed parameters"))
     }
 
     fn make() -> Result<Self, rcgen::Error> {
@@ -91,7 +91,7 @@ pub(crate) fn run(input: &[u8]) {
     let Some((kind, bytes)) = input.split_first() else { return };
     match kind % 4 {
         0 => drop(Authorities::from_pem(bytes)),
-        1 => drop(Plant::get().authorities().with_revocations(bytes)),
+        1 => drop(TestPki::get().authorities().with_revocations(bytes)),
         2 => {
             let half = bytes.len() / 2;
             drop(CertificateHolder::from_pem(&bytes[..half], &bytes[half..]));
@@ -104,7 +104,7 @@ pub(crate) fn run(input: &[u8]) {
 fn show(edits: &[u8]) {
     static GENUINE: OnceLock<(Authorities, MemberCertificate)> = OnceLock::new();
     let (authorities, genuine) = GENUINE.get_or_init(|| {
-        (Plant::get().authorities(), Plant::get().delegated(CredentialKind::Certificate, ANN))
+        (TestPki::get().authorities(), TestPki::get().delegated(CredentialKind::Certificate, ANN))
     });
     let mut own = genuine.own().to_vec();
     let mut signature = genuine.signature().to_vec();
@@ -132,7 +132,7 @@ fn show(edits: &[u8]) {
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let plant = Plant::get();
+    let plant = TestPki::get();
     let with = |kind: u8, text: &str| [&[kind][..], text.as_bytes()].concat();
     vec![
         with(0, &plant.authority),

@@ -34,7 +34,7 @@ const RESOLVED: u8 = 8;
 const PUBLISH: u8 = 9;
 const OWN: u8 = 10;
 const DATAGRAM: u8 = 11;
-const CIRCUMSTANCE: u8 = 12;
+const ENVIRONMENT: u8 = 12;
 const KINDS: u8 = 13;
 
 const ME: u8 = 0x55;
@@ -103,17 +103,17 @@ impl World {
         world
     }
 
-    fn take(&mut self, Step { what, whom, body }: Step<'_>) {
+    fn take(&mut self, Step { what, target, body }: Step<'_>) {
         let bytes = || Bytes::copy_from_slice(body);
-        let link = self.links.get(&whom).map(|(link, _)| *link);
+        let link = self.links.get(&target).map(|(link, _)| *link);
         match (what % KINDS, link) {
             (CONTROL, Some(link)) => match ControlFrame::decode(bytes()) {
                 Ok(frame) => self.input(Input::Control { link, frame }),
-                Err(error) => self.close(whom, LinkLoss::BadFrame(error.to_string())),
+                Err(error) => self.close(target, LinkLoss::BadFrame(error.to_string())),
             },
-            (DATA, Some(link)) => match self.links.get_mut(&whom).map(|(_, lane)| lane.decode(bytes())) {
+            (DATA, Some(link)) => match self.links.get_mut(&target).map(|(_, lane)| lane.decode(bytes())) {
                 Some(Ok(frame)) => self.input(Input::Data { link, frame }),
-                Some(Err(error)) => self.close(whom, LinkLoss::BadFrame(error.to_string())),
+                Some(Err(error)) => self.close(target, LinkLoss::BadFrame(error.to_string())),
                 None => {}
             },
             (DATAGRAM, Some(link)) => {
@@ -121,13 +121,13 @@ impl World {
                     self.input(Input::Data { link, frame: DataFrame::Volatile(volatile) });
                 }
             }
-            (WAIT, _) => self.wait(Duration::from_millis(1 << (whom % 18))),
-            (OPEN, _) => self.open(whom, None),
-            (GREET, _) => self.greet(whom),
+            (WAIT, _) => self.wait(Duration::from_millis(1 << (target % 18))),
+            (OPEN, _) => self.open(target, None),
+            (GREET, _) => self.greet(target),
             (END, Some(link)) if body.is_empty() => self.input(Input::LaneFinished { link }),
             (END, Some(_)) => {
                 let losses = [LinkLoss::TimedOut, LinkLoss::Reset, LinkLoss::ClosedByPeer(String::new())];
-                self.close(whom, losses[usize::from(body[0]) % 3].clone());
+                self.close(target, losses[usize::from(body[0]) % 3].clone());
             }
             (QUEUE, Some(link)) => {
                 let kind = body.first().copied().unwrap_or(0);
@@ -138,7 +138,7 @@ impl World {
                     _ => Input::QueueDrained { link, lane },
                 });
             }
-            (ANSWER_DIAL, _) => self.answer_dial(whom, body.is_empty()),
+            (ANSWER_DIAL, _) => self.answer_dial(target, body.is_empty()),
             (RESOLVED, _) => {
                 let found = |peer: &u8| Candidate { node: Some(id(*peer)), addresses: vec![address(*peer)] };
                 self.input(Input::Resolved(body.iter().take(32).map(found).collect()));
@@ -147,8 +147,8 @@ impl World {
                 let _ = self.node.publish(self.now, &channel(), bytes());
                 self.drain();
             }
-            (OWN, _) => self.own(whom, body),
-            (CIRCUMSTANCE, _) => self.input(match whom % 3 {
+            (OWN, _) => self.own(target, body),
+            (ENVIRONMENT, _) => self.input(match target % 3 {
                 0 => Input::NetworkChanged,
                 1 => Input::Resumed { paused: Duration::from_secs(body.len() as u64) },
                 _ => Input::AddressesChanged(body.iter().take(16).map(|last| address(*last)).collect()),
@@ -158,13 +158,13 @@ impl World {
     }
 
     /// Performs an application call on the node.
-    fn own(&mut self, whom: u8, body: &[u8]) {
+    fn own(&mut self, target: u8, body: &[u8]) {
         match body.first().copied().unwrap_or(0) % 6 {
-            0 => drop(self.node.send_direct(self.now, id(whom), Bytes::copy_from_slice(body))),
+            0 => drop(self.node.send_direct(self.now, id(target), Bytes::copy_from_slice(body))),
             1 => drop(self.node.set_metadata(self.now, Bytes::copy_from_slice(body))),
             2 => self.node.suspend(self.now),
             3 => self.node.resume(self.now),
-            4 => drop(self.node.history(self.now, &channel(), History::Last(u32::from(whom)), 8 << 20)),
+            4 => drop(self.node.history(self.now, &channel(), History::Last(u32::from(target)), 8 << 20)),
             _ => self.node.leave(self.now),
         }
         self.drain();
@@ -217,14 +217,14 @@ impl World {
         }
     }
 
-    fn answer_dial(&mut self, whom: u8, reached: bool) {
+    fn answer_dial(&mut self, target: u8, reached: bool) {
         if self.dials.is_empty() {
             return;
         }
-        let (dial, candidate) = self.dials.remove(usize::from(whom) % self.dials.len());
+        let (dial, candidate) = self.dials.remove(usize::from(target) % self.dials.len());
         match candidate.node {
             Some(node) if reached => self.open(node.as_bytes()[0], Some(dial)),
-            None if reached => self.open(whom, Some(dial)),
+            None if reached => self.open(target, Some(dial)),
             _ => {
                 let (failure, address) =
                     (DialFailure::Unreachable(String::new()), candidate.addresses.first().copied());
@@ -262,10 +262,10 @@ impl World {
                 Output::Dial { dial, candidate } if self.dials.len() < DIALS_MAX => {
                     self.dials.push((dial, candidate));
                 }
-                Output::Control { frame, .. } => take_control(&frame),
-                Output::Data { link, frame } => self.take_data(link, &frame),
+                Output::Control { frame, .. } => check_control(&frame),
+                Output::Data { link, frame } => self.check_data(link, &frame),
                 Output::Finish { link, farewell } => {
-                    take_control(&farewell.into());
+                    check_control(&farewell.into());
                     self.node.handle(self.now, Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
                     self.forget(link);
                 }
@@ -286,7 +286,7 @@ impl World {
     }
 
     /// Checks that an honest neighbor can decode a data frame from this node.
-    fn take_data(&mut self, link: LinkId, frame: &DataFrame) {
+    fn check_data(&mut self, link: LinkId, frame: &DataFrame) {
         if let DataFrame::Volatile(volatile) = frame {
             let (_, rest) = split_datagram(encode_datagram(LinkNumber(7), volatile)).expect("a link number");
             decode_volatile(rest).expect("an honest neighbor takes it");
@@ -308,7 +308,7 @@ impl World {
     }
 }
 
-fn take_control(frame: &ControlFrame) {
+fn check_control(frame: &ControlFrame) {
     let body = unframed(&frame.encode(), limits::CONTROL_FRAME_MAX);
     if let Err(error) = ControlFrame::decode(body) {
         panic!("an honest neighbor refuses {frame:?}: {error}");
@@ -358,7 +358,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     push(&mut life, QUEUE, 1, &[7]);
     for own in 0..6 {
         push(&mut life, OWN, 1, &[own]);
-        push(&mut life, CIRCUMSTANCE, own, &[1, 2]);
+        push(&mut life, ENVIRONMENT, own, &[1, 2]);
         push(&mut life, WAIT, 13, &[]);
     }
     seeds.push(life);

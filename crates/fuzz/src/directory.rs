@@ -25,7 +25,7 @@ pub(crate) fn run(input: &[u8]) {
     let mut config = RegistryConfig::default();
     (config.client_registrations_max, config.mesh_registrations_max) = (CLIENT_MAX, MESH_MAX);
     let mut registry = Registry::new(config);
-    let (mut now, mut chance) = (Instant::now(), ChaCha8Rng::seed_from_u64(1));
+    let (mut now, mut rng) = (Instant::now(), ChaCha8Rng::seed_from_u64(1));
     for step in steps(input) {
         let bytes = Bytes::copy_from_slice(step.body);
         match step.what % 4 {
@@ -33,8 +33,8 @@ pub(crate) fn run(input: &[u8]) {
                 let Ok((number, request)) = ResolverRequest::decode(bytes) else { continue };
                 let again = ResolverRequest::decode(unframed(&request.encode(number)));
                 assert_eq!(again, Ok((number, request.clone())));
-                let client = NodeId::from_bytes([step.whom % 8; 32]);
-                let reply = match registry.handle(now, client, &request, &mut chance) {
+                let client = NodeId::from_bytes([step.target % 8; 32]);
+                let reply = match registry.handle(now, client, &request, &mut rng) {
                     Answer::Reply(reply) | Answer::AfterCommit { reply, .. } => reply,
                 };
                 // Clients must be able to decode every reply.
@@ -49,7 +49,7 @@ pub(crate) fn run(input: &[u8]) {
                 assert_eq!(again.entries, slot.entries[..slot.fitting(900)]);
             }
             _ => {
-                now += Duration::from_secs(u64::from(step.whom) * 10);
+                now += Duration::from_secs(u64::from(step.target) * 10);
                 drop(registry.expire(now, 100));
             }
         }
@@ -76,8 +76,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     ];
     let node = NodeAddress::new(NodeId::from_bytes([9; 32]), addresses).expect("it can be dialed");
     let mut all = Vec::new();
-    for (whom, request) in (0..).zip(&requests) {
-        push(&mut all, REQUEST, whom, &unframed(&request.encode(whom.into())));
+    for (target, request) in (0..).zip(&requests) {
+        push(&mut all, REQUEST, target, &unframed(&request.encode(target.into())));
         push(&mut all, WAIT, 1, &[]);
     }
     let mut others = Vec::new();

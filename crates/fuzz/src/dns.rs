@@ -77,8 +77,8 @@ fn records(input: &[u8]) -> impl Iterator<Item = RData> + '_ {
         _ => {
             let port = step.body.first_chunk().map_or(0, |port| u16::from_be_bytes(*port));
             let target =
-                if step.whom == 0 { Name::root() } else { Name::from_ascii("a.example.org.").ok()? };
-            Some(RData::SRV(SRV::new(step.whom.into(), 0, port, target)))
+                if step.target == 0 { Name::root() } else { Name::from_ascii("a.example.org.").ok()? };
+            Some(RData::SRV(SRV::new(step.target.into(), 0, port, target)))
         }
     })
 }

@@ -34,19 +34,19 @@ const MESH: &str = "fuzzed";
 const HANG: Duration = Duration::from_secs(50);
 
 /// Retry delay after a refused connection, which lets the per-network handshake budget refill.
-const REFUSED: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Number of panics, including those in tasks, which the runtime catches.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-struct Place {
+struct Harness {
     runtime: Runtime,
     node: Mesh,
-    stranger: quinn::Endpoint,
+    client: quinn::Endpoint,
     me: NodeId,
 }
 
-impl Place {
+impl Harness {
     fn make() -> Self {
         static COUNT_PANICS: Once = Once::new();
         COUNT_PANICS.call_once(|| {
@@ -59,21 +59,21 @@ impl Place {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let loopback: SocketAddr = ([127, 0, 0, 1], 0).into();
         let identity = Identity::generate();
-        let (node, stranger) = runtime.block_on(async {
+        let (node, client) = runtime.block_on(async {
             let node = Mesh::join(MESH)
                 .listen(loopback)
                 .resolver("static:127.0.0.1:9")
                 .open()
                 .await
                 .expect("loopback");
-            let mut stranger = quinn::Endpoint::client(loopback).expect("loopback");
+            let mut client = quinn::Endpoint::client(loopback).expect("loopback");
             let tls =
                 Tls::new(&identity, ALPN).and_then(|tls| tls.client(Some(node.node_id()))).expect("keys").0;
             let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).expect("TLS 1.3");
-            stranger.set_default_client_config(quinn::ClientConfig::new(std::sync::Arc::new(crypto)));
-            (node, stranger)
+            client.set_default_client_config(quinn::ClientConfig::new(std::sync::Arc::new(crypto)));
+            (node, client)
         });
-        Self { runtime, node, stranger, me: identity.node_id() }
+        Self { runtime, node, client, me: identity.node_id() }
     }
 
     async fn visit(&self, input: &[u8]) {
@@ -92,28 +92,28 @@ impl Place {
     async fn connect(&self) -> Connection {
         loop {
             let address = self.node.local_address();
-            let connecting = self.stranger.connect(address, "node.invalid").expect("it can be dialed");
+            let connecting = self.client.connect(address, "node.invalid").expect("it can be dialed");
             match connecting.await {
                 Ok(connection) => return connection,
-                Err(_) => sleep(REFUSED).await,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
         }
     }
 
     /// Executes a step. Returns `None` if the node closed the stream or connection.
-    async fn take(&self, connection: &Connection, Step { what, whom, body }: Step<'_>) -> Option<()> {
+    async fn take(&self, connection: &Connection, Step { what, target, body }: Step<'_>) -> Option<()> {
         match what % KINDS {
             CONTROL => {
                 let (mut send, mut recv) = connection.open_bi().await.ok()?;
                 send.write_all(body).await.ok()?;
-                end(&mut send, whom);
+                end(&mut send, target);
                 while let Ok(Some(_)) = recv.read_chunk(4096, true).await {}
             }
             DATA_LANE => {
                 let mut send = connection.open_uni().await.ok()?;
                 send.write_all(body).await.ok()?;
                 // A stream that this side reset gives no completion signal to wait for.
-                if end(&mut send, whom) {
+                if end(&mut send, target) {
                     let _ = send.stopped().await;
                 }
             }
@@ -125,7 +125,7 @@ impl Place {
             MEMBER => {
                 let (mut send, mut recv) = self.admitted(connection).await?;
                 send.write_all(body).await.ok()?;
-                end(&mut send, whom);
+                end(&mut send, target);
                 while let Ok(Some(_)) = recv.read_chunk(4096, true).await {}
             }
             _ => {}
@@ -171,15 +171,15 @@ impl Place {
 }
 
 /// Finishes or resets the stream. Returns `true` if it was finished.
-fn end(send: &mut SendStream, whom: u8) -> bool {
-    let in_order = whom % 4 != 3;
-    let _ = if in_order { send.finish() } else { send.reset(VarInt::from_u32(whom.into())) };
+fn end(send: &mut SendStream, target: u8) -> bool {
+    let in_order = target % 4 != 3;
+    let _ = if in_order { send.finish() } else { send.reset(VarInt::from_u32(target.into())) };
     in_order
 }
 
 pub(crate) fn run(input: &[u8]) {
-    thread_local!(static PLACE: Place = Place::make());
-    PLACE.with(|place| place.runtime.block_on(place.visit(input)));
+    thread_local!(static HARNESS: Harness = Harness::make());
+    HARNESS.with(|place| place.runtime.block_on(place.visit(input)));
     assert_eq!(PANICS.load(Ordering::Relaxed), 0, "a task of the node panicked");
 }
 

@@ -6,7 +6,7 @@
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step<'a> {
     pub(crate) what: u8,
-    pub(crate) whom: u8,
+    pub(crate) target: u8,
     pub(crate) body: &'a [u8],
 }
 
@@ -17,19 +17,19 @@ const STEPS_MAX: usize = 256;
 pub(crate) fn steps(input: &[u8]) -> impl Iterator<Item = Step<'_>> {
     let mut rest = input;
     std::iter::from_fn(move || {
-        let (&[what, whom, low, high], after) = rest.split_first_chunk()?;
+        let (&[what, target, low, high], after) = rest.split_first_chunk()?;
         let length = usize::from(u16::from_le_bytes([low, high])).min(after.len());
         let (body, after) = after.split_at(length);
         rest = after;
-        Some(Step { what, whom, body })
+        Some(Step { what, target, body })
     })
     .take(STEPS_MAX)
 }
 
 /// Appends a step.
-pub(crate) fn push(input: &mut Vec<u8>, what: u8, whom: u8, body: &[u8]) {
+pub(crate) fn push(input: &mut Vec<u8>, what: u8, target: u8, body: &[u8]) {
     let length = u16::try_from(body.len()).unwrap_or(u16::MAX);
-    input.extend([what, whom]);
+    input.extend([what, target]);
     input.extend(length.to_le_bytes());
     input.extend(&body[..usize::from(length)]);
 }

@@ -16,8 +16,8 @@ fn replay(name: &str, mutants: usize) {
     let target = Target::named(name).unwrap();
     let known = target.known().unwrap();
     assert!(!known.is_empty());
-    let mut dice = ChaCha8Rng::seed_from_u64(0x70_65_65_72);
-    let mut below = |bound: usize| usize::try_from(dice.next_u64() % bound.max(1) as u64).unwrap();
+    let mut rng = ChaCha8Rng::seed_from_u64(0x70_65_65_72);
+    let mut below = |bound: usize| usize::try_from(rng.next_u64() % bound.max(1) as u64).unwrap();
     let mut changed = Vec::new();
     for _ in 0..mutants {
         let mut input = known[below(known.len())].clone();
