@@ -89,7 +89,7 @@ type InFlight = (Instant, Vec<u8>);
 fn admit(
     from: &SyncDevice,
     shape: Shape,
-    mut chance: StdRng,
+    mut rng: StdRng,
     line: &SyncSender<InFlight>,
     congestion: &Mutex<Congestion>,
 ) {
@@ -105,7 +105,7 @@ fn admit(
         congestion.forwarded += 1;
         congestion.queued += wait;
         free_at = now + wait + Duration::from_secs_f64(length as f64 * 8e-6 / shape.mbit);
-        if !chance.random_bool(shape.loss) {
+        if !rng.random_bool(shape.loss) {
             let _ = line.try_send((free_at + shape.rtt / 2, buffer[..length].to_vec()));
         }
     }

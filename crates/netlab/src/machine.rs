@@ -27,15 +27,15 @@ pub(crate) struct Pending<T> {
 
 impl Machine {
     pub(crate) fn boot(host: &Host) -> Result<Self> {
-        let ((tell, told), (stop, stopped)) = (mpsc::sync_channel(1), oneshot::channel());
+        let ((handle_tx, handle_rx), (stop, stopped)) = (mpsc::sync_channel(1), oneshot::channel());
         let thread = host.thread(move || {
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            tell.send(runtime.handle().clone())?;
+            handle_tx.send(runtime.handle().clone())?;
             let _ = runtime.block_on(stopped);
             runtime.shutdown_background();
             Ok(())
         });
-        Ok(Self { handle: told.recv()?, stop: Some(stop), thread: Some(thread) })
+        Ok(Self { handle: handle_rx.recv()?, stop: Some(stop), thread: Some(thread) })
     }
 
     /// Spawns a step that fails if it takes longer than `limit`. Its errors are prefixed with `what`.

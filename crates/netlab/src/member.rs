@@ -10,7 +10,7 @@ use crate::machine::{Machine, Pending};
 use crate::{Host, Result};
 
 /// Timeout for steps whose duration is not measured. It only guards against hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name of the mesh.
 pub(crate) const MESH: &str = "lab";
@@ -31,7 +31,7 @@ impl Member {
 
     pub(crate) fn join_with(host: &Host, join: Join) -> Result<Self> {
         let (machine, started) = (Machine::boot(host)?, Instant::now());
-        let joined = machine.start("joining", PATIENCE, async {
+        let joined = machine.start("joining", STEP_TIMEOUT, async {
             let mesh = join.await?;
             Ok((mesh.events(), mesh))
         });
@@ -83,7 +83,7 @@ impl Member {
 
     /// The path to the first neighbor.
     pub(crate) fn path(&self) -> Result<Path> {
-        Ok(self.until("a status", PATIENCE, |_| true)?.neighbors.first().ok_or("no neighbor")?.path)
+        Ok(self.until("a status", STEP_TIMEOUT, |_| true)?.neighbors.first().ok_or("no neighbor")?.path)
     }
 
     /// Fails if a link has timed out or been reset.
@@ -101,20 +101,20 @@ impl Member {
         let (channel, to) = (other.mesh.channel("talk"), other.mesh.node_id());
         let (mut messages, mut directs, mut requests) =
             (channel.subscribe(), other.mesh.directs(), channel.requests());
-        let heard = other.start("receiving", PATIENCE, async move |_| {
+        let heard = other.start("receiving", STEP_TIMEOUT, async move |_| {
             let is_right = matches!(messages.next().await, Some(Incoming::Message(message)) if message.payload == "to all")
                 && matches!(directs.next().await, Some(IncomingDirect::Direct(direct)) if direct.payload == "to you");
             requests.next().await.ok_or("no request")?.reply("answer").await?;
             if is_right { Ok(()) } else { Err("other messages than were sent".into()) }
         });
-        let said = self.start("sending", PATIENCE, async move |mesh| {
+        let said = self.start("sending", STEP_TIMEOUT, async move |mesh| {
             mesh.channel("talk").publish("to all").await?.committed().await?;
             mesh.send_direct(to, "to you").await?;
             let reply = mesh.channel("talk").request(to, "question").await?;
             if reply == "answer" { Ok(()) } else { Err("another reply than was sent".into()) }
         });
         said.wait().and(heard.wait())?;
-        self.send_file(other, 600_000, PATIENCE).map(drop)
+        self.send_file(other, 600_000, STEP_TIMEOUT).map(drop)
     }
 
     /// Offers a file of random bytes, and returns the time from the offer until it is stored and verified.
@@ -127,7 +127,7 @@ impl Member {
             (format!("files{}", rand::random::<u32>()), ContentOptions::receive_into(inbox.path()));
         let name = channel.clone();
         let mut receiver = other
-            .start("a folder", PATIENCE, async move |mesh| Ok(Contents::new(mesh.channel(name), options)))
+            .start("a folder", STEP_TIMEOUT, async move |mesh| Ok(Contents::new(mesh.channel(name), options)))
             .wait()?;
         let received = other.start("a file", limit, async move |_| {
             loop {
@@ -139,7 +139,7 @@ impl Member {
             }
         });
         let to = other.mesh.node_id();
-        let offered = self.start("an offer", PATIENCE, async move |mesh| {
+        let offered = self.start("an offer", STEP_TIMEOUT, async move |mesh| {
             let contents = Contents::new(mesh.channel(channel), ContentOptions::default());
             contents.offer_to(to, path).await?;
             Ok((Instant::now(), contents))

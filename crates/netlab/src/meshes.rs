@@ -9,7 +9,7 @@ use mainline::Dht;
 use peerchannel::{Config, Incoming, Mesh, Path};
 
 use crate::machine::Pending;
-use crate::member::{MESH, Member, PATIENCE};
+use crate::member::{MESH, Member, STEP_TIMEOUT};
 use crate::{Access, Host, Lab, Result};
 
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
@@ -37,8 +37,10 @@ pub fn outlive_the_public_member(count: usize) -> Result<Survival> {
     let host = lab.public()?;
     let public = Member::join(&host, "none")?;
     let hosts = (0..count).map(|_| lab.host(Access::Home)).collect::<Result<Vec<_>>>()?;
-    let members =
-        hosts.iter().map(|home| Member::join(home, &fixed(&host, &public))).collect::<Result<Vec<_>>>()?;
+    let members = hosts
+        .iter()
+        .map(|home| Member::join(home, &static_resolver(&host, &public)))
+        .collect::<Result<Vec<_>>>()?;
 
     let (started, wanted) = (Instant::now(), Config::default().mesh.neighbors_low.min(count));
     let mut degree_min = usize::MAX;
@@ -47,7 +49,8 @@ pub fn outlive_the_public_member(count: usize) -> Result<Survival> {
             status.neighbors.iter().filter(|link| !matches!(link.path, Path::Relayed { .. })).count()
                 >= wanted
         };
-        degree_min = degree_min.min(member.until("the minimum degree", PATIENCE, is_linked)?.neighbors.len());
+        degree_min =
+            degree_min.min(member.until("the minimum degree", STEP_TIMEOUT, is_linked)?.neighbors.len());
     }
     let formed_after = started.elapsed();
 
@@ -62,7 +65,7 @@ pub fn outlive_the_public_member(count: usize) -> Result<Survival> {
 }
 
 fn publish(member: &Member) -> Pending<()> {
-    member.start("publishing", PATIENCE, async |mesh| {
+    member.start("publishing", STEP_TIMEOUT, async |mesh| {
         for number in 0..MESSAGES {
             mesh.channel("all").publish(number.to_string()).await?;
             tokio::time::sleep(PAUSE).await;
@@ -73,7 +76,7 @@ fn publish(member: &Member) -> Pending<()> {
 
 fn receive(member: &Member, due: u64) -> Pending<u64> {
     let mut subscription = member.mesh().channel("all").subscribe();
-    member.start("all messages", PATIENCE, async move |_| {
+    member.start("all messages", STEP_TIMEOUT, async move |_| {
         let mut next = BTreeMap::new();
         for _ in 0..due {
             let item = subscription.next().await;
@@ -95,15 +98,15 @@ pub fn relay_through_a_member() -> Result<Duration> {
     let (host, homes) = (lab.public()?, [lab.host(Access::Symmetric)?, lab.host(Access::Symmetric)?]);
     let join = |resolver: &str| Mesh::join(MESH).password(PASSWORD).resolver(resolver);
     let public = Member::join_with(&host, join("none"))?;
-    let ann = Member::join_with(&homes[0], join(&fixed(&host, &public)))?;
-    ann.until("a relay", PATIENCE, |status| !status.relays.is_empty())?;
-    let ticket = ann.start("a ticket", PATIENCE, async |mesh| Ok(mesh.invite(None).await?)).wait()?;
+    let ann = Member::join_with(&homes[0], join(&static_resolver(&host, &public)))?;
+    ann.until("a relay", STEP_TIMEOUT, |status| !status.relays.is_empty())?;
+    let ticket = ann.start("a ticket", STEP_TIMEOUT, async |mesh| Ok(mesh.invite(None).await?)).wait()?;
     let bob = Member::join_with(&homes[1], Mesh::join_ticket(ticket).password(PASSWORD))?;
-    let linked_after = bob.link_to(&ann, PATIENCE)?;
+    let linked_after = bob.link_to(&ann, STEP_TIMEOUT)?;
     ann.talk_to(&bob)?;
     bob.talk_to(&ann)?;
     let node = ann.mesh().node_id();
-    bob.until("a relayed path", PATIENCE, move |status| {
+    bob.until("a relayed path", STEP_TIMEOUT, move |status| {
         status.neighbors.iter().any(|link| link.node == node && matches!(link.path, Path::Relayed { .. }))
     })?;
     Ok(linked_after)
@@ -114,12 +117,12 @@ pub fn relay_through_a_member() -> Result<Duration> {
 pub fn meet_through_a_dht(delay: Duration) -> Result<Duration> {
     let mut lab = Lab::new()?;
     let (host, homes) = (lab.public()?, [lab.host(Access::Home)?, lab.host(Access::Home)?]);
-    let (entrance, _nodes) = start_dht(&host)?;
-    let join = || Mesh::join(MESH).password(PASSWORD).resolver(format!("dht:{entrance}"));
+    let (bootstrap_address, _nodes) = start_dht(&host)?;
+    let join = || Mesh::join(MESH).password(PASSWORD).resolver(format!("dht:{bootstrap_address}"));
     let ann = Member::join_with(&homes[0], join())?;
     sleep(delay);
     let bob = Member::join_with(&homes[1], join())?;
-    let linked_after = bob.link_to(&ann, PATIENCE * 2)?;
+    let linked_after = bob.link_to(&ann, STEP_TIMEOUT * 2)?;
     ann.talk_to(&bob)?;
     bob.talk_to(&ann)?;
     Ok(linked_after)
@@ -132,16 +135,16 @@ fn start_dht(host: &Host) -> Result<(String, Vec<Dht>)> {
     let addresses = [201, 202, 203, 204].map(|last| Ipv4Addr::new(a, b, c, last));
     addresses.iter().try_for_each(|address| host.ip(&format!("addr add {address}/24 dev e0")))?;
     host.enter(move || {
-        let (entrance, mut nodes) = (format!("{}:{DHT_PORT}", addresses[0]), Vec::new());
+        let (bootstrap_address, mut nodes) = (format!("{}:{DHT_PORT}", addresses[0]), Vec::new());
         for address in addresses {
             let mut builder = Dht::builder();
             builder.server_mode().bind_address(address).public_ip(address).port(DHT_PORT).no_bootstrap();
             if !nodes.is_empty() {
-                builder.bootstrap(&[&entrance]);
+                builder.bootstrap(&[&bootstrap_address]);
             }
             nodes.push(builder.build()?);
         }
-        Ok((entrance, nodes))
+        Ok((bootstrap_address, nodes))
     })
 }
 
@@ -163,8 +166,8 @@ pub fn lan_with_container_bridges() -> Result<Duration> {
     }
     let ann = Member::join(&hosts[0], "lan")?;
     let bob = Member::join_with(&hosts[1], Mesh::join(MESH).open().advertise("198.51.100.1:9".parse()?))?;
-    let linked_after = ann.link_to(&bob, PATIENCE)?;
-    let advertised = ann.until("a status", PATIENCE, |_| true)?.advertised;
+    let linked_after = ann.link_to(&bob, STEP_TIMEOUT)?;
+    let advertised = ann.until("a status", STEP_TIMEOUT, |_| true)?.advertised;
     if advertised.first().map(std::net::SocketAddr::ip) != Some(hosts[0].ip.into()) {
         return Err(format!("the LAN address is not advertised first: {advertised:?}").into());
     }
@@ -172,6 +175,6 @@ pub fn lan_with_container_bridges() -> Result<Duration> {
 }
 
 /// Returns a static resolver URI for a public member.
-fn fixed(host: &Host, member: &Member) -> String {
+fn static_resolver(host: &Host, member: &Member) -> String {
     format!("static:{}:{}", host.ip, member.mesh().local_address().port())
 }

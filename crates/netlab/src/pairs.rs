@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerchannel::{Path, Status};
 
-use crate::member::{Member, PATIENCE};
+use crate::member::{Member, STEP_TIMEOUT};
 use crate::service::Service;
 use crate::{Access, Lab, Result};
 
@@ -16,7 +16,7 @@ pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
 const TIMED_OUT: Duration = Duration::from_secs(10);
 
 /// A silence longer than the shortest UDP mapping timeout of the lab's NATs.
-const FORGOTTEN: Duration = Duration::from_secs(25);
+const MAPPING_EXPIRED: Duration = Duration::from_secs(25);
 
 const ALL: [Access; 9] = [
     Access::Home,
@@ -62,13 +62,13 @@ pub fn run(pair: [Access; 2]) -> Result<Outcome> {
     let hosts = [lab.host(pair[0])?, lab.host(pair[1])?];
     let (mut ann, mut bob) =
         (Member::join(&hosts[0], service.uri())?, Member::join(&hosts[1], service.uri())?);
-    let linked_after = ann.link_to(&bob, PATIENCE)?;
+    let linked_after = ann.link_to(&bob, STEP_TIMEOUT)?;
     let talk = || ann.talk_to(&bob).and_then(|()| bob.talk_to(&ann));
     let await_direct = || {
         let is_direct =
             |status: &Status| status.neighbors.iter().any(|link| !matches!(link.path, Path::Relayed { .. }));
         let mut members = [&ann, &bob].into_iter().filter(|_| is_punchable(pair));
-        members.try_for_each(|member| member.until("a direct path", PATIENCE, is_direct).map(drop))
+        members.try_for_each(|member| member.until("a direct path", STEP_TIMEOUT, is_direct).map(drop))
     };
     talk()?;
     await_direct()?;
@@ -81,7 +81,7 @@ pub fn run(pair: [Access; 2]) -> Result<Outcome> {
         await_direct()?;
     }
     if pair.contains(&Access::Timeout20) {
-        sleep(FORGOTTEN);
+        sleep(MAPPING_EXPIRED);
         talk().map_err(|error| format!("after silence: {error}"))?;
     }
     if is_punchable(pair) {

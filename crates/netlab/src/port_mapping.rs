@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use peerchannel::Mesh;
 
-use crate::member::{MESH, Member, PATIENCE};
+use crate::member::{MESH, Member, STEP_TIMEOUT};
 use crate::{Access, Host, Lab, Result};
 
 /// The path at which Debian installs miniupnpd.
@@ -45,15 +45,15 @@ pub fn run(protocol: Protocol) -> Result<Duration> {
     let _daemon = Daemon::start(router, protocol, folder.path())?;
     let ann = Member::join_with(&home, Mesh::join(MESH).open().resolver("none").port_mapping(true))?;
     let mapped =
-        ann.until("a mapping", PATIENCE, |status| status.mapped.is_some())?.mapped.ok_or("no mapping")?;
+        ann.until("a mapping", STEP_TIMEOUT, |status| status.mapped.is_some())?.mapped.ok_or("no mapping")?;
     let mapped_after = ann.started.elapsed();
-    ann.until("advertising it", PATIENCE, move |status| status.advertised.first() == Some(&mapped))?;
+    ann.until("advertising it", STEP_TIMEOUT, move |status| status.advertised.first() == Some(&mapped))?;
     let bob = Member::join(&other, &format!("static:{mapped}"))?;
-    bob.link_to(&ann, PATIENCE)?;
+    bob.link_to(&ann, STEP_TIMEOUT)?;
     bob.talk_to(&ann)?;
     let is_mapped = || Ok(router.nft("list chain inet filter prerouting_miniupnpd")?.contains("dnat"));
     until("the mapping is in the router", is_mapped)?;
-    let left = ann.start("leaving", PATIENCE, async |mesh| {
+    let left = ann.start("leaving", STEP_TIMEOUT, async |mesh| {
         mesh.leave().await;
         Ok(())
     });
@@ -65,7 +65,7 @@ pub fn run(protocol: Protocol) -> Result<Duration> {
 fn until(what: &str, holds: impl Fn() -> Result<bool>) -> Result<()> {
     let started = Instant::now();
     while !holds()? {
-        if started.elapsed() > PATIENCE {
+        if started.elapsed() > STEP_TIMEOUT {
             return Err(format!("timed out waiting until {what}").into());
         }
         sleep(Duration::from_millis(50));

@@ -6,7 +6,7 @@ use peerchannel::Identity;
 use peerchannel_resolver_service::{MemoryStore, Server, ServerConfig, TlsIdentity};
 
 use crate::machine::Machine;
-use crate::member::PATIENCE;
+use crate::member::STEP_TIMEOUT;
 use crate::{Host, Result};
 
 const PORT: u16 = 4400;
@@ -22,7 +22,7 @@ impl Service {
     /// Listens on UDP port 4400 and TCP port 443.
     pub(crate) fn start(host: &Host) -> Result<Self> {
         let machine = Machine::boot(host)?;
-        let server = machine.start("the service", PATIENCE, async {
+        let server = machine.start("the service", STEP_TIMEOUT, async {
             let mut config = ServerConfig::default();
             config.listen = (Ipv6Addr::UNSPECIFIED, PORT).into();
             let mut server = Server::start(&Identity::generate(), config, MemoryStore).await?;

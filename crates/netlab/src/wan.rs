@@ -11,7 +11,7 @@ use peerchannel::{CongestionControl, Mesh};
 use socket2::{Domain, Socket, Type};
 
 use crate::line::{ENDS, Line};
-use crate::member::{MESH, Member, PATIENCE};
+use crate::member::{MESH, Member, STEP_TIMEOUT};
 use crate::{Host, Lab, Result, Shape};
 
 /// Timeout for one transfer.
@@ -104,7 +104,7 @@ fn link(hosts: &[Host; 2], algorithm: CongestionControl, first: std::net::IpAddr
     let ann = Member::join_with(&hosts[0], join("none"))?;
     let bob =
         Member::join_with(&hosts[1], join(&format!("static:{first}:{}", ann.mesh().local_address().port())))?;
-    ann.link_to(&bob, PATIENCE)?;
+    ann.link_to(&bob, STEP_TIMEOUT)?;
     Ok([ann, bob])
 }
 
@@ -124,14 +124,14 @@ impl TcpFlow {
             socket
                 .set_tcp_congestion(algorithm.as_bytes())
                 .map_err(|error| format!("TCP {algorithm}: {error}"))?;
-            socket.connect_timeout(&address.into(), PATIENCE)?;
+            socket.connect_timeout(&address.into(), STEP_TIMEOUT)?;
             socket.set_write_timeout(Some(TRANSFER_MAX))?;
             Ok(socket.into())
         })?;
         let (mut source, received) = (stream.try_clone()?, Arc::new(AtomicU64::new(0)));
         thread::spawn(move || io::copy(&mut io::repeat(0).take(size), &mut source));
         let (counted, (mut sink, _)) = (received.clone(), listener.accept()?);
-        sink.set_read_timeout(Some(PATIENCE))?;
+        sink.set_read_timeout(Some(STEP_TIMEOUT))?;
         let sink = thread::spawn(move || {
             let mut buffer = vec![0; 1 << 16];
             while counted.load(Ordering::Relaxed) < size {

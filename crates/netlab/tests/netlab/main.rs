@@ -32,29 +32,29 @@ fn check_pair(pair: [Access; 2], is_relayed: bool) {
 }
 
 #[test]
-fn two_homes_punch_a_path_that_survives_rebinding_and_the_service() {
+fn punched_path_survives_rebinding_and_service_loss() {
     check_pair([Access::Rebinding, Access::Mtu1280], false);
 }
 
 #[test]
-fn a_symmetric_nat_is_relayed() {
+fn symmetric_nat_is_relayed() {
     check_pair([Access::Double, Access::Symmetric], true);
 }
 
 #[test]
-fn a_network_without_udp_reaches_an_ipv6_only_one() {
+fn tcp_only_host_reaches_ipv6_only_host() {
     check_pair([Access::Ipv6Firewall, Access::Tcp443], true);
 }
 
 #[test]
-fn nated_members_reach_their_degree_and_outlive_the_public_one() {
+fn nated_mesh_survives_loss_of_public_member() {
     if has_lab() {
         assert_eq!(meshes::outlive_the_public_member(8).unwrap().deliveries, 8 * 7 * 10);
     }
 }
 
 #[test]
-fn a_ticket_leads_through_a_member_that_relays() {
+fn ticket_join_works_through_member_relay() {
     if has_lab() {
         meshes::relay_through_a_member().unwrap();
     }
@@ -68,14 +68,14 @@ fn two_homes_meet_through_a_private_dht() {
 }
 
 #[test]
-fn container_bridges_do_not_hide_a_machine_on_its_lan() {
+fn lan_discovery_works_with_container_bridges() {
     if has_lab() {
         meshes::lan_with_container_bridges().unwrap();
     }
 }
 
 #[test]
-fn a_router_maps_a_port_and_releases_it() {
+fn port_mapping_is_created_and_released() {
     if !port_mapping::is_available() {
         return skip("miniupnpd is not installed");
     }
