@@ -76,9 +76,9 @@ struct Shared {
 }
 
 struct State {
-    chance: ChaCha8Rng,
+    rng: ChaCha8Rng,
     // By arrival, then by the order of sending.
-    on_their_way: BTreeMap<(Instant, u64), Datagram>,
+    in_flight: BTreeMap<(Instant, u64), Datagram>,
     next_number: u64,
     hosts: BTreeMap<SocketAddr, Host>,
     // The latest arrival by sender and receiver: jitter does not reorder.
@@ -89,11 +89,11 @@ struct State {
     // Datagrams to or from an address that is on hold.
     held: Vec<Datagram>,
     // NATs, keyed by the private address behind each.
-    routers: BTreeMap<SocketAddr, Router>,
+    nats: BTreeMap<SocketAddr, Nat>,
 }
 
 /// A NAT in front of one node.
-struct Router {
+struct Nat {
     outside: SocketAddr,
     // The destinations that the node has sent to, from which inbound datagrams are allowed.
     opened: BTreeSet<SocketAddr>,
@@ -102,10 +102,10 @@ struct Router {
 impl State {
     /// Returns the socket address that receives a datagram, or `None` if a NAT filters it.
     fn destination(&self, from: SocketAddr, to: SocketAddr) -> Option<SocketAddr> {
-        if self.routers.contains_key(&to) {
+        if self.nats.contains_key(&to) {
             return None;
         }
-        match self.routers.iter().find(|(_, router)| router.outside == to) {
+        match self.nats.iter().find(|(_, router)| router.outside == to) {
             Some((inside, router)) => router.opened.contains(&from).then_some(*inside),
             None => Some(to),
         }
@@ -113,7 +113,7 @@ impl State {
 
     /// Maps a NAT's public address to the node behind it. Other addresses map to themselves.
     fn node_at(&self, address: SocketAddr) -> SocketAddr {
-        let router = self.routers.iter().find(|(_, router)| router.outside == address);
+        let router = self.nats.iter().find(|(_, router)| router.outside == address);
         router.map_or(address, |(inside, _)| *inside)
     }
 }
@@ -154,15 +154,15 @@ impl Network {
         delay: impl Fn(SocketAddr, SocketAddr) -> Duration + Send + Sync + 'static,
     ) -> Self {
         let state = State {
-            chance: ChaCha8Rng::seed_from_u64(seed),
-            on_their_way: BTreeMap::new(),
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            in_flight: BTreeMap::new(),
             next_number: 0,
             hosts: BTreeMap::new(),
             latest: BTreeMap::new(),
             disturbed: BTreeMap::new(),
             apart: BTreeSet::new(),
             held: Vec::new(),
-            routers: BTreeMap::new(),
+            nats: BTreeMap::new(),
         };
         let shared = Arc::new(Shared {
             conditions,
@@ -192,7 +192,7 @@ impl Network {
     /// datagrams pass only if the node has sent to their address before. Datagrams sent directly to `inside`
     /// are dropped.
     pub fn put_behind_router(&self, inside: SocketAddr, outside: SocketAddr) {
-        self.shared.state().routers.insert(inside, Router { outside, opened: BTreeSet::new() });
+        self.shared.state().nats.insert(inside, Nat { outside, opened: BTreeSet::new() });
     }
 
     /// Returns the traffic that an address has sent so far, including dropped datagrams.
@@ -231,7 +231,7 @@ impl Network {
         state.held = held;
         for datagram in free {
             state.next_number += 1;
-            state.on_their_way.insert((now, state.next_number), datagram);
+            state.in_flight.insert((now, state.next_number), datagram);
         }
         self.shared.earlier.notify_one();
     }
@@ -255,7 +255,7 @@ impl Shared {
         let state = &mut *state;
         let Some(host) = state.hosts.get_mut(&from) else { return };
         host.sent.add(bytes.len());
-        let seen = state.routers.get_mut(&from).map_or(from, |router| {
+        let seen = state.nats.get_mut(&from).map_or(from, |router| {
             router.opened.insert(to);
             router.outside
         });
@@ -264,7 +264,7 @@ impl Shared {
         }
         let Some(leaves) = self.leaves(host, bytes.len(), now) else { return };
         // Always draw both values, so that changing one condition does not shift the other's random sequence.
-        let (lost, jitter) = (share(&mut state.chance), share(&mut state.chance));
+        let (lost, jitter) = (share(&mut state.rng), share(&mut state.rng));
         if lost < self.conditions.loss || state.apart.contains(&from) != state.apart.contains(&to) {
             return;
         }
@@ -272,10 +272,10 @@ impl Shared {
         let latest = state.latest.entry((from, to)).or_insert(due);
         *latest = due.max(*latest);
         let arrival = self.tick(*latest);
-        let first = state.on_their_way.first_key_value().is_none_or(|((at, _), _)| arrival < *at);
+        let first = state.in_flight.first_key_value().is_none_or(|((at, _), _)| arrival < *at);
         state.next_number += 1;
         let datagram = Datagram { from: seen, to, bytes: bytes.to_vec() };
-        state.on_their_way.insert((arrival, state.next_number), datagram);
+        state.in_flight.insert((arrival, state.next_number), datagram);
         if first {
             self.earlier.notify_one();
         }
@@ -295,11 +295,11 @@ impl Shared {
     }
 
     /// Delivers the datagrams that are due, and returns the arrival time of the next one.
-    fn hand_over(&self) -> Option<Instant> {
+    fn deliver_due(&self) -> Option<Instant> {
         let now = Instant::now();
         let mut state = self.state();
         let state = &mut *state;
-        while let Some(entry) = state.on_their_way.first_entry() {
+        while let Some(entry) = state.in_flight.first_entry() {
             let at = entry.key().0;
             if at > now {
                 return Some(at);
@@ -330,8 +330,8 @@ impl Shared {
 async fn deliver(shared: Weak<Shared>) {
     loop {
         let Some(shared) = shared.upgrade() else { return };
-        let look_again = Instant::now() + Duration::from_secs(1);
-        let next = shared.hand_over().map_or(look_again, |at| at.min(look_again));
+        let next_poll = Instant::now() + Duration::from_secs(1);
+        let next = shared.deliver_due().map_or(next_poll, |at| at.min(next_poll));
         let earlier = shared.earlier.notified();
         // Poll in a fixed order, so that the same seed gives the same run.
         tokio::select! {
@@ -343,8 +343,8 @@ async fn deliver(shared: Weak<Shared>) {
 }
 
 /// Returns a uniform random number from 0 to 1.
-fn share(chance: &mut ChaCha8Rng) -> f64 {
-    f64::from(chance.next_u32()) / f64::from(u32::MAX)
+fn share(rng: &mut ChaCha8Rng) -> f64 {
+    f64::from(rng.next_u32()) / f64::from(u32::MAX)
 }
 
 impl DatagramSocket for Socket {
