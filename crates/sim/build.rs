@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Parts of this crate that have no influence on a run.
-const NO_PART: [&str; 6] = ["bin", "plot", "report", "scenario", "suite", "lib.rs"];
+const EXCLUDED: [&str; 6] = ["bin", "plot", "report", "scenario", "suite", "lib.rs"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let own = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let lock = own.join("../../Cargo.lock");
     println!("cargo::rerun-if-changed={}", lock.display());
     files.push(lock);
-    files.retain(|file| !NO_PART.iter().any(|part| file.starts_with(own.join("src").join(part))));
+    files.retain(|file| !EXCLUDED.iter().any(|part| file.starts_with(own.join("src").join(part))));
     files.sort();
     let mut hash = Fnv::default();
     for file in files {

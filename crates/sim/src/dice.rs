@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A seeded RNG stream for one purpose.
 #[derive(Debug, Clone)]
-pub(crate) struct Dice([u64; 4]);
+pub(crate) struct SeededRng([u64; 4]);
 
 /// One step of splitmix64: a bijection that mixes well.
 pub(crate) const fn mix(value: u64) -> u64 {
@@ -17,7 +17,7 @@ pub(crate) const fn mix(value: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-impl Dice {
+impl SeededRng {
     /// Derives the stream for `purpose`. Streams are independent, so an extra draw in one does not shift the
     /// others.
     pub(crate) fn fork(seed: u64, purpose: &str) -> Self {
@@ -110,23 +110,23 @@ impl Dice {
 mod tests {
     use super::*;
 
-    fn mean(mut roll: impl FnMut(&mut Dice) -> f64) -> f64 {
-        let mut dice = Dice::fork(7, "test");
+    fn mean(mut roll: impl FnMut(&mut SeededRng) -> f64) -> f64 {
+        let mut dice = SeededRng::fork(7, "test");
         (0..100_000).map(|_| roll(&mut dice)).sum::<f64>() / 100_000.0
     }
 
     #[test]
-    fn purposes_do_not_disturb_each_other() {
-        let roll = |purpose| Dice::fork(1, purpose).number();
+    fn streams_differ_by_purpose_and_are_repeatable() {
+        let roll = |purpose| SeededRng::fork(1, purpose).number();
         assert_ne!(roll("a"), roll("b"));
         assert_eq!(roll("a"), roll("a"));
     }
 
     #[test]
-    fn means_are_what_they_should_be() {
+    fn sample_means_match_distributions() {
         let close = |got: f64, want: f64| assert!((got - want).abs() < 0.05 * want, "{got} not {want}");
-        close(mean(Dice::unit), 0.5);
-        close(mean(Dice::exponential), 1.0);
+        close(mean(SeededRng::unit), 0.5);
+        close(mean(SeededRng::exponential), 1.0);
         // Mean Γ(1 + 1/k): 2 for k = 1/2.
         close(mean(|dice| dice.weibull(0.5)), 2.0);
         // The exponential distribution is memoryless.

@@ -2,7 +2,7 @@
 
 use peerchannel_mesh::Candidate;
 
-use crate::dice::Dice;
+use crate::dice::SeededRng;
 use crate::host::Host;
 use crate::place::{address, dead_address, foreign_address, node_id};
 use crate::plan::Mood;
@@ -15,13 +15,13 @@ pub(crate) struct Directory {
     places: Vec<u32>,
     /// Stale registrations of crashed processes whose hosts now run another identity. They stay until their
     /// lease expires.
-    ghosts: Vec<Ghost>,
+    stale: Vec<StaleEntry>,
     pub(crate) mood: Mood,
 }
 
 /// A stale registration. Dialing it fails.
 #[derive(Debug)]
-struct Ghost {
+struct StaleEntry {
     node: u32,
     life: u32,
     was: Candidate,
@@ -50,16 +50,16 @@ impl Directory {
 
     /// Turns the registration of a crashed process into a stale one, because a new identity starts on its
     /// host.
-    pub(crate) fn bury(&mut self, node: u32, life: u32, was: Candidate) {
+    pub(crate) fn mark_stale(&mut self, node: u32, life: u32, was: Candidate) {
         if self.places.get(node as usize).is_some_and(|place| *place > 0) {
             self.unregister(node);
-            self.ghosts.push(Ghost { node, life, was });
+            self.stale.push(StaleEntry { node, life, was });
         }
     }
 
-    /// Removes a [stale registration](Self::bury) whose lease has expired.
+    /// Removes a [stale registration](Self::mark_stale) whose lease has expired.
     pub(crate) fn forget(&mut self, node: u32, life: u32) {
-        self.ghosts.retain(|ghost| (ghost.node, ghost.life) != (node, life));
+        self.stale.retain(|ghost| (ghost.node, ghost.life) != (node, life));
     }
 
     /// Returns up to `count` candidates according to the current mode, never the requester itself.
@@ -68,10 +68,10 @@ impl Directory {
         count: usize,
         asking: u32,
         hosts: &[Host],
-        dice: &mut Dice,
+        dice: &mut SeededRng,
     ) -> Vec<Candidate> {
         let mut chosen: Vec<usize> = Vec::with_capacity(count);
-        let entries = self.registered.len() + self.ghosts.len();
+        let entries = self.registered.len() + self.stale.len();
         // Draw twice as often as needed, since a draw may repeat an earlier one.
         for _ in 0..if entries > 0 { 2 * count } else { 0 } {
             let entry = dice.below(entries);
@@ -82,20 +82,22 @@ impl Directory {
         }
         let candidate = |entry: usize| match self.registered.get(entry) {
             Some(node) => candidate(*node, &hosts[*node as usize]),
-            None => self.ghosts[entry - self.registered.len()].was.clone(),
+            None => self.stale[entry - self.registered.len()].was.clone(),
         };
         match self.mood {
             Mood::Honest | Mood::Slow(_) => chosen.into_iter().map(candidate).collect(),
             Mood::Down | Mood::Empty => Vec::new(),
-            Mood::Dead => (0..count).map(|_| stranger(dead_address(dice.number()), dice)).collect(),
-            Mood::Foreign => (0..count).map(|_| stranger(foreign_address(dice.number()), dice)).collect(),
+            Mood::Dead => (0..count).map(|_| bogus_candidate(dead_address(dice.number()), dice)).collect(),
+            Mood::Foreign => {
+                (0..count).map(|_| bogus_candidate(foreign_address(dice.number()), dice)).collect()
+            }
             Mood::Lying => {
                 let mut answers: Vec<Candidate> = chosen.into_iter().take(count / 3).map(candidate).collect();
                 while answers.len() < count {
                     let number = dice.number();
                     let place =
                         if number.is_multiple_of(2) { dead_address(number) } else { foreign_address(number) };
-                    answers.push(stranger(place, dice));
+                    answers.push(bogus_candidate(place, dice));
                 }
                 answers
             }
@@ -108,7 +110,7 @@ pub(crate) fn candidate(node: u32, host: &Host) -> Candidate {
     Candidate { node: Some(host.id), addresses: vec![address(node, host.place.region, host.moves)] }
 }
 
-fn stranger(place: std::net::SocketAddr, dice: &mut Dice) -> Candidate {
+fn bogus_candidate(place: std::net::SocketAddr, dice: &mut SeededRng) -> Candidate {
     Candidate { node: Some(node_id(dice.number(), u32::MAX, 0)), addresses: vec![place] }
 }
 
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_follow_when_someone_leaves() {
+    fn unregister_keeps_indices_consistent() {
         let mut directory = Directory::default();
         for node in [3, 1, 2, 1] {
             directory.register(node);
@@ -132,13 +134,13 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_are_named_until_their_lease_is_over() {
-        let (mut directory, mut dice) = (Directory::default(), Dice::fork(1, "test"));
+    fn stale_entry_is_returned_until_lease_expires() {
+        let (mut directory, mut dice) = (Directory::default(), SeededRng::fork(1, "test"));
         let was = Candidate { node: Some(node_id(1, 3, 0)), addresses: vec![dead_address(3)] };
-        directory.bury(3, 1, was.clone());
-        assert!(directory.ghosts.is_empty(), "it had said goodbye");
+        directory.mark_stale(3, 1, was.clone());
+        assert!(directory.stale.is_empty(), "it had said goodbye");
         directory.register(3);
-        directory.bury(3, 1, was.clone());
+        directory.mark_stale(3, 1, was.clone());
         assert_eq!(directory.answer(8, 0, &[], &mut dice), [was]);
         directory.forget(3, 1);
         assert_eq!(directory.answer(8, 0, &[], &mut dice), []);

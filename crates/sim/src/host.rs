@@ -37,10 +37,10 @@ pub(crate) struct Host {
     pub(crate) links: Vec<u32>,
     /// Number of inbound handshakes in progress.
     pub(crate) handshakes: u32,
-    pub(crate) standing: Standing,
+    pub(crate) scheduling: Scheduling,
     /// Number of active faults that cut this host off entirely.
     pub(crate) cut: u16,
-    pub(crate) life_story: LifeStory,
+    pub(crate) history: ProcessHistory,
     /// The anchors that the previous process saved for the next one.
     pub(crate) anchors: Vec<Candidate>,
     pub(crate) received: Received,
@@ -52,11 +52,11 @@ pub(crate) struct Host {
 
 /// The scheduling state of a process: paused, slowed down, or normal.
 #[derive(Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct Scheduling {
     /// The time at which the process was paused, if it is.
     pub(crate) paused: Option<u64>,
     /// The time at which the process last resumed.
-    pub(crate) went_on: Option<u64>,
+    pub(crate) resumed_at: Option<u64>,
     /// Processing time per event if the process is slowed down, in ns.
     pub(crate) handling: u64,
     /// The time at which the process finishes its current event.
@@ -69,7 +69,7 @@ pub(crate) struct Standing {
 
 /// The history of the current process, or of the last one if the host is down.
 #[derive(Debug, Default)]
-pub(crate) struct LifeStory {
+pub(crate) struct ProcessHistory {
     pub(crate) started: u64,
     /// The time at which the node got its first neighbor.
     pub(crate) online: Option<u64>,
@@ -97,9 +97,9 @@ impl Host {
 
     /// Returns whether incoming events must be queued.
     pub(crate) fn is_busy(&self, now: u64) -> bool {
-        let standing = &self.standing;
-        standing.paused.is_some()
-            || (standing.handling > 0 && (standing.busy_until > now || !standing.waiting.is_empty()))
+        let scheduling = &self.scheduling;
+        scheduling.paused.is_some()
+            || (scheduling.handling > 0 && (scheduling.busy_until > now || !scheduling.waiting.is_empty()))
     }
 
     /// Reserves the uplink for `bytes` on a lane, and returns when they will have been sent. Lower-numbered

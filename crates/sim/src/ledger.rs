@@ -55,7 +55,7 @@ pub(crate) const AT_MOST_ONCE: &str = "at most once";
 
 /// A delivery or gap report that violates an invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wrong {
+pub(crate) struct InvalidDelivery {
     pub(crate) rule: &'static str,
     pub(crate) text: String,
 }
@@ -112,8 +112,12 @@ impl Ledger {
     }
 
     /// Checks and records a delivery, and returns the message's index.
-    pub(crate) fn delivered(&self, received: &mut Received, delivery: &Delivery) -> Result<u32, Wrong> {
-        let wrong = |rule, text| Err(Wrong { rule, text });
+    pub(crate) fn delivered(
+        &self,
+        received: &mut Received,
+        delivery: &Delivery,
+    ) -> Result<u32, InvalidDelivery> {
+        let wrong = |rule, text| Err(InvalidDelivery { rule, text });
         let Some(number) = self.number(&delivery.payload) else {
             return wrong("only what was published", format!("{:?} was not", delivery.stream));
         };
@@ -148,18 +152,18 @@ impl Ledger {
         stream: &StreamId,
         first: Sequence,
         last: Sequence,
-    ) -> Result<u64, Wrong> {
+    ) -> Result<u64, InvalidDelivery> {
         let key = (index_of(&stream.origin), stream.epoch.get());
         let Some(index) = self.by_name.get(&key) else {
             let text = format!("a gap in {stream:?}, of which nothing was published");
-            return Err(Wrong { rule: "only real gaps", text });
+            return Err(InvalidDelivery { rule: "only real gaps", text });
         };
         let messages = &self.streams[*index as usize].messages;
         for sequence in first.get()..=last.get() {
             let number = usize::try_from(sequence - 1).ok().and_then(|place| messages.get(place));
             let Some(number) = number else {
                 let text = format!("a gap at {stream:?} number {sequence}, which was not published");
-                return Err(Wrong { rule: "only real gaps", text });
+                return Err(InvalidDelivery { rule: "only real gaps", text });
             };
             set(&mut received.missed, *number);
         }
@@ -168,7 +172,7 @@ impl Ledger {
         *position = u32::try_from(last.get()).unwrap_or(u32::MAX);
         if before != 0 && first.get() != before + 1 {
             let text = format!("a gap from {} in {stream:?} after {before}", first.get());
-            return Err(Wrong { rule: "in order or after a gap", text });
+            return Err(InvalidDelivery { rule: "in order or after a gap", text });
         }
         Ok(last.get() + 1 - first.get())
     }
@@ -258,12 +262,12 @@ mod tests {
         }
     }
 
-    fn rule(result: Result<u32, Wrong>) -> &'static str {
+    fn rule(result: Result<u32, InvalidDelivery>) -> &'static str {
         result.err().map_or("", |wrong| wrong.rule)
     }
 
     #[test]
-    fn what_comes_twice_or_out_of_order_is_noticed() {
+    fn duplicate_or_reordered_delivery_is_detected() {
         let (ledger, bodies) = ledger(5);
         let mut received = Received::default();
         assert_eq!(ledger.delivered(&mut received, &delivery(2, &bodies[1])), Ok(1));
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_stands_for_what_it_covers() {
+    fn gap_marks_messages_missed_and_advances_position() {
         let (ledger, bodies) = ledger(5);
         let (mut received, at) = (Received::default(), |n| Sequence::new(n).unwrap());
         assert_eq!(ledger.delivered(&mut received, &delivery(1, &bodies[0])), Ok(0));

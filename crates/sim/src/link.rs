@@ -88,11 +88,11 @@ pub(crate) struct End {
     /// Whether packets from the peer currently fail to arrive.
     pub(crate) silent: bool,
     /// Time of the last received packet.
-    pub(crate) heard: u64,
+    pub(crate) last_received: u64,
     /// Time of the first ack-eliciting packet sent since the last received packet; zero if there was none.
     pub(crate) asked: u64,
     /// Time of the last sent packet.
-    pub(crate) said: u64,
+    pub(crate) last_sent: u64,
     /// Time of the last sent acknowledgement.
     pub(crate) acknowledged: u64,
     /// Delay from the last received packet until this end sends a keep-alive.
@@ -121,7 +121,7 @@ struct Backlog {
     frames: VecDeque<(u64, u64)>,
     bytes: u64,
     // Whether the node was notified that the queue is high or full.
-    told: bool,
+    notified: bool,
 }
 
 /// The queue level after a push.
@@ -145,8 +145,8 @@ impl Lane {
         let backlog = self.backlog.get_or_insert_default();
         backlog.frames.push_back((leaves, bytes + FRAME_COST));
         backlog.bytes += bytes + FRAME_COST;
-        if backlog.bytes.saturating_sub(STREAM_WINDOW) > QUEUE_BYTES[lane] / 2 && !backlog.told {
-            backlog.told = true;
+        if backlog.bytes.saturating_sub(STREAM_WINDOW) > QUEUE_BYTES[lane] / 2 && !backlog.notified {
+            backlog.notified = true;
             return Pushed::High;
         }
         Pushed::Low
@@ -154,12 +154,12 @@ impl Lane {
 
     /// Records that the node was notified of a full queue.
     pub(crate) fn refuse(&mut self) {
-        self.backlog.get_or_insert_default().told = true;
+        self.backlog.get_or_insert_default().notified = true;
     }
 
     /// Returns whether the node is waiting for a drained notification.
     pub(crate) fn waits(&self) -> bool {
-        self.backlog.as_ref().is_some_and(|backlog| backlog.told)
+        self.backlog.as_ref().is_some_and(|backlog| backlog.notified)
     }
 
     /// Returns when the queue will fall below a quarter of its capacity, or `None` if that is unknown because
@@ -179,9 +179,9 @@ impl Lane {
     pub(crate) fn drained(&mut self, lane: usize, now: u64) -> bool {
         self.leave(now);
         let Some(backlog) = &mut self.backlog else { return false };
-        let due = backlog.told && backlog.bytes < STREAM_WINDOW + QUEUE_BYTES[lane] / 4;
+        let due = backlog.notified && backlog.bytes < STREAM_WINDOW + QUEUE_BYTES[lane] / 4;
         if due {
-            backlog.told = false;
+            backlog.notified = false;
             if backlog.frames.is_empty() {
                 self.backlog = None;
             }
@@ -207,7 +207,7 @@ impl Lane {
             backlog.bytes = backlog.bytes.saturating_sub(*bytes);
             backlog.frames.pop_front();
         }
-        if !backlog.told {
+        if !backlog.notified {
             self.backlog = None;
         }
     }
@@ -262,9 +262,9 @@ impl End {
             established: false,
             finishing: false,
             silent: false,
-            heard: now,
+            last_received: now,
             asked: 0,
-            said: now,
+            last_sent: now,
             acknowledged: 0,
             // The timer starts at the acknowledgement of the last packet. `Links::add` overrides this for the
             // dialer.
@@ -277,40 +277,40 @@ impl End {
     }
 
     /// Records a sent packet.
-    pub(crate) fn speak(&mut self, now: u64) {
-        if self.asked <= self.heard {
+    pub(crate) fn record_sent(&mut self, now: u64) {
+        if self.asked <= self.last_received {
             self.asked = now;
         }
-        self.said = now;
+        self.last_sent = now;
     }
 
     /// Records a received packet.
-    pub(crate) fn hear(&mut self, now: u64) {
-        self.heard = self.heard.max(now);
+    pub(crate) fn record_received(&mut self, now: u64) {
+        self.last_received = self.last_received.max(now);
     }
 
     /// Marks the peer as silent from `now` on. The last packet is taken to have arrived at the connection's
     /// last use, or at the last keep-alive exchange after that.
     pub(crate) fn fall_silent(&mut self, now: u64, delay: u64) {
         self.silent = true;
-        let answered = self.said + 2 * delay;
-        let used = if answered <= now { self.heard.max(answered) } else { self.heard };
+        let answered = self.last_sent + 2 * delay;
+        let used = if answered <= now { self.last_received.max(answered) } else { self.last_received };
         let idle = now.saturating_sub(used);
         let period = keep_alive_period(delay);
-        self.heard = used + idle / period * period;
+        self.last_received = used + idle / period * period;
     }
 
     /// Returns when the connection times out if nothing arrives. QUIC restarts the idle timer on receiving a
     /// packet, and again on sending the first ack-eliciting packet after that, which is a keep-alive at the
     /// latest.
-    pub(crate) fn gives_up(&self) -> u64 {
-        self.asks() + IDLE_NS
+    pub(crate) fn idle_deadline(&self) -> u64 {
+        self.first_ack_eliciting() + IDLE_NS
     }
 
     /// Returns when the first ack-eliciting packet since the last received one was or will be sent.
-    pub(crate) fn asks(&self) -> u64 {
-        let ping = self.heard + self.keep_alive;
-        if self.asked > self.heard { self.asked.min(ping) } else { ping }
+    pub(crate) fn first_ack_eliciting(&self) -> u64 {
+        let ping = self.last_received + self.keep_alive;
+        if self.asked > self.last_received { self.asked.min(ping) } else { ping }
     }
 }
 
@@ -330,7 +330,7 @@ impl Link {
     /// Returns the number of keep-alive exchanges (the dialer's PING and its acknowledgement) since the last
     /// call: one per idle interval.
     pub(crate) fn keep_alives(&mut self, now: u64) -> u64 {
-        let used = self.ends[0].said.max(self.ends[1].said);
+        let used = self.ends[0].last_sent.max(self.ends[1].last_sent);
         let period = keep_alive_period(self.delay);
         let count = now.saturating_sub(self.accounted.max(used)) / period;
         self.accounted = self.accounted.max(used) + count * period;
@@ -393,20 +393,20 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn silent_at(heard: u64, said: u64, now: u64) -> End {
+    fn silent_at(last_received: u64, last_sent: u64, now: u64) -> End {
         let mut end = End::new(0, 1, 0);
-        end.hear(heard);
-        end.speak(said);
+        end.record_received(last_received);
+        end.record_sent(last_sent);
         end.fall_silent(now, 0);
         end
     }
 
     #[test]
-    fn a_dead_peer_is_given_up_between_the_idle_time_out_and_a_keep_alive_more() {
+    fn dead_peer_times_out_within_idle_plus_keep_alive() {
         for now in 0..50 {
             let died = now * SECOND / 7;
             let end = silent_at(0, 0, died);
-            let after = end.gives_up() - died;
+            let after = end.idle_deadline() - died;
             assert!(
                 after > IDLE_NS && after <= IDLE_NS + KEEP_ALIVE_NS + ACK_DELAY_NS,
                 "{after} after {died}"
@@ -415,24 +415,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_first_after_the_silence_starts_the_clock() {
+    fn first_send_after_silence_restarts_idle_timer() {
         let mut end = silent_at(0, 0, SECOND);
-        assert_eq!(end.gives_up(), KEEP_ALIVE_NS + ACK_DELAY_NS + IDLE_NS);
-        end.speak(2 * SECOND);
-        assert_eq!(end.gives_up(), 2 * SECOND + IDLE_NS);
-        end.speak(5 * SECOND / 2);
-        assert_eq!(end.gives_up(), 2 * SECOND + IDLE_NS, "only the first");
+        assert_eq!(end.idle_deadline(), KEEP_ALIVE_NS + ACK_DELAY_NS + IDLE_NS);
+        end.record_sent(2 * SECOND);
+        assert_eq!(end.idle_deadline(), 2 * SECOND + IDLE_NS);
+        end.record_sent(5 * SECOND / 2);
+        assert_eq!(end.idle_deadline(), 2 * SECOND + IDLE_NS, "only the first");
     }
 
     #[test]
-    fn ids_name_the_end_they_were_made_from() {
+    fn end_ref_round_trips_through_link_id() {
         for end in [EndRef { slot: 7, serial: 9, side: 1 }, EndRef { slot: 1 << 30, serial: 1, side: 0 }] {
             assert_eq!(EndRef::from_id(end.id()), end);
         }
     }
 
     #[test]
-    fn a_queue_tells_once_when_it_rises_and_once_when_it_drained() {
+    fn queue_signals_high_and_drained_once_each() {
         let mut lane = Lane::default();
         let frame = 100_000;
         let (mut highs, mut pushed) = (0, 0);
@@ -456,7 +456,7 @@ mod tests {
         let link = links.get_mut(end).unwrap();
         assert_eq!(link.keep_alives(10 * SECOND), 3);
         assert_eq!(link.keep_alives(21 * SECOND / 2), 0);
-        link.ends[0].speak(11 * SECOND);
+        link.ends[0].record_sent(11 * SECOND);
         assert_eq!((link.keep_alives(13 * SECOND), link.keep_alives(14 * SECOND)), (0, 1));
     }
 }

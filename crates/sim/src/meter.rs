@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_zero_are_fine() {
+    fn summary_handles_empty_meter_and_zero_value() {
         let mut meter = Meter::default();
         assert_eq!(meter.summary(), Distribution::default());
         meter.add(0.0);

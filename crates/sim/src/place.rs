@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-use crate::dice::{Dice, mix};
+use crate::dice::{SeededRng, mix};
 use crate::plan::Map;
 
 /// Base of the first octet of node addresses, to which the region is added. Each /24 holds one node in 2^16.
@@ -32,7 +32,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    pub(crate) fn draw(map: &Map, index: usize, dice: &mut Dice) -> Self {
+    pub(crate) fn draw(map: &Map, index: usize, dice: &mut SeededRng) -> Self {
         let region = index % map.regions.len();
         let (x, y) = map.regions[region];
         let angle = dice.unit() * std::f64::consts::TAU;
@@ -62,11 +62,11 @@ impl Place {
 
 /// The destination of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leads {
+pub(crate) enum Destination {
     /// A node's index and move count. The address is valid only while the node has that move count.
     ToNode(u32, u16),
     /// A node of another mesh.
-    Abroad,
+    ForeignMesh,
     /// No host.
     Nowhere,
 }
@@ -85,30 +85,33 @@ fn scattered(index: u32) -> [u8; 3] {
 
 /// Returns an unreachable address.
 pub(crate) fn dead_address(number: u64) -> SocketAddr {
-    strange(DEAD_OCTET, number)
+    external_address(DEAD_OCTET, number)
 }
 
 /// The address of a node of another mesh.
 pub(crate) fn foreign_address(number: u64) -> SocketAddr {
-    strange(FOREIGN_OCTET, number)
+    external_address(FOREIGN_OCTET, number)
 }
 
-fn strange(first: u8, number: u64) -> SocketAddr {
+fn external_address(first: u8, number: u64) -> SocketAddr {
     let [a, b, ..] = number.to_le_bytes();
     SocketAddr::from((Ipv4Addr::new(first, a, b, 1), PORT))
 }
 
 /// Returns the destination that an address refers to.
-pub(crate) fn leads(address: &SocketAddr) -> Leads {
-    let IpAddr::V4(ip) = address.ip() else { return Leads::Nowhere };
+pub(crate) fn destination(address: &SocketAddr) -> Destination {
+    let IpAddr::V4(ip) = address.ip() else { return Destination::Nowhere };
     match ip.octets() {
-        [DEAD_OCTET, ..] => Leads::Nowhere,
-        [FOREIGN_OCTET, ..] => Leads::Abroad,
+        [DEAD_OCTET, ..] => Destination::Nowhere,
+        [FOREIGN_OCTET, ..] => Destination::ForeignMesh,
         [first, low, middle, high] if first >= FIRST_OCTET => {
             let index = u32::from_be_bytes([0, high.wrapping_sub(1), middle, low]);
-            address.port().checked_sub(PORT).map_or(Leads::Nowhere, |moves| Leads::ToNode(index, moves))
+            address
+                .port()
+                .checked_sub(PORT)
+                .map_or(Destination::Nowhere, |moves| Destination::ToNode(index, moves))
         }
-        _ => Leads::Nowhere,
+        _ => Destination::Nowhere,
     }
 }
 
@@ -136,21 +139,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_lead_back_to_their_node() {
+    fn address_round_trips_to_node_index() {
         for index in [0, 1, 255, 256, 65_535, 65_536, 1_000_000] {
-            assert_eq!(leads(&address(index, 3, 2)), Leads::ToNode(index, 2), "{index}");
+            assert_eq!(destination(&address(index, 3, 2)), Destination::ToNode(index, 2), "{index}");
             assert!(peerchannel_wire::is_dialable(&address(index, 0, 0)), "{index}");
             assert_eq!(index_of(&node_id(7, index, 1)), index);
         }
-        assert_eq!(leads(&dead_address(77)), Leads::Nowhere);
-        assert_eq!(leads(&foreign_address(77)), Leads::Abroad);
+        assert_eq!(destination(&dead_address(77)), Destination::Nowhere);
+        assert_eq!(destination(&foreign_address(77)), Destination::ForeignMesh);
         assert_ne!(node_id(7, 1, 0), node_id(7, 1, 1));
         assert_ne!(node_id(7, 1, 0), node_id(8, 1, 0));
     }
 
     #[test]
-    fn neighbors_on_the_map_are_near() {
-        let (map, mut dice) = (Map::default(), Dice::fork(1, "places"));
+    fn delay_is_low_within_region_and_high_across() {
+        let (map, mut dice) = (Map::default(), SeededRng::fork(1, "places"));
         let places: Vec<Place> = (0..800).map(|index| Place::draw(&map, index, &mut dice)).collect();
         let ms = |a: usize, b: usize| places[a].delay_to(&places[b], &map).as_secs_f64() * 1000.0;
         let near = (1..100).map(|n| ms(0, 8 * n)).fold(0.0, f64::max);
@@ -159,9 +162,9 @@ mod tests {
     }
 
     #[test]
-    fn delays_without_a_map_are_uniform_and_the_same_both_ways() {
+    fn pairwise_delays_are_uniform_and_symmetric() {
         let map = Map { pair_ms: Some(10.0..50.0), handling: Duration::ZERO, ..Map::default() };
-        let mut dice = Dice::fork(1, "places");
+        let mut dice = SeededRng::fork(1, "places");
         let places: Vec<Place> = (0..100).map(|index| Place::draw(&map, index, &mut dice)).collect();
         let ms = |a: &Place, b: &Place| a.delay_to(b, &map).as_secs_f64() * 1000.0;
         let mut all = Vec::new();

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_signers_own_seal_of_this_content_passes() {
+    fn verify_rejects_wrong_signer_content_or_bytes() {
         let stream = peerchannel_wire::StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_reused() {
+    fn keys_are_reused() {
         let mut slab = Slab::default();
         let (a, b) = (slab.insert('a'), slab.insert('b'));
         assert_eq!(slab.take(a), Some('a'));
@@ -59,7 +59,7 @@ mod tests {
 
     /// Links are visited in key order, so transcripts depend on which key is reused.
     #[test]
-    fn the_last_freed_key_is_reused_first() {
+    fn last_freed_key_is_reused_first() {
         let mut slab = Slab::default();
         assert_eq!([(); 4].map(|()| slab.insert(())), [0, 1, 2, 3]);
         assert_eq!([2, 0, 0, 3, 9].map(|key| slab.take(key).is_some()), [true, true, false, true, false]);

@@ -66,14 +66,14 @@ pub const ACK_PACKET: u64 = 57;
 /// Bytes of a packet that keeps a connection alive: a PING frame, padded (measured over quinn: 60 to 61).
 pub const PING_PACKET: u64 = 60;
 
-/// Bytes that the dialer sends for a connection and its admission: two padded datagrams of the ClientHello
-/// (post-quantum key share), a third with its Finished, an MTU probe, connection ids and acknowledgements
+/// Bytes that the dialer sends for a connection and its admission: two padded datagrams of the `ClientHello`
+/// (post-quantum key share), a third with its `Finished`, an MTU probe, connection ids and acknowledgements
 /// (together measured over quinn: 5650), plus its admission frames.
 pub const DIAL_BYTES: u64 = 5650 + 150 + ACK_PACKET;
 
-/// Bytes that the acceptor sends for a connection and its admission: ServerHello with key share, certificate,
-/// Finished, an MTU probe, connection ids and acknowledgements (measured over quinn: 4350), plus its
-/// admission frames.
+/// Bytes that the acceptor sends for a connection and its admission: `ServerHello` with key share,
+/// certificate, `Finished`, an MTU probe, connection ids and acknowledgements (measured over quinn: 4350),
+/// plus its admission frames.
 pub const ANSWER_BYTES: u64 = 4350 + 150 + ACK_PACKET;
 
 /// Bytes sent for an unanswered dial: the first flight and its retransmissions after 1 and 3 s.

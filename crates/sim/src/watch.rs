@@ -23,7 +23,7 @@ pub(crate) struct Departure {
     /// Index of the mark of the scripted event that caused the departure.
     pub(crate) mark: Option<usize>,
     /// For each node that was running at the departure and reported it, the time of its first report.
-    pub(crate) told: BTreeMap<u32, u64>,
+    pub(crate) reported: BTreeMap<u32, u64>,
 }
 
 /// All measurements from which the outcome is built.
@@ -104,7 +104,7 @@ impl Recent {
     }
 
     /// Fills in the message statistics of `sample`.
-    pub(crate) fn tell_messages(&self, sample: &mut Sample) {
+    pub(crate) fn fill_message_stats(&self, sample: &mut Sample) {
         let Complete { messages, last_arrival_ms, detour, hops } = self.complete;
         let mean = |sum: f64| if messages == 0 { 0.0 } else { sum / messages as f64 };
         sample.published = self.published;

@@ -31,7 +31,7 @@ const COARSE_BITS: u32 = FINE_BITS + SLOT_BITS;
 const SLOT_KEPT: usize = 16;
 
 /// The null link in alarm lists.
-const NOBODY: u32 = u32::MAX;
+const NO_NODE: u32 = u32::MAX;
 
 /// An event at a node.
 #[derive(Debug, Clone, Copy)]
@@ -123,7 +123,7 @@ impl<T> Ring<T> {
     fn new() -> Self {
         Self {
             events: (0..SLOTS).map(|_| Vec::new()).collect(),
-            heads: vec![NOBODY; SLOTS],
+            heads: vec![NO_NODE; SLOTS],
             used: [0; SLOTS / 64],
         }
     }
@@ -233,7 +233,7 @@ impl<T: Copy> Queue<T> {
     pub(crate) fn set_alarm(&mut self, node: u32, at: Option<u64>) {
         let slot = node as usize;
         if slot >= self.alarms.len() {
-            let unset = Alarm { at: 0, place: Place::Unset, before: NOBODY, after: NOBODY };
+            let unset = Alarm { at: 0, place: Place::Unset, before: NO_NODE, after: NO_NODE };
             self.alarms.resize(slot + 1, unset);
         }
         let set = self.alarms[slot].place != Place::Unset;
@@ -249,7 +249,7 @@ impl<T: Copy> Queue<T> {
 
     fn link(&mut self, node: u32, at: u64) {
         let place = self.where_to(at);
-        let mut alarm = Alarm { at, place, before: NOBODY, after: NOBODY };
+        let mut alarm = Alarm { at, place, before: NO_NODE, after: NO_NODE };
         match place {
             Place::Present | Place::Unset => {
                 alarm.place = Place::Present;
@@ -267,7 +267,7 @@ impl<T: Copy> Queue<T> {
             }
             Place::Far => {
                 let turn = at >> COARSE_BITS;
-                alarm.after = self.far_alarms.insert(turn, node).unwrap_or(NOBODY);
+                alarm.after = self.far_alarms.insert(turn, node).unwrap_or(NO_NODE);
             }
         }
         if let Some(after) = self.alarms.get_mut(alarm.after as usize) {
@@ -278,7 +278,7 @@ impl<T: Copy> Queue<T> {
 
     fn unlink(&mut self, node: u32) {
         let Alarm { at, place, before, after } = self.alarms[node as usize];
-        self.alarms[node as usize] = Alarm { at: 0, place: Place::Unset, before: NOBODY, after: NOBODY };
+        self.alarms[node as usize] = Alarm { at: 0, place: Place::Unset, before: NO_NODE, after: NO_NODE };
         if let Some(after) = self.alarms.get_mut(after as usize) {
             after.before = before;
         }
@@ -289,7 +289,7 @@ impl<T: Copy> Queue<T> {
         match place {
             Place::Fine(slot) => self.fine.heads[usize::from(slot)] = after,
             Place::Coarse(slot) => self.coarse.heads[usize::from(slot)] = after,
-            Place::Far if after == NOBODY => {
+            Place::Far if after == NO_NODE => {
                 self.far_alarms.remove(&(at >> COARSE_BITS));
             }
             Place::Far => {
@@ -376,10 +376,10 @@ impl<T: Copy> Queue<T> {
         if events.capacity() <= SLOT_KEPT {
             self.fine.events[slot] = events;
         }
-        let mut node = std::mem::replace(&mut self.fine.heads[slot], NOBODY);
+        let mut node = std::mem::replace(&mut self.fine.heads[slot], NO_NODE);
         while let Some(alarm) = self.alarms.get_mut(node as usize) {
             let (at, after) = (alarm.at, alarm.after);
-            *alarm = Alarm { at, place: Place::Present, before: NOBODY, after: NOBODY };
+            *alarm = Alarm { at, place: Place::Present, before: NO_NODE, after: NO_NODE };
             self.present.push(Reverse(Entry { at, node, kind: Kind::Alarm, sequence: 0, item: None }));
             node = after;
         }
@@ -394,8 +394,8 @@ impl<T: Copy> Queue<T> {
         for entry in events.into_iter().chain(far) {
             self.place(entry);
         }
-        let coarse = std::mem::replace(&mut self.coarse.heads[slot], NOBODY);
-        let far = self.far_alarms.remove(&turn).unwrap_or(NOBODY);
+        let coarse = std::mem::replace(&mut self.coarse.heads[slot], NO_NODE);
+        let far = self.far_alarms.remove(&turn).unwrap_or(NO_NODE);
         for mut node in [coarse, far] {
             while let Some(alarm) = self.alarms.get(node as usize) {
                 let (at, after) = (alarm.at, alarm.after);
@@ -482,7 +482,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_order_is_that_of_one_ordered_set(steps in prop::collection::vec(step(), 1..200)) {
+        fn pop_order_matches_sorted_set_model(steps in prop::collection::vec(step(), 1..200)) {
             let (mut queue, mut plain) = (Queue::new(), Plain::default());
             for (item, step) in (0u64..).zip(steps) {
                 match step {
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_that_moves_back_does_not_go_off_twice() {
+    fn postponed_alarm_fires_once() {
         let mut queue: Queue<u8> = Queue::new();
         queue.push(5, 0, 1);
         queue.set_alarm(0, Some(10));

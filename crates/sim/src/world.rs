@@ -2,8 +2,8 @@
 //!
 //! A run has one thread and one queue. Each event belongs to a node, and events that its process must handle
 //! are deferred while the process is paused or busy. The submodules handle the events: `dial`, `send`
-//! (frames), `sybil` (malicious members), `silence` (idle timeouts and resets), `life` (processes), `obey` (a
-//! node's outputs), `messages`, `script` (injected faults) and `look` (samples and checks).
+//! (frames), `sybil` (malicious members), `silence` (idle timeouts and resets), `life` (processes), `outputs`
+//! (a node's outputs), `messages`, `script` (injected faults) and `sampling` (samples and checks).
 
 mod dial;
 mod life;
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use peerchannel_mesh::{Candidate, Config, Input, Time};
 use peerchannel_wire::ChannelName;
 
-use crate::dice::Dice;
+use crate::dice::SeededRng;
 use crate::directory::Directory;
 use crate::host::Host;
 use crate::ledger::Ledger;
@@ -37,14 +37,14 @@ use crate::watch::Watch;
 use crate::wheel::{Next, Queue};
 
 use self::dial::{Dial, DialRef};
-use self::script::Wall;
+use self::script::Partition;
 
 /// The pseudo node of global events, which sorts after all real nodes at the same time.
-const NOBODY: u32 = u32::MAX - 1;
+const NO_NODE: u32 = u32::MAX - 1;
 
 /// Minimum delay in ns before an already expired deadline is handled, as in a real driver, so that virtual
 /// time advances.
-const ALARM_PAUSE: u64 = 100_000;
+const ALARM_DELAY_MIN: u64 = 100_000;
 
 /// The channel everything is published in.
 const CHANNEL: &str = "sim";
@@ -82,7 +82,7 @@ pub(crate) enum Event {
     /// Packets blocked by a partition are retransmitted.
     Release(EndRef),
     /// A process starts, with a new identity if the flag is set.
-    Start { stranger: bool },
+    Start { new_identity: bool },
     /// Churn removes the process with this number.
     Depart(u32),
     /// A registration's lease expires.
@@ -137,7 +137,7 @@ impl Event {
 
 /// A pending resolver query.
 #[derive(Debug)]
-struct Question {
+struct ResolverQuery {
     life: u32,
     answer: Vec<Candidate>,
 }
@@ -157,9 +157,9 @@ pub struct World {
     packets: Slab<Packet>,
     dials: Slab<Dial>,
     dial_serial: u32,
-    questions: Slab<Question>,
+    queries: Slab<ResolverQuery>,
     directory: Directory,
-    walls: Vec<Wall>,
+    partitions: Vec<Partition>,
     /// Number of active faults that cut off a single node.
     cut_off: u32,
     /// The slowed-down nodes, as (script entry, node).
@@ -168,16 +168,16 @@ pub struct World {
     /// When the last scripted fault is over, in ns.
     faults_end: u64,
     /// Inputs for the current node that arose while its outputs were executed.
-    facts: VecDeque<Input>,
+    pending_inputs: VecDeque<Input>,
     channel: ChannelName,
     ledger: Ledger,
     watch: Watch,
     handled: u64,
-    net_dice: Dice,
-    life_dice: Dice,
-    script_dice: Dice,
-    resolver_dice: Dice,
-    traffic_dice: Dice,
+    net_rng: SeededRng,
+    life_rng: SeededRng,
+    script_rng: SeededRng,
+    resolver_rng: SeededRng,
+    traffic_rng: SeededRng,
     churning: bool,
 }
 
@@ -200,12 +200,12 @@ impl World {
         }
         world.now = world.end;
         world.finish();
-        Ok(world.tell(started.elapsed()))
+        Ok(world.into_outcome(started.elapsed()))
     }
 
     fn new(plan: Plan) -> Result<Self, PlanError> {
         plan.validate()?;
-        let dice = |purpose| Dice::fork(plan.seed, purpose);
+        let dice = |purpose| SeededRng::fork(plan.seed, purpose);
         let channel =
             ChannelName::new(CHANNEL).map_err(|error| PlanError { field: "name", why: error.to_string() })?;
         let mut world = Self {
@@ -219,28 +219,28 @@ impl World {
             packets: Slab::default(),
             dials: Slab::default(),
             dial_serial: 0,
-            questions: Slab::default(),
+            queries: Slab::default(),
             directory: Directory::default(),
-            walls: Vec::new(),
+            partitions: Vec::new(),
             cut_off: 0,
             slowed: Vec::new(),
             publishers: Vec::new(),
             faults_end: 0,
-            facts: VecDeque::new(),
+            pending_inputs: VecDeque::new(),
             channel,
             ledger: Ledger::default(),
             watch: Watch::default(),
             handled: 0,
-            net_dice: dice("network"),
-            life_dice: dice("life"),
-            script_dice: dice("script"),
-            resolver_dice: dice("resolver"),
-            traffic_dice: dice("traffic"),
+            net_rng: dice("network"),
+            life_rng: dice("life"),
+            script_rng: dice("script"),
+            resolver_rng: dice("resolver"),
+            traffic_rng: dice("traffic"),
             churning: false,
             plan,
         };
         world.directory.mood = world.plan.resolver.mood;
-        world.set_the_scene();
+        world.schedule_initial_events();
         Ok(world)
     }
 
@@ -252,47 +252,47 @@ impl World {
             let now = self.now;
             let Some(host) = self.hosts.get_mut(next.node as usize) else { return };
             if host.is_busy(now) {
-                host.standing.waiting.push_back(event);
+                host.scheduling.waiting.push_back(event);
                 self.dial_waits(event);
                 self.wake_later(next.node);
                 return;
             }
-            if host.standing.handling > 0 {
-                host.standing.busy_until = now + host.standing.handling;
+            if host.scheduling.handling > 0 {
+                host.scheduling.busy_until = now + host.scheduling.handling;
             }
         }
-        self.happen(next.node, event);
+        self.dispatch(next.node, event);
     }
 
     /// Schedules a wake-up for when a busy process finishes its current event.
     fn wake_later(&mut self, node: u32) {
-        let standing = &mut self.hosts[node as usize].standing;
-        if !standing.woken && standing.paused.is_none() {
-            standing.woken = true;
-            self.queue.push(standing.busy_until.max(self.now), node, Event::Wake);
+        let scheduling = &mut self.hosts[node as usize].scheduling;
+        if !scheduling.woken && scheduling.paused.is_none() {
+            scheduling.woken = true;
+            self.queue.push(scheduling.busy_until.max(self.now), node, Event::Wake);
         }
     }
 
     /// Handles the deferred events of a process that is not paused, one at a time if it is slowed down.
     fn wake(&mut self, node: u32) {
-        self.hosts[node as usize].standing.woken = false;
+        self.hosts[node as usize].scheduling.woken = false;
         loop {
             let host = &mut self.hosts[node as usize];
-            if host.standing.paused.is_some() {
+            if host.scheduling.paused.is_some() {
                 return;
             }
-            if host.standing.handling > 0 && host.standing.busy_until > self.now {
+            if host.scheduling.handling > 0 && host.scheduling.busy_until > self.now {
                 return self.wake_later(node);
             }
-            let Some(event) = host.standing.waiting.pop_front() else { return };
-            if host.standing.handling > 0 {
-                host.standing.busy_until = self.now + host.standing.handling;
+            let Some(event) = host.scheduling.waiting.pop_front() else { return };
+            if host.scheduling.handling > 0 {
+                host.scheduling.busy_until = self.now + host.scheduling.handling;
             }
-            self.happen(node, event);
+            self.dispatch(node, event);
         }
     }
 
-    fn happen(&mut self, node: u32, event: Event) {
+    fn dispatch(&mut self, node: u32, event: Event) {
         match event {
             Event::Arrive(packet) => self.arrive(packet),
             Event::Alarm => self.alarm(node),
@@ -301,14 +301,14 @@ impl World {
             Event::DialEnds(dial) => self.dial_ends(dial),
             Event::DialLate(dial) => self.dial_is_late(dial),
             Event::Idle(end) => self.idle(end),
-            Event::Hear(end) => self.hear_again(end),
+            Event::Hear(end) => self.end_silence(end),
             Event::Reset(end) => self.reset(end),
             Event::Closed(end) => self.closed(end),
             Event::Drained(end, lane) => self.drained(end, lane),
             Event::Resolved(question) => self.resolved(node, question),
             Event::Wake => self.wake(node),
             Event::Release(end) => self.release(end),
-            Event::Start { stranger } => self.start(node, stranger),
+            Event::Start { new_identity } => self.start(node, new_identity),
             Event::Depart(life) => self.depart(node, life),
             Event::Lease(life) => self.lease_ends(node, life),
             Event::Register(life) => self.register(node, life),

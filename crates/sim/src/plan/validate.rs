@@ -116,12 +116,12 @@ mod tests {
     use crate::plan::Scripted;
 
     #[test]
-    fn the_default_is_valid() {
+    fn default_plan_is_valid() {
         assert_eq!(Plan::default().validate(), Ok(()));
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
+    fn validation_error_names_invalid_field() {
         let check = |change: &dyn Fn(&mut Plan), field: &str| {
             let mut plan = Plan::default();
             change(&mut plan);

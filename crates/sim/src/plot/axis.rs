@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_is_counted_in_round_steps() {
+    fn time_axis_uses_round_steps() {
         let labels = |until| TimeAxis::new(until).ticks().into_iter().map(|t| t.1).collect::<Vec<_>>();
         assert_eq!(
             labels(60.0),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_between_round_numbers() {
+    fn value_axis_ends_at_round_numbers() {
         let axis = ValueAxis::new(Scale::Linear, [3.0, 11.2].into_iter()).unwrap();
         assert_eq!(axis.ticks, [0.0, 5.0, 10.0, 15.0]);
         assert!((axis.height(7.5) - 0.5).abs() < 1e-9);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn flat_and_empty_curves_have_an_axis_or_none() {
+    fn flat_curve_has_axis_and_empty_curve_has_none() {
         for scale in [Scale::Linear, Scale::Zoomed, Scale::Log] {
             assert_eq!(ValueAxis::new(scale, std::iter::empty()), None);
             let axis = ValueAxis::new(scale, [2.0, 2.0].into_iter()).unwrap();
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_short_and_grouped() {
+    fn tick_labels_trim_zeros_and_group_thousands() {
         let check = |value, text: &str| assert_eq!(number(value), text);
         check(0.0, "0");
         check(-0.0, "0");

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn same_plot_same_bytes_and_text_is_escaped() {
+    fn svg_is_deterministic_and_escaped() {
         let plot = plot(vec![mark(10.0, "cut")]);
         let svg = plot.to_svg();
         assert_eq!(svg, plot.to_svg());
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_do_not_cover_each_other() {
+    fn labels_do_not_overlap() {
         let x = |at: f64| LEFT + at * 10.0;
         let rows = place_labels(&[mark(1.0, "crash 30 %"), mark(2.0, "heal"), mark(60.0, "cut")], x);
         assert_eq!(rows, [Some(0), Some(1), Some(0)]);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plot_of_nothing_is_still_a_picture() {
+    fn empty_plot_renders() {
         let nothing = Plot {
             title: String::new(),
             subtitle: String::new(),

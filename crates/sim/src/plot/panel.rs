@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_curve_is_thinned_and_keeps_its_peak() {
+    fn downsampling_preserves_peak() {
         let mut points: Vec<(f64, f64)> =
             (0..100_000).map(|i| (f64::from(i) / 1000.0, f64::from(i % 7))).collect();
         points[50_000].1 = 99.0;
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_value_interrupts_the_line() {
+    fn missing_value_splits_curve() {
         let points = vec![(0.0, 1.0), (10.0, f64::NAN), (20.0, 2.0), (30.0, 0.0)];
         let curve = Curve { name: "c".into(), points };
         let lengths = |scale| {

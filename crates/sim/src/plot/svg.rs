@@ -110,12 +110,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_cannot_leave_its_element() {
+    fn markup_characters_are_escaped() {
         assert_eq!(escaped("a<b>&\"c\"\u{1b}"), "a&lt;b&gt;&amp;&quot;c&quot; ");
     }
 
     #[test]
-    fn one_point_is_seen() {
+    fn single_point_renders_as_dot() {
         let mut svg = Svg::new(10.0, 10.0, "", "");
         svg.curve(&[(1.0, 2.0)], "#000");
         assert!(svg.finish().contains("<circle cx=\"1.0\" cy=\"2.0\""));

@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_unique_and_the_usual_ones_exist() {
+    fn metric_names_are_unique_and_defaults_exist() {
         for (index, metric) in METRICS.iter().enumerate() {
             assert!(METRICS[..index].iter().all(|other| other.name != metric.name), "{}", metric.name);
         }
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_measured_is_not_zero() {
+    fn unmeasured_metric_is_none() {
         let nothing = Outcome::default();
         for metric in METRICS {
             let value = metric.of(&nothing, &Part::default());
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_the_run_is_looked_at() {
+    fn metric_respects_time_window() {
         let samples = vec![sample(10.0, 3), sample(20.0, 2), sample(30.0, 1), sample(40.0, 5)];
         let outcome = Outcome { samples, ..Outcome::default() };
         let part = |from, until| Part {
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn means_of_messages_are_weighted_by_how_many_there_were() {
+    fn means_are_weighted_by_message_count() {
         let sample = |at: f64, complete: u64, hops: f64, copies: u64| Sample {
             at,
             complete,
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_not_joined_yet_is_not_missing_from_the_component() {
+    fn giant_of_members_ignores_joining_nodes() {
         // Of ten running nodes, one is still joining and one has lost its last neighbor.
         let sample =
             Sample { up: 10, online: 8, isolated: 1, components: 3, giant_share: 0.8, ..Sample::default() };
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_mark_counts_and_one_that_never_healed_is_none() {
+    fn mark_metric_is_worst_mark_or_none_if_unhealed() {
         let mark = |what: &str, at, one| Mark {
             at,
             what: what.into(),
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_shown_with_their_unit_and_never_as_more_than_they_are() {
+    fn values_format_with_unit_and_truncated_decimals() {
         let check = |unit: Unit, value, text: &str| assert_eq!(unit.show(value), text);
         check(Unit::Share, 0.999_996, "99.999 %");
         check(Unit::Share, 0.999, "99.9 %");

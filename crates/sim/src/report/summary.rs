@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worst_is_where_the_metric_is_worst() {
+    fn worst_value_follows_metric_direction() {
         let values = [3.0, 1.0, 2.0];
         let less = Summary::of(&values, Better::Less).unwrap();
         assert_eq!((less.mean, less.p99, less.worst, less.seeds), (2.0, 3.0, 3.0, 3));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_p99_of_two_hundred_leaves_two_out() {
+    fn p99_of_200_values_excludes_worst_two() {
         let values: Vec<f64> = (1..=200).map(f64::from).collect();
         assert_eq!(Summary::of(&values, Better::Less).unwrap().p99, 198.0);
         assert_eq!(Summary::of(&values, Better::More).unwrap().p99, 3.0);
@@ -84,7 +84,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_percentile_is_a_measured_value_with_the_right_share_below(
+        fn nearest_rank_returns_sample_at_quantile(
             mut values in prop::collection::vec(-1e9..1e9, 1..300),
             share in 0.0..=1.0,
         ) {
@@ -99,7 +99,7 @@ mod tests {
         }
 
         #[test]
-        fn percentiles_grow_with_the_share_and_end_at_the_largest(
+        fn nearest_rank_is_monotonic_and_ends_at_maximum(
             mut values in prop::collection::vec(-1e9..1e9, 1..300),
             a in 0.0..=1.0,
             b in 0.0..=1.0,
@@ -111,7 +111,7 @@ mod tests {
         }
 
         #[test]
-        fn the_order_of_the_seeds_does_not_matter(values in prop::collection::vec(-1e9..1e9, 1..50)) {
+        fn summary_is_independent_of_seed_order(values in prop::collection::vec(-1e9..1e9, 1..50)) {
             let mut reversed = values.clone();
             reversed.reverse();
             for better in [Better::Less, Better::More] {

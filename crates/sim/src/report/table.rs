@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_in_a_cell_does_not_end_it() {
+    fn markdown_escapes_pipe_in_cell() {
         let text = "| what | worst | verdict |\n| --- | ---: | --- |\n| heals \\| joins | 4.8 s | met |\n| x | 12.0 s |  |\n";
         assert_eq!(table().to_markdown(), text);
     }

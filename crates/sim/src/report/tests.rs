@@ -102,12 +102,12 @@ fn check_golden(name: &str, text: &str) {
 }
 
 #[test]
-fn one_seed_is_told_in_full() {
+fn single_seed_report_includes_details() {
     check_golden("one-seed.txt", &report(vec![outcome(1, Some(42.0), 1.1)]).to_text());
 }
 
 #[test]
-fn failing_seeds_are_named_with_the_command_that_replays_them() {
+fn failing_seeds_are_listed_with_replay_command() {
     let mut broken = outcome(3, Some(43.0), 1.2);
     let rule = "at most one delivery";
     broken.violations.push(Violation {
@@ -127,19 +127,19 @@ fn failing_seeds_are_named_with_the_command_that_replays_them() {
 }
 
 #[test]
-fn a_mean_is_asked_of_the_seeds_together_only() {
+fn mean_bound_does_not_apply_to_single_seeds() {
     let report = report(vec![outcome(1, Some(40.0), 1.6), outcome(2, Some(40.0), 1.2)]);
     assert_eq!(report.rows[1].verdict, Verdict::Met, "1.4 on average");
     assert!(report.passes() && report.runs.iter().all(|run| run.passed));
 }
 
 #[test]
-fn nothing_run_does_not_pass() {
+fn report_without_runs_fails() {
     assert!(!report(Vec::new()).passes());
 }
 
 #[test]
-fn a_report_survives_json_and_other_layouts_are_refused() {
+fn json_round_trips_and_rejects_other_versions() {
     let report = report(vec![outcome(1, None, 1.1), outcome(2, Some(42.0), 1.1)]);
     let json = report.to_json().unwrap();
     assert_eq!(Report::from_json(&json).unwrap(), report);
@@ -150,7 +150,7 @@ fn a_report_survives_json_and_other_layouts_are_refused() {
 }
 
 #[test]
-fn a_change_counts_only_beyond_chance() {
+fn comparison_reports_only_significant_changes() {
     let of = |values: &[f64]| {
         report(values.iter().zip(1..).map(|(value, seed)| outcome(seed, Some(42.0), *value)).collect())
     };
@@ -163,7 +163,7 @@ fn a_change_counts_only_beyond_chance() {
 }
 
 #[test]
-fn a_comparison_tells_changes_verdicts_and_cautions() {
+fn comparison_lists_changes_verdicts_and_cautions() {
     let before = report(vec![outcome(1, Some(42.0), 1.1), outcome(2, Some(41.0), 1.2)]);
     let mut after =
         report(vec![outcome(1, None, 1.9), outcome(2, Some(41.0), 2.0), outcome(3, Some(41.5), 2.1)]);
@@ -175,7 +175,7 @@ fn a_comparison_tells_changes_verdicts_and_cautions() {
 }
 
 #[test]
-fn the_picture_of_an_outcome_is_always_the_same() {
+fn plot_matches_golden_svg() {
     let outcome = outcome(1, Some(42.0), 1.1);
     let svg = picture("half of the nodes crash", &outcome, (6, 12)).to_svg();
     check_golden("half.svg", &svg);

@@ -60,7 +60,7 @@ impl Report {
     /// Formats the report as text.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let mut text = format!("{}: {}\n{}\n\n", self.scenario, self.title, self.circumstances());
+        let mut text = format!("{}: {}\n{}\n\n", self.scenario, self.title, self.summary_line());
         let mut table = Table::new([
             ("what", Side::Left),
             ("target", Side::Left),
@@ -81,7 +81,7 @@ impl Report {
     }
 
     /// Returns a one-line summary of nodes, virtual time, seeds and computing time.
-    fn circumstances(&self) -> String {
+    fn summary_line(&self) -> String {
         let seeds = match self.runs.as_slice() {
             [] => "no seed".to_owned(),
             [run] => format!("seed {}", run.seed),
@@ -179,7 +179,7 @@ fn details(outcome: &Outcome) -> String {
         text += &format!("\n{}", table.to_text());
     }
     for (when, rates) in
-        [("the whole run", outcome.bytes_by_kind.clone()), ("its last quarter", at_last(outcome))]
+        [("the whole run", outcome.bytes_by_kind.clone()), ("its last quarter", late_traffic(outcome))]
     {
         let mut kinds: Vec<(&String, &f64)> = rates.iter().filter(|(_, rate)| **rate >= 0.05).collect();
         kinds.sort_by(|a, b| b.1.total_cmp(a.1).then(a.0.cmp(b.0)));
@@ -220,7 +220,7 @@ fn list(heading: &str, words: &[String]) -> String {
 }
 
 /// Returns the traffic by kind in the last quarter of the run, after early transients have passed.
-fn at_last(outcome: &Outcome) -> BTreeMap<String, f64> {
+fn late_traffic(outcome: &Outcome) -> BTreeMap<String, f64> {
     let late: Vec<_> = outcome.samples.iter().filter(|s| s.at >= outcome.duration_s * 0.75).collect();
     let mut kinds: BTreeMap<String, f64> = BTreeMap::new();
     for (kind, rate) in late.iter().flat_map(|sample| &sample.bytes_by_kind) {

@@ -131,7 +131,7 @@ impl EventText {
     /// A message that names the event, the invalid key and the expected value.
     pub(super) fn scripted(self, index: usize) -> Result<Scripted, String> {
         let name = format!("event {} ({} at {:?})", index + 1, self.kind.name(), self.at.get());
-        self.refuse_strange_keys().map_err(|why| format!("{name}: {why}"))?;
+        self.reject_unexpected_keys().map_err(|why| format!("{name}: {why}"))?;
         let at = self.at.get();
         let what = self.happening().map_err(|why| format!("{name}: {why}"))?;
         Ok(Scripted { at, what })
@@ -181,7 +181,7 @@ impl EventText {
         all.into_iter().filter(|(_, is_there)| *is_there).map(|(key, _)| key).collect()
     }
 
-    fn refuse_strange_keys(&self) -> Result<(), String> {
+    fn reject_unexpected_keys(&self) -> Result<(), String> {
         let (befalls, own) = self.kind.keys();
         let allowed: Vec<&str> = own.iter().copied().chain(WHO.into_iter().filter(|_| befalls)).collect();
         match self.present().into_iter().find(|key| !allowed.contains(key)) {

@@ -233,18 +233,18 @@ pub(super) fn read(
             return Err(invalid(format!("extends = {extends}: must be the name of a scenario, in quotes")));
         };
         let below = table(&extends, &base(&extends)?)?;
-        merged = laid_over(below, merged);
+        merged = merge_tables(below, merged);
     }
     Err(invalid(format!("extends more than {EXTENDS_MAX} scenarios one after another, or itself")))
 }
 
 /// Merges `above` into `below`. Nested tables are merged recursively; other values, including lists, are
 /// replaced.
-fn laid_over(mut below: toml::Table, above: toml::Table) -> toml::Table {
+fn merge_tables(mut below: toml::Table, above: toml::Table) -> toml::Table {
     for (key, value) in above {
         match (below.remove(&key), value) {
             (Some(toml::Value::Table(lower)), toml::Value::Table(upper)) => {
-                below.insert(key, toml::Value::Table(laid_over(lower, upper)));
+                below.insert(key, toml::Value::Table(merge_tables(lower, upper)));
             }
             (_, value) => {
                 below.insert(key, value);

@@ -88,12 +88,12 @@ fn read(path: &Path) -> Result<String, ScenarioError> {
 
 /// Returns the name with the smallest edit distance, if it is close enough.
 fn nearest(name: &str, names: &[String]) -> Option<String> {
-    let best = names.iter().map(|known| (changes(name, known), known)).min()?;
+    let best = names.iter().map(|known| (edit_distance(name, known), known)).min()?;
     (best.0 <= 3 || best.1.starts_with(name)).then(|| best.1.clone())
 }
 
 /// Returns the Levenshtein distance between two strings.
-fn changes(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {
@@ -113,18 +113,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_name_finds_the_right_one() {
+    fn misspelled_name_suggests_nearest() {
         let names = ["crash-30".to_owned(), "split-2".to_owned()];
         let check = |name: &str, near: Option<&str>| assert_eq!(nearest(name, &names).as_deref(), near);
         check("crash30", Some("crash-30"));
         check("crahs-30", Some("crash-30"));
         check("spl", Some("split-2"));
         check("something-else", None);
-        assert_eq!(changes("kitten", "sitting"), 3);
+        assert_eq!(edit_distance("kitten", "sitting"), 3);
     }
 
     #[test]
-    fn a_file_is_found_by_its_path_and_extends_its_neighbor() {
+    fn file_loads_by_path_and_extends_sibling() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("base.toml"), "title = \"base\"\nnodes = 7").unwrap();
         let path = folder.path().join("mine.toml");

@@ -14,7 +14,7 @@ fn parse(text: &str) -> Result<Scenario, ScenarioError> {
 }
 
 #[test]
-fn everything_a_file_says_reaches_the_plan() {
+fn file_settings_are_applied_to_plan() {
     let text = r#"
         title = "a test"
         nodes = 50
@@ -81,7 +81,7 @@ fn everything_a_file_says_reaches_the_plan() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_what_would_be_right() {
+fn errors_name_key_and_expected_value() {
     let check = |text: &str, parts: &[&str]| {
         let error = parse(&format!("title = \"t\"\n{text}")).unwrap_err().to_string();
         for part in ["scenario test", "seeds = 3"].iter().take(1).chain(parts) {
@@ -138,7 +138,7 @@ fn what_is_wrong_is_named_with_what_would_be_right() {
 }
 
 #[test]
-fn a_variant_says_only_its_difference() {
+fn extends_inherits_and_overrides_base() {
     let base = |name: &str| match name {
         "base" => Ok("title = \"base\"\nnodes = 500\n[network]\nloss = 0.1\n[[target]]\nmetric = \
                       \"redundancy\"\nat_most = 1.5"
@@ -163,7 +163,7 @@ fn a_variant_says_only_its_difference() {
 }
 
 #[test]
-fn a_run_knows_the_command_that_repeats_it() {
+fn replay_command_includes_seed_and_overrides() {
     let scenario = parse("title = \"t\"\nnodes = 50\nduration = \"2min\"").unwrap();
     let replay = |overrides| scenario.plan(7, overrides).unwrap().replay();
     assert_eq!(replay(Overrides::default()), "cargo xtask sim test --seed 7");

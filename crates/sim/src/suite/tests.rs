@@ -22,7 +22,7 @@ fn outcome(job: &Job) -> Outcome {
 }
 
 #[test]
-fn what_decides_about_a_run_is_in_its_key_and_nothing_else() {
+fn job_key_depends_only_on_plan_and_code() {
     let of = |text: &str, nodes| {
         let overrides = Overrides { nodes, ..Overrides::default() };
         Job::new(0, &scenario(text), overrides, 1).unwrap().key
@@ -45,7 +45,7 @@ fn what_decides_about_a_run_is_in_its_key_and_nothing_else() {
 
 /// Runs the uncached jobs as the command does, failing all after the first `dies_after`. Returns the number
 /// completed.
-fn go_on(store: &Store, jobs: &[Job], dies_after: usize) -> usize {
+fn run_missing(store: &Store, jobs: &[Job], dies_after: usize) -> usize {
     let missing: Vec<Job> = jobs.iter().filter(|job| store.get(job).is_none()).cloned().collect();
     let begun = Mutex::new(0);
     let mut done = 0;
@@ -64,21 +64,21 @@ fn go_on(store: &Store, jobs: &[Job], dies_after: usize) -> usize {
 }
 
 #[test]
-fn an_interrupted_suite_goes_on_where_it_stopped() {
+fn interrupted_suite_runs_only_missing_jobs() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::at(folder.path());
     let jobs = jobs(6);
-    assert_eq!(go_on(&store, &jobs, 4), 4);
-    assert_eq!(go_on(&store, &jobs, usize::MAX), 2, "only what was missing");
-    assert_eq!(go_on(&store, &jobs, usize::MAX), 0);
+    assert_eq!(run_missing(&store, &jobs, 4), 4);
+    assert_eq!(run_missing(&store, &jobs, usize::MAX), 2, "only what was missing");
+    assert_eq!(run_missing(&store, &jobs, usize::MAX), 0);
     assert_eq!(store.get(&jobs[3]), Some(outcome(&jobs[3])));
     store.forget(&jobs[3]).unwrap();
     store.forget(&jobs[3]).unwrap();
-    assert_eq!(go_on(&store, &jobs, usize::MAX), 1);
+    assert_eq!(run_missing(&store, &jobs, usize::MAX), 1);
 }
 
 #[test]
-fn a_damaged_or_foreign_file_counts_as_absent() {
+fn corrupt_or_mismatched_cache_file_is_ignored() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::at(folder.path());
     let jobs = jobs(2);
@@ -94,7 +94,7 @@ fn a_damaged_or_foreign_file_counts_as_absent() {
 }
 
 #[test]
-fn every_job_is_run_once_by_some_worker() {
+fn every_job_runs_exactly_once() {
     let jobs = jobs(50);
     let mut seen = Vec::new();
     let left = carry_out(&jobs, 4, None, |job| Ok(outcome(job)), |finished| seen.push(finished.job));
@@ -104,7 +104,7 @@ fn every_job_is_run_once_by_some_worker() {
 }
 
 #[test]
-fn after_the_deadline_nothing_is_begun() {
+fn no_job_starts_after_deadline() {
     let jobs = jobs(5);
     let past = Some(Instant::now());
     let left = carry_out(&jobs, 2, past, |_| panic!("begun"), |_| ());
@@ -114,7 +114,7 @@ fn after_the_deadline_nothing_is_begun() {
 }
 
 #[test]
-fn a_list_is_read_and_cut_down_to_rows() {
+fn suite_parses_and_filters_rows() {
     let text =
         "[[entry]]\nscenario = \"a\"\npicture = true\n[[entry]]\nscenario = \"b\"\nnodes = 9\nseeds = 3";
     let suite = Suite::parse(text).unwrap();
@@ -129,7 +129,7 @@ fn a_list_is_read_and_cut_down_to_rows() {
 }
 
 #[test]
-fn the_document_has_a_line_per_target_with_its_command() {
+fn document_lists_each_target_with_its_command() {
     let text = "title = \"a small mesh\"\nshows = \"That it is small.\"\nseeds = 2\n[[target]]\nmetric = \
                 \"violations\"\nwhat = \"invariants broken\"\nat_most = 0\n[[target]]\nmetric = \"redundancy\"";
     let scenario = scenario(text);

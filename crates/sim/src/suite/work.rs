@@ -24,7 +24,7 @@ pub fn carry_out(
     workers: usize,
     deadline: Option<Instant>,
     run: impl Fn(&Job) -> Result<Outcome, String> + Sync,
-    mut tell: impl FnMut(Finished),
+    mut on_finished: impl FnMut(Finished),
 ) -> Vec<usize> {
     let next = Mutex::new(0..jobs.len());
     let take = || {
@@ -50,7 +50,7 @@ pub fn carry_out(
         }
         drop(sender);
         for job in finished {
-            tell(job);
+            on_finished(job);
         }
     });
     next.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner).collect()

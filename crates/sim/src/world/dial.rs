@@ -16,7 +16,7 @@ use peerchannel_wire::{AdmissionRefusal, Features, LinkNumber};
 
 use super::{Event, World, ns};
 use crate::link::{End, EndRef};
-use crate::place::{Leads, address, leads};
+use crate::place::{Destination, address, destination};
 use crate::plan::Admission;
 use crate::traffic::Kind;
 use crate::transport::{
@@ -26,13 +26,13 @@ use crate::transport::{
 
 /// Delay before QUIC retransmits its first packet (RFC 9002 section 6.2.2: three times an initial round-trip
 /// time of 333 ms).
-const FIRST_REPEAT: Duration = Duration::from_secs(1);
+const INITIAL_RETRANSMIT: Duration = Duration::from_secs(1);
 
 /// Retry interval for an admission whose dialer is paused.
-const STANDING_RETRY: Duration = Duration::from_millis(500);
+const PAUSED_RETRY: Duration = Duration::from_millis(500);
 
 /// One-way delay to nodes of other meshes, which are not on the map.
-const ABROAD_DELAY: Duration = Duration::from_millis(60);
+const FOREIGN_DELAY: Duration = Duration::from_millis(60);
 
 /// A reference to a pending dial. The serial lets events detect that the dial is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,14 +68,15 @@ impl World {
         let host = &self.hosts[index as usize];
         let (from, life, started) = (index, host.life, self.now);
         // Addresses are tried with a stagger, so find the first that reaches a node.
-        let found = (0u32..).zip(&candidate.addresses).find_map(|(attempt, address)| match leads(address) {
-            Leads::Nowhere => None,
-            Leads::Abroad => Some((attempt, None)),
-            Leads::ToNode(to, moves) => {
-                let host = self.hosts.get(to as usize)?;
-                (host.dialable && host.moves == moves).then_some((attempt, Some(to)))
-            }
-        });
+        let found =
+            (0u32..).zip(&candidate.addresses).find_map(|(attempt, address)| match destination(address) {
+                Destination::Nowhere => None,
+                Destination::ForeignMesh => Some((attempt, None)),
+                Destination::ToNode(to, moves) => {
+                    let host = self.hosts.get(to as usize)?;
+                    (host.dialable && host.moves == moves).then_some((attempt, Some(to)))
+                }
+            });
         self.dial_serial += 1;
         let mut dial = Dial {
             serial: self.dial_serial,
@@ -102,7 +103,7 @@ impl World {
                 let refused =
                     DialFailure::Refused { reason: AdmissionRefusal::UnknownMesh, retry_after: None };
                 dial.ended = Some(Ended::Failed(refused));
-                let at = started + 4 * ns(ABROAD_DELAY) + ns(STAGGER) * u64::from(attempt);
+                let at = started + 4 * ns(FOREIGN_DELAY) + ns(STAGGER) * u64::from(attempt);
                 let dial = self.keep_dial(dial);
                 self.queue.push(at, index, Event::DialEnds(dial));
                 self.account(index, Kind::Dial, DIAL_BYTES);
@@ -129,9 +130,9 @@ impl World {
         if loss <= 0.0 {
             return 0;
         }
-        let first = u64::from(self.net_dice.chance(loss)) + u64::from(self.net_dice.chance(loss));
-        let later = u64::from(self.net_dice.chance(loss)) + u64::from(self.net_dice.chance(loss));
-        first * ns(FIRST_REPEAT) + later * probe_timeout(2 * delay, delay)
+        let first = u64::from(self.net_rng.chance(loss)) + u64::from(self.net_rng.chance(loss));
+        let later = u64::from(self.net_rng.chance(loss)) + u64::from(self.net_rng.chance(loss));
+        first * ns(INITIAL_RETRANSMIT) + later * probe_timeout(2 * delay, delay)
     }
 
     /// Fails a dial as unanswered, `after` its start.
@@ -179,7 +180,7 @@ impl World {
         let (from, to, delay, wanted) = (entry.from, entry.to, entry.delay, entry.wanted);
         let there = &self.hosts[to as usize];
         let late = self.now > self.dials.get(dial.slot).map_or(0, |d| d.started) + ns(HANDSHAKE_TIMEOUT);
-        if !there.up || late || self.walled(from, to) || self.walled(to, from) {
+        if !there.up || late || self.blocked(from, to) || self.blocked(to, from) {
             return self.no_answer(dial, HANDSHAKE_TIMEOUT);
         }
         if wanted.is_some_and(|wanted| wanted != there.id) {
@@ -210,9 +211,9 @@ impl World {
         };
         let given_up = ended.is_some();
         let (from, life, to, started, delay, wanted) = (*from, *life, *to, *started, *delay, *wanted);
-        let standing = self.hosts[from as usize].standing.paused.is_some();
-        if standing && self.hosts[from as usize].lives(life) && now < started + ns(ADMISSION_DEADLINE) {
-            return self.queue.push(now + ns(STANDING_RETRY), to, Event::DialAdmits(dial));
+        let paused = self.hosts[from as usize].scheduling.paused.is_some();
+        if paused && self.hosts[from as usize].lives(life) && now < started + ns(ADMISSION_DEADLINE) {
+            return self.queue.push(now + ns(PAUSED_RETRY), to, Event::DialAdmits(dial));
         }
         let there = &mut self.hosts[to as usize];
         there.handshakes = there.handshakes.saturating_sub(1);
@@ -221,7 +222,7 @@ impl World {
             return;
         }
         let gone = !there.up || there.leaving || !same || !self.hosts[from as usize].lives(life);
-        if gone || standing || self.walled(from, to) || self.walled(to, from) {
+        if gone || paused || self.blocked(from, to) || self.blocked(to, from) {
             return self.no_answer(dial, ADMISSION_DEADLINE);
         }
         let lives = (life, self.hosts[to as usize].life);

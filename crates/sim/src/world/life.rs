@@ -6,10 +6,10 @@ use std::time::Duration;
 use peerchannel_mesh::{Input, Me, Node, Time};
 use peerchannel_wire::{Epoch, MeshId};
 
-use super::{Event, NOBODY, World, ns};
-use crate::dice::{Dice, mix};
+use super::{Event, NO_NODE, World, ns};
+use crate::dice::{SeededRng, mix};
 use crate::directory::candidate;
-use crate::host::{Host, LifeStory, Standing, byte_time};
+use crate::host::{Host, ProcessHistory, Scheduling, byte_time};
 use crate::ledger::Received;
 use crate::link::EndRef;
 use crate::place::{Place, address, node_id};
@@ -26,7 +26,7 @@ const WALL_CLOCK_MS: u64 = 1_800_000_000_000;
 impl World {
     /// Creates the initial hosts and schedules their starts, the traffic, the sampling and the scripted
     /// events.
-    pub(super) fn set_the_scene(&mut self) {
+    pub(super) fn schedule_initial_events(&mut self) {
         let nodes = u32::try_from(self.plan.nodes).unwrap_or(u32::MAX);
         for index in 0..nodes {
             self.add_host();
@@ -34,23 +34,23 @@ impl World {
                 Join::AtOnce => 0,
                 Join::Over(span) => ns(span) * u64::from(index) / u64::from(nodes),
             };
-            self.queue.push(at, index, Event::Start { stranger: false });
+            self.queue.push(at, index, Event::Start { new_identity: false });
         }
-        let mut dice = Dice::fork(self.plan.seed, "publishers");
+        let mut dice = SeededRng::fork(self.plan.seed, "publishers");
         let mut all: Vec<u32> = (0..nodes).filter(|index| !self.is_sybil(*index)).collect();
         dice.shuffle(&mut all);
         all.truncate(self.plan.traffic.publishers);
         self.publishers = all;
         if self.plan.traffic.per_second > 0.0 {
-            self.queue.push(ns(self.plan.traffic.from), NOBODY, Event::Publish);
+            self.queue.push(ns(self.plan.traffic.from), NO_NODE, Event::Publish);
         }
-        self.queue.push(ns(self.plan.sample_every), NOBODY, Event::Sample);
+        self.queue.push(ns(self.plan.sample_every), NO_NODE, Event::Sample);
         for (script, event) in (0u32..).zip(&self.plan.events) {
-            self.queue.push(ns(event.at), NOBODY, Event::Script(script));
+            self.queue.push(ns(event.at), NO_NODE, Event::Script(script));
             self.faults_end = self.faults_end.max(ns(event.at + event.what.lasts()));
         }
         if let Some(churn) = self.plan.churn {
-            self.queue.push(ns(churn.from), NOBODY, Event::ChurnBegins);
+            self.queue.push(ns(churn.from), NO_NODE, Event::ChurnBegins);
             self.faults_end = self.faults_end.max(self.churn_ends());
         }
     }
@@ -58,7 +58,7 @@ impl World {
     /// Adds a host and returns its index.
     pub(super) fn add_host(&mut self) -> u32 {
         let index = u32::try_from(self.hosts.len()).unwrap_or(u32::MAX);
-        let dice = &mut self.life_dice;
+        let dice = &mut self.life_rng;
         let place = Place::draw(&self.plan.map, self.hosts.len(), dice);
         let dialable = !dice.chance(self.plan.undialable) || index == 0;
         let older = dice.chance(self.plan.older);
@@ -84,9 +84,9 @@ impl World {
             uplink_free: [0; 3],
             links: Vec::new(),
             handshakes: 0,
-            standing: Standing::default(),
+            scheduling: Scheduling::default(),
             cut: 0,
-            life_story: LifeStory::default(),
+            history: ProcessHistory::default(),
             anchors: Vec::new(),
             received: Received::default(),
             leaving: false,
@@ -95,13 +95,13 @@ impl World {
         index
     }
 
-    pub(super) fn start(&mut self, index: u32, stranger: bool) {
+    pub(super) fn start(&mut self, index: u32, new_identity: bool) {
         let now = self.now;
         if self.hosts[index as usize].up {
             return;
         }
-        if stranger {
-            self.take_the_place(index);
+        if new_identity {
+            self.replace_identity(index);
         }
         let host = &mut self.hosts[index as usize];
         host.life += 1;
@@ -109,10 +109,10 @@ impl World {
         (host.leaving, host.done) = (false, false);
         let wall_ms = WALL_CLOCK_MS + now / 1_000_000;
         host.epoch = wall_ms.max(host.epoch + 1);
-        host.standing = Standing { handling: host.standing.handling, ..Standing::default() };
+        host.scheduling = Scheduling { handling: host.scheduling.handling, ..Scheduling::default() };
         host.handshakes = 0;
         host.received = Received::default();
-        host.life_story = LifeStory { started: now, ..LifeStory::default() };
+        host.history = ProcessHistory { started: now, ..ProcessHistory::default() };
         let (id, life, epoch) = (host.id, host.life, host.epoch);
         let place = address(index, host.place.region, host.moves);
         let mut seed = [0; 32];
@@ -123,7 +123,7 @@ impl World {
         let me = Me {
             mesh: MESH,
             node: id,
-            epoch: name_epoch(epoch),
+            epoch: to_epoch(epoch),
             name: self.name_of(index),
             addresses: vec![place],
             wall_ms,
@@ -139,7 +139,7 @@ impl World {
                 core.set_certificate(Time::from_nanos(now), certificate);
             }
             let anchors = std::mem::take(&mut self.hosts[index as usize].anchors);
-            if !stranger && !anchors.is_empty() {
+            if !new_identity && !anchors.is_empty() {
                 core.add_anchors(Time::from_nanos(now), anchors);
             }
             self.drain(index, Box::new(core));
@@ -147,7 +147,7 @@ impl World {
         // The new process does not know the previous one's connections, so their peers may get a reset.
         for (end, open) in self.links_of(index) {
             if !open {
-                self.listen(end.other());
+                self.check_silence(end.other());
             }
         }
         if self.churning {
@@ -157,9 +157,9 @@ impl World {
 
     /// Gives a host a new identity and a new address. The old identity's links and registration time out as
     /// if the host had stayed down.
-    fn take_the_place(&mut self, index: u32) {
+    fn replace_identity(&mut self, index: u32) {
         let host = &self.hosts[index as usize];
-        self.directory.bury(index, host.life, candidate(index, host));
+        self.directory.mark_stale(index, host.life, candidate(index, host));
         self.sever(index);
         let host = &mut self.hosts[index as usize];
         host.moves += 1;
@@ -175,7 +175,7 @@ impl World {
                 link.severed = true;
             }
         }
-        self.listen_around(index);
+        self.check_silence_around(index);
     }
 
     /// Kills a process without notifying its peers.
@@ -206,9 +206,9 @@ impl World {
             at: self.now,
             crash,
             mark,
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
         });
-        self.hosts[index as usize].life_story.departure = Some(number);
+        self.hosts[index as usize].history.departure = Some(number);
     }
 
     /// Makes a node leave gracefully. A paused node crashes instead.
@@ -217,11 +217,11 @@ impl World {
         if !host.up || host.leaving {
             return;
         }
-        if host.standing.paused.is_some() {
+        if host.scheduling.paused.is_some() {
             return self.crash(index, mark);
         }
         host.leaving = true;
-        host.life_story.left = Some(self.now);
+        host.history.left = Some(self.now);
         self.note_departure(index, false, mark);
         self.watch.counts.leaves += 1;
         self.directory.unregister(index);
@@ -248,18 +248,18 @@ impl World {
         host.up = false;
         if let Some(core) = host.core.take() {
             self.watch.note_stats(&core.stats());
-            if now - host.life_story.started >= ns(ANCHORS_KEPT_AFTER) {
+            if now - host.history.started >= ns(ANCHORS_KEPT_AFTER) {
                 host.anchors = core.anchors();
             }
         }
-        let waiting = std::mem::take(&mut host.standing.waiting);
-        host.standing.paused = None;
+        let waiting = std::mem::take(&mut host.scheduling.waiting);
+        host.scheduling.paused = None;
         host.received = Received::default();
-        let lived = now - host.life_story.started;
+        let lived = now - host.history.started;
         if lived > 1_000_000_000 {
-            self.watch.rate.add(host.life_story.sent as f64 / seconds(lived));
+            self.watch.rate.add(host.history.sent as f64 / seconds(lived));
         }
-        if let Some(since) = host.life_story.alone.take() {
+        if let Some(since) = host.history.alone.take() {
             self.watch.isolation.add(seconds(now - since));
         }
         for event in waiting {
@@ -278,27 +278,27 @@ impl World {
     pub(super) fn lease_ends(&mut self, index: u32, life: u32) {
         self.directory.forget(index, life);
         let host = &self.hosts[index as usize];
-        if host.life == life && (!host.up || self.off_directory(index)) {
+        if host.life == life && (!host.up || self.is_cut_off_from_directory(index)) {
             self.directory.unregister(index);
         }
     }
 
     /// Returns whether a partition separates a node from the directory, which is located with the first node.
-    pub(super) fn off_directory(&self, index: u32) -> bool {
-        self.hosts[index as usize].cut > 0 || self.walled(index, 0) || self.walled(0, index)
+    pub(super) fn is_cut_off_from_directory(&self, index: u32) -> bool {
+        self.hosts[index as usize].cut > 0 || self.blocked(index, 0) || self.blocked(0, index)
     }
 
     pub(super) fn register(&mut self, index: u32, life: u32) {
-        if self.hosts[index as usize].lives(life) && !self.off_directory(index) {
+        if self.hosts[index as usize].lives(life) && !self.is_cut_off_from_directory(index) {
             self.directory.register(index);
         }
     }
 
     /// Schedules lease expiry for the nodes that a new partition cuts off from the directory.
-    pub(super) fn let_leases_run(&mut self) {
+    pub(super) fn schedule_lease_expiry(&mut self) {
         let at = self.now + ns(self.plan.resolver.lease);
         for (index, life) in self.lives() {
-            if self.off_directory(index) {
+            if self.is_cut_off_from_directory(index) {
                 self.queue.push(at, index, Event::Lease(life));
             }
         }
@@ -307,7 +307,7 @@ impl World {
     /// Schedules every node's next registration attempt after a partition has healed.
     pub(super) fn register_again(&mut self) {
         for (index, life) in self.lives() {
-            let at = self.now + ns(self.resolver_dice.part(REGISTER_PAUSE));
+            let at = self.now + ns(self.resolver_rng.part(REGISTER_PAUSE));
             self.queue.push(at, index, Event::Register(life));
         }
     }
@@ -322,27 +322,27 @@ impl World {
 
     // ---- pauses ------------------------------------------------------------
 
-    pub(super) fn stand_still(&mut self, index: u32) {
+    pub(super) fn pause_process(&mut self, index: u32) {
         let now = self.now;
         let host = &mut self.hosts[index as usize];
-        if host.up && host.standing.paused.is_none() {
-            host.standing.paused = Some(now);
-            self.listen_around(index);
+        if host.up && host.scheduling.paused.is_none() {
+            host.scheduling.paused = Some(now);
+            self.check_silence_around(index);
         }
     }
 
     /// Resumes a paused process. As in the transport (docs/protocol.md section 1), its connections process
     /// the queued packets before they check their idle timers, so only peers that really went silent time
     /// out.
-    pub(super) fn go_on(&mut self, index: u32) {
+    pub(super) fn resume_process(&mut self, index: u32) {
         let now = self.now;
         let host = &mut self.hosts[index as usize];
-        let Some(since) = host.standing.paused.take() else { return };
+        let Some(since) = host.scheduling.paused.take() else { return };
         let paused = Duration::from_nanos(now - since);
-        host.standing.busy_until = now;
-        host.standing.went_on = Some(now);
+        host.scheduling.busy_until = now;
+        host.scheduling.resumed_at = Some(now);
         let up = host.up;
-        self.listen_around(index);
+        self.check_silence_around(index);
         if up && paused >= RESUME_NOTICED {
             self.watch.reached("a node noticed that it had stood still");
             self.feed(index, Input::Resumed { paused });
@@ -351,7 +351,7 @@ impl World {
     }
 
     /// Changes a node's address, with or without connection migration.
-    pub(super) fn move_away(&mut self, index: u32, migrates: bool) {
+    pub(super) fn change_address(&mut self, index: u32, migrates: bool) {
         let host = &mut self.hosts[index as usize];
         if !host.up {
             return;
@@ -389,9 +389,9 @@ impl World {
         let Some(churn) = self.plan.churn.filter(|churn| churn.per_minute > 0.0) else { return };
         let scale = 60.0 / churn.per_minute / mean_of_weibull(churn.shape);
         let drawn = if under_way {
-            self.life_dice.weibull_rest(churn.shape)
+            self.life_rng.weibull_rest(churn.shape)
         } else {
-            self.life_dice.weibull(churn.shape)
+            self.life_rng.weibull(churn.shape)
         };
         let at = self.now + ns(Duration::from_secs_f64((scale * drawn).clamp(0.001, 1e7)));
         if at < self.churn_ends() {
@@ -402,15 +402,15 @@ impl World {
 
     pub(super) fn depart(&mut self, index: u32, life: u32) {
         let Some(churn) = self.plan.churn.filter(|_| self.hosts[index as usize].lives(life)) else { return };
-        if self.life_dice.chance(churn.clean) {
+        if self.life_rng.chance(churn.clean) {
             self.leave(index, None);
         } else {
             self.crash(index, None);
         }
-        let stranger = !self.life_dice.chance(churn.returning);
+        let new_identity = !self.life_rng.chance(churn.returning);
         // A graceful leave takes up to two seconds.
         let absence = churn.absence.max(Duration::from_millis(2500));
-        self.queue.push(self.now + ns(absence), index, Event::Start { stranger });
+        self.queue.push(self.now + ns(absence), index, Event::Start { new_identity });
     }
 }
 
@@ -436,7 +436,7 @@ fn mean_of_weibull(shape: f64) -> f64 {
 }
 
 /// Converts wall-clock milliseconds to an epoch. They stay below 2^53 for a quarter of a million years.
-fn name_epoch(number: u64) -> Epoch {
+fn to_epoch(number: u64) -> Epoch {
     Epoch::new(number).expect("runs last less than half a year")
 }
 
@@ -464,7 +464,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn means_of_weibull() {
+    fn weibull_mean_matches_known_values() {
         for (shape, mean) in [(1.0, 1.0), (0.5, 2.0), (2.0, 0.886_226_925_45)] {
             let got = mean_of_weibull(shape);
             assert!((got - mean).abs() < 1e-9, "{shape}: {got}");

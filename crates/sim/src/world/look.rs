@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_mesh::Node;
 use peerchannel_wire::MemberStatus;
 
-use super::{Event, NOBODY, World, ns};
+use super::{Event, NO_NODE, World, ns};
 use crate::host::Host;
 use crate::outcome::Sample;
 use crate::place::index_of;
@@ -18,15 +18,15 @@ use crate::watch::{Recent, seconds};
 const MINUTE: u64 = 60_000_000_000;
 
 /// Maximum number of extra neighbors allowed for healing a partition (docs/protocol.md section 3.11).
-const MENDING_MAX: usize = 4;
+const HEALING_NEIGHBORS_MAX: usize = 4;
 
 /// Grace period at the end of a run, in which membership changes need not have reached every member.
 const SETTLED: Duration = Duration::from_secs(30);
 
 /// A union-find structure over nodes.
-struct Sets(Vec<u32>);
+struct UnionFind(Vec<u32>);
 
-impl Sets {
+impl UnionFind {
     fn new(count: usize) -> Self {
         Self((0..u32::try_from(count).unwrap_or(u32::MAX)).collect())
     }
@@ -72,7 +72,7 @@ fn ratio(part: u64, whole: u64) -> f64 {
 
 impl World {
     pub(super) fn sample(&mut self) {
-        self.queue.push(self.now + ns(self.plan.sample_every), NOBODY, Event::Sample);
+        self.queue.push(self.now + ns(self.plan.sample_every), NO_NODE, Event::Sample);
         self.account_keep_alives();
         let graph = self.graph();
         let mut sample = self.topology(&graph);
@@ -83,7 +83,7 @@ impl World {
         let span = seconds(self.now - recent.at).max(1e-9);
         let per_node = |bytes: u64| ratio(bytes, u64::from(self.up).max(1)) / span;
         let all: u64 = recent.sent.iter().sum();
-        recent.tell_messages(&mut sample);
+        recent.fill_message_stats(&mut sample);
         sample.bytes_per_node_s = per_node(all);
         sample.bytes_by_kind =
             by_kind(&recent.sent).into_iter().map(|(name, bytes)| (name, per_node(bytes))).collect();
@@ -108,7 +108,7 @@ impl World {
             }
         }
         let hash = (sample.giant_share.to_bits() ^ sample.degree_mean.to_bits()).rotate_left(7);
-        self.watch.write(10, self.now, NOBODY, hash);
+        self.watch.write(10, self.now, NO_NODE, hash);
         self.watch.samples.push(sample);
     }
 
@@ -148,7 +148,7 @@ impl World {
     }
 
     fn topology(&mut self, graph: &Graph) -> Sample {
-        let mut sets = Sets::new(self.hosts.len());
+        let mut sets = UnionFind::new(self.hosts.len());
         let mut sample = Sample { at: seconds(self.now), degree_min: usize::MAX, ..Sample::default() };
         let low = self.plan.config.neighbors_low.min(self.up.saturating_sub(1) as usize);
         let (mut links, mut within, mut members) = (0, 0, 0);
@@ -172,7 +172,7 @@ impl World {
                 members += stats.members;
                 sample.tree_changes += stats.grafts + stats.cuts;
             }
-            if let Some(since) = host.life_story.alone {
+            if let Some(since) = host.history.alone {
                 sample.isolated += 1;
                 sample.isolated_longest_s = sample.isolated_longest_s.max(seconds(self.now - since));
             }
@@ -197,7 +197,7 @@ impl World {
         let config = &self.plan.config;
         let own = host.core.as_deref().map_or(config.neighbors_high, Node::neighbors_at_most);
         let most = if host.dialable { config.dialable_high } else { config.neighbors_high };
-        self.plan.checks.neighbors_max.unwrap_or(own.min(most + MENDING_MAX))
+        self.plan.checks.neighbors_max.unwrap_or(own.min(most + HEALING_NEIGHBORS_MAX))
     }
 
     /// Checks that the two ends of a link do not disagree about it for too long.
@@ -207,9 +207,9 @@ impl World {
         for (node, host) in (0u32..).zip(&self.hosts) {
             for other in graph.of(node).iter().copied().filter(|other| !graph.has(*other, node)) {
                 let there = &self.hosts[other as usize];
-                let paused = host.standing.paused.is_some() || there.standing.paused.is_some();
-                let slow = host.standing.handling > 0 || there.standing.handling > 0;
-                if there.up && !paused && !slow && !self.walled(node, other) && !self.walled(other, node) {
+                let paused = host.scheduling.paused.is_some() || there.scheduling.paused.is_some();
+                let slow = host.scheduling.handling > 0 || there.scheduling.handling > 0;
+                if there.up && !paused && !slow && !self.blocked(node, other) && !self.blocked(other, node) {
                     let since = self.watch.disagreements.get(&(node, other)).copied();
                     disagreements.insert((node, other), since.unwrap_or(self.now));
                 }
@@ -234,11 +234,11 @@ impl World {
         for node in 0..u32::try_from(self.hosts.len()).unwrap_or(u32::MAX) {
             let most = self.neighbors_max(&self.hosts[node as usize]);
             let host = &mut self.hosts[node as usize];
-            let deadlines = std::mem::take(&mut host.life_story.deadlines);
+            let deadlines = std::mem::take(&mut host.history.deadlines);
             let Some(core) = &host.core else { continue };
             let stats = core.stats();
             let faults = stats.bad_signatures;
-            let faults_before = std::mem::replace(&mut host.life_story.faults, faults);
+            let faults_before = std::mem::replace(&mut host.history.faults, faults);
             let rules: [(bool, &str, &dyn Fn() -> String); 7] = [
                 (stats.neighbors as usize <= most, "as many neighbors as allowed", &|| {
                     format!("{} of {most}", stats.neighbors)
@@ -302,13 +302,13 @@ impl World {
             if !host.up {
                 continue;
             }
-            let story = &host.life_story;
-            let lived = now - story.started;
+            let history = &host.history;
+            let lived = now - history.started;
             self.watch.uptime += u128::from(lived);
             if lived > 1_000_000_000 {
-                self.watch.rate.add(ratio(story.sent, 1) / seconds(lived));
+                self.watch.rate.add(ratio(history.sent, 1) / seconds(lived));
             }
-            if let Some(since) = story.alone {
+            if let Some(since) = history.alone {
                 self.watch.isolation.add(seconds(now - since));
             }
             if let Some(core) = &host.core {
@@ -318,16 +318,16 @@ impl World {
             }
         }
         self.watch.members_wrong = self.tables_are_complete().then(|| self.wrong_members());
-        self.check_rest();
+        self.check_settled();
     }
 
     /// Returns the number of member table entries that disagree with the nodes actually running.
     fn wrong_members(&self) -> u64 {
         // Ignore nodes that started or departed too recently for every member to know.
         let settled = |host: &Host| {
-            let story = &host.life_story;
-            let ended = story.departure.and_then(|d| self.watch.departures.get(d as usize));
-            self.now - story.started >= ns(SETTLED) && ended.is_none_or(|d| self.now - d.at >= ns(SETTLED))
+            let history = &host.history;
+            let ended = history.departure.and_then(|d| self.watch.departures.get(d as usize));
+            self.now - history.started >= ns(SETTLED) && ended.is_none_or(|d| self.now - d.at >= ns(SETTLED))
         };
         let judged: Vec<bool> = self.hosts.iter().map(settled).collect();
         let expected = self.hosts.iter().zip(&judged).filter(|(host, judged)| host.up && **judged).count();
@@ -336,7 +336,7 @@ impl World {
             self.hosts.iter().zip(&judged).filter(|(host, judged)| host.up && **judged).map(|(h, _)| h)
         {
             let Some(core) = &host.core else { continue };
-            let (mut right, mut ghosts) = (1, 0); // it knows itself
+            let (mut right, mut ghosts) = (1, 0); // A node counts itself.
             for member in core.members().filter(|m| m.status == MemberStatus::Alive && m.node != host.id) {
                 let other = index_of(&member.node) as usize;
                 match self.hosts.get(other).filter(|other| other.id == member.node) {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use peerchannel_mesh::{Delivery, DeliveryLane, Published};
 
-use super::{Event, NOBODY, World, ns};
+use super::{Event, NO_NODE, World, ns};
 use crate::host::Host;
-use crate::ledger::{AT_MOST_ONCE, Message, Wrong};
+use crate::ledger::{AT_MOST_ONCE, InvalidDelivery, Message};
 use crate::outcome::SOON_S;
 use crate::watch::seconds;
 
@@ -22,7 +22,7 @@ struct Readers {
     /// The members that have neither received the message nor reported it as a gap.
     without: Vec<u32>,
     /// Number of members that reported the message as a gap.
-    told: u32,
+    gapped: u32,
     /// Whether the message was lost with its origin, before any member received it.
     gone: bool,
 }
@@ -32,15 +32,15 @@ impl World {
     pub(super) fn publish(&mut self) {
         let traffic = &self.plan.traffic;
         let until = traffic.until.map_or(self.end.saturating_sub(ns(QUIET_END)), ns);
-        let wait = self.traffic_dice.exponential() / traffic.per_second;
+        let wait = self.traffic_rng.exponential() / traffic.per_second;
         let next = self.now + ns(Duration::from_secs_f64(wait.min(1e6)));
         if next < until {
-            self.queue.push(next, NOBODY, Event::Publish);
+            self.queue.push(next, NO_NODE, Event::Publish);
         }
-        let chosen = self.traffic_dice.below(self.publishers.len());
+        let chosen = self.traffic_rng.below(self.publishers.len());
         let Some(publisher) = self.publishers.get(chosen).copied() else { return };
         let host = &self.hosts[publisher as usize];
-        if host.up && !host.leaving && host.standing.paused.is_none() {
+        if host.up && !host.leaving && host.scheduling.paused.is_none() {
             let payload = self.ledger.payload(traffic.payload_bytes);
             self.publish_at(publisher, payload);
         }
@@ -76,11 +76,11 @@ impl World {
         self.watch.counts.published += 1;
         self.watch.recent.published += 1;
         self.watch.write(1, self.now, index, u64::from(number));
-        self.queue.push(self.now + ns(Duration::from_secs(SOON_S)), NOBODY, Event::Soon(number));
+        self.queue.push(self.now + ns(Duration::from_secs(SOON_S)), NO_NODE, Event::Soon(number));
         if let Some(delta) = self.plan.checks.delta {
             let due = self.now.max(self.faults_end) + ns(delta);
             if due <= self.end {
-                self.queue.push(due, NOBODY, Event::Due(number));
+                self.queue.push(due, NO_NODE, Event::Due(number));
             }
         }
     }
@@ -92,7 +92,7 @@ impl World {
         let host = &mut self.hosts[index as usize];
         let number = match self.ledger.delivered(&mut host.received, delivery) {
             Ok(number) => number,
-            Err(Wrong { rule, text }) => {
+            Err(InvalidDelivery { rule, text }) => {
                 self.watch.counts.duplicates += u64::from(rule == AT_MOST_ONCE);
                 return self.watch.violated(self.now, Some(index), rule, text);
             }
@@ -105,7 +105,7 @@ impl World {
         self.watch.recent.latency.add(took);
         self.watch.hops.add(f64::from(delivery.hops));
         self.watch.write(2, self.now, index, u64::from(number));
-        if host.life_story.started <= message.at {
+        if host.history.started <= message.at {
             message.reached += 1;
             message.hops = message.hops.max(delivery.hops);
             if message.reached == message.others && message.farthest > 0 {
@@ -118,16 +118,16 @@ impl World {
 
     /// Counts the expected and the completed deliveries of a message at its early deadline.
     pub(super) fn soon(&mut self, number: u32) {
-        let Readers { with, without, told, gone } = self.readers(number);
+        let Readers { with, without, gapped, gone } = self.readers(number);
         if !gone {
-            self.watch.counts.due += u64::from(with) + u64::from(told) + without.len() as u64;
+            self.watch.counts.due += u64::from(with) + u64::from(gapped) + without.len() as u64;
             self.watch.counts.soon += u64::from(with);
         }
     }
 
     /// Checks that a message has reached every member that ran throughout, or was reported as a gap.
     pub(super) fn due(&mut self, number: u32) {
-        let Readers { with, without, told, gone } = self.readers(number);
+        let Readers { with, without, gapped, gone } = self.readers(number);
         let message = &self.ledger.messages[number as usize];
         let stream = &self.ledger.streams[message.stream as usize];
         let (at, origin) = (message.at, stream.origin);
@@ -138,7 +138,7 @@ impl World {
             }
             return;
         }
-        self.watch.counts.lost += u64::from(told) + without.len() as u64;
+        self.watch.counts.lost += u64::from(gapped) + without.len() as u64;
         self.watch.counts.lost_silently += without.len() as u64;
         if without.is_empty() {
             return;
@@ -160,12 +160,12 @@ impl World {
         let settled = ns(self.plan.checks.settled);
         let mut readers = Readers::default();
         for (node, host) in (0u32..).zip(&self.hosts) {
-            let member = host.life_story.online.is_some_and(|online| online + settled <= message.at);
+            let member = host.history.online.is_some_and(|online| online + settled <= message.at);
             if host.up && !host.leaving && member && node != stream.origin && !self.is_sybil(node) {
                 if host.received.has(number) {
                     readers.with += 1;
                 } else if host.received.misses(number) {
-                    readers.told += 1;
+                    readers.gapped += 1;
                 } else {
                     readers.without.push(node);
                 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use peerchannel_mesh::{
-    CloseCause, Event as Told, GapReason, Input, LinkLoss, MemberLoss, NeighborLoss, Node, Output,
+    CloseCause, Event as MeshEvent, GapReason, Input, LinkLoss, MemberLoss, NeighborLoss, Node, Output,
 };
 use peerchannel_wire::{DisconnectReason, NodeId, RefuseReason};
 
 use super::life::MESH;
-use super::{ALARM_PAUSE, Event, Question, World, ns};
+use super::{ALARM_DELAY_MIN, Event, ResolverQuery, World, ns};
 use crate::directory::candidate;
-use crate::ledger::Wrong;
+use crate::ledger::InvalidDelivery;
 use crate::link::EndRef;
 use crate::place::index_of;
 use crate::plan::Mood;
@@ -19,7 +19,7 @@ use crate::transport::RESOLVE_TIMEOUT;
 use crate::watch::seconds;
 
 /// Window in which false failure events about one member count as one incident.
-const SAME_CASE: Duration = Duration::from_secs(60);
+const INCIDENT_WINDOW: Duration = Duration::from_secs(60);
 
 /// Grace period after a start, in which a failure report may refer to the member's previous process.
 const JUST_STARTED: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ impl World {
 
     /// Handles the expiry of a node's deadline.
     pub(super) fn alarm(&mut self, index: u32) {
-        self.hosts[index as usize].life_story.deadlines += 1;
+        self.hosts[index as usize].history.deadlines += 1;
         self.watch.counts.deadlines += 1;
         self.feed(index, Input::Timeout);
     }
@@ -44,9 +44,9 @@ impl World {
         loop {
             while let Some(output) = core.poll_output() {
                 self.watch.write_output(self.now, index, &output);
-                self.obey(index, &mut core, output);
+                self.execute(index, &mut core, output);
             }
-            let Some(fact) = self.facts.pop_front() else { break };
+            let Some(fact) = self.pending_inputs.pop_front() else { break };
             core.handle(self.time(), fact);
         }
         let host = &mut self.hosts[index as usize];
@@ -55,10 +55,11 @@ impl World {
         }
         let alarm = core.poll_timeout().map(|at| at.as_nanos());
         host.core = Some(core);
-        self.queue.set_alarm(index, alarm.map(|at| if at <= self.now { self.now + ALARM_PAUSE } else { at }));
+        self.queue
+            .set_alarm(index, alarm.map(|at| if at <= self.now { self.now + ALARM_DELAY_MIN } else { at }));
     }
 
-    fn obey(&mut self, index: u32, core: &mut Node, output: Output) {
+    fn execute(&mut self, index: u32, core: &mut Node, output: Output) {
         match output {
             Output::Sign { job, transcript } => {
                 let signature = seal::sign(&self.hosts[index as usize].id, &transcript);
@@ -84,7 +85,7 @@ impl World {
             Output::Knock(_) => {}
             Output::Establish { link, .. } => self.establish(EndRef::from_id(link)),
             Output::Control { link, frame } if self.is_sybil(index) => {
-                let frame = self.twisted(frame);
+                let frame = self.filter_for_sybil(frame);
                 self.send_control(EndRef::from_id(link), frame);
             }
             Output::Control { link, frame } => self.send_control(EndRef::from_id(link), frame),
@@ -93,14 +94,14 @@ impl World {
             Output::Finish { link, farewell } => self.send_farewell(EndRef::from_id(link), farewell),
             Output::Close { link, cause } => {
                 self.send_close(EndRef::from_id(link), cause_text(cause));
-                self.facts.push_back(Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
+                self.pending_inputs.push_back(Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
             }
             // Deliveries to sybils are not counted.
-            Output::Deliver(_) | Output::Event(Told::Gap { .. }) if self.is_sybil(index) => {}
+            Output::Deliver(_) | Output::Event(MeshEvent::Gap { .. }) if self.is_sybil(index) => {}
             Output::Deliver(delivery) => self.deliver(index, &delivery),
             // No scenario subscribes late.
             Output::History { .. } => {}
-            Output::Event(event) => self.told(index, event),
+            Output::Event(event) => self.handle_mesh_event(index, event),
         }
     }
 
@@ -112,45 +113,45 @@ impl World {
             _ if self.plan.sybils.surround && self.is_sybil(index) => (resolver.delay, true),
             Mood::Down => (RESOLVE_TIMEOUT, false),
             Mood::Slow(delay) => (delay.min(RESOLVE_TIMEOUT), delay < RESOLVE_TIMEOUT),
-            _ if self.off_directory(index) => (RESOLVE_TIMEOUT, false),
+            _ if self.is_cut_off_from_directory(index) => (RESOLVE_TIMEOUT, false),
             _ => (resolver.delay, true),
         };
         let answer = if self.plan.sybils.surround && self.is_sybil(index) {
             vec![candidate(0, &self.hosts[0])]
         } else if answered {
-            self.directory.answer(resolver.answers, index, &self.hosts, &mut self.resolver_dice)
+            self.directory.answer(resolver.answers, index, &self.hosts, &mut self.resolver_rng)
         } else {
             Vec::new()
         };
         self.watch.counts.resolves += 1;
-        let story = &host.life_story;
-        if story.alone.is_some() {
+        let history = &host.history;
+        if history.alone.is_some() {
             self.watch.reached("an isolated node asked the resolver again");
-        } else if story.neighbors > 0 {
+        } else if history.neighbors > 0 {
             self.watch.reached("a node with neighbors asked the resolver again");
         }
-        let question = self.questions.insert(Question { life: host.life, answer });
+        let question = self.queries.insert(ResolverQuery { life: host.life, answer });
         self.queue.push(self.now + ns(delay), index, Event::Resolved(question));
     }
 
     pub(super) fn resolved(&mut self, index: u32, question: u32) {
-        let Some(Question { life, answer }) = self.questions.take(question) else { return };
+        let Some(ResolverQuery { life, answer }) = self.queries.take(question) else { return };
         if self.hosts[index as usize].lives(life) {
             self.feed(index, Input::Resolved(answer));
         }
     }
 
-    fn told(&mut self, index: u32, event: Told) {
+    fn handle_mesh_event(&mut self, index: u32, event: MeshEvent) {
         let now = self.now;
         match event {
-            Told::NeighborUp { node, .. } => self.neighbor_up(index, &node),
-            Told::NeighborDown { node, loss } => self.neighbor_down(index, &node, &loss),
-            Told::MemberDown { node, loss, .. } => self.member_down(index, &node, loss),
-            Told::Gap { stream, first, last, reason } => {
+            MeshEvent::NeighborUp { node, .. } => self.neighbor_up(index, &node),
+            MeshEvent::NeighborDown { node, loss } => self.neighbor_down(index, &node, &loss),
+            MeshEvent::MemberDown { node, loss, .. } => self.member_down(index, &node, loss),
+            MeshEvent::Gap { stream, first, last, reason } => {
                 let host = &mut self.hosts[index as usize];
                 match self.ledger.gap(&mut host.received, &stream, first, last) {
                     Ok(count) => self.watch.counts.gaps += count,
-                    Err(Wrong { rule, text }) => self.watch.violated(now, Some(index), rule, text),
+                    Err(InvalidDelivery { rule, text }) => self.watch.violated(now, Some(index), rule, text),
                 }
                 self.watch.reached(match reason {
                     GapReason::Gone => "gap: gone from every retention",
@@ -160,23 +161,25 @@ impl World {
                     GapReason::TooMuch => "gap: too much history",
                 });
             }
-            Told::Committed { through, .. } => {
+            MeshEvent::Committed { through, .. } => {
                 self.ledger.committed(index, self.hosts[index as usize].epoch, through);
             }
-            Told::Uncommitted { .. } => self.watch.reached("left with messages that nobody acknowledged"),
-            Told::ConnectRefused { reason, .. } => self.watch.reached(match reason {
+            MeshEvent::Uncommitted { .. } => {
+                self.watch.reached("left with messages that nobody acknowledged")
+            }
+            MeshEvent::ConnectRefused { reason, .. } => self.watch.reached(match reason {
                 RefuseReason::NodeBusy => "refused: as many neighbors as it may have",
                 RefuseReason::DuplicateNeighbor => "refused: a second link to the same node",
                 RefuseReason::DuplicateNodeId => "refused: the same node id",
                 RefuseReason::StaleEpoch => "refused: an earlier epoch",
                 RefuseReason::LeavingMesh => "refused: leaving",
             }),
-            Told::Misbehaved { node, what } => {
+            MeshEvent::Misbehaved { node, what } => {
                 let text = format!("node {}: {what}", index_of(&node));
                 self.watch.violated(now, Some(index), "honest nodes keep the protocol", text);
             }
-            Told::Overloaded(what) => self.watch.reached(&format!("overload: {what}")),
-            Told::Left => self.hosts[index as usize].done = true,
+            MeshEvent::Overloaded(what) => self.watch.reached(&format!("overload: {what}")),
+            MeshEvent::Left => self.hosts[index as usize].done = true,
             _ => {}
         }
         self.watch.write(3, now, index, 0);
@@ -189,13 +192,13 @@ impl World {
         if other == index {
             self.watch.violated(now, Some(index), "never one's own neighbor", "it is".to_owned());
         }
-        let story = &mut self.hosts[index as usize].life_story;
-        story.neighbors += 1;
-        if story.online.is_none() {
-            story.online = Some(now);
-            self.watch.joining.add(seconds(now - story.started));
+        let history = &mut self.hosts[index as usize].history;
+        history.neighbors += 1;
+        if history.online.is_none() {
+            history.online = Some(now);
+            self.watch.joining.add(seconds(now - history.started));
         }
-        if let Some(since) = story.alone.take() {
+        if let Some(since) = history.alone.take() {
             self.watch.isolation.add(seconds(now - since));
         }
         if index < other {
@@ -220,13 +223,13 @@ impl World {
             NeighborLoss::Lost(LinkLoss::Reset) => "a link was reset by a restarted process",
             NeighborLoss::Lost(_) => "a link was closed without a goodbye",
         });
-        let story = &mut self.hosts[index as usize].life_story;
-        story.neighbors = story.neighbors.saturating_sub(1);
-        if story.neighbors == 0 && story.left.is_none() {
-            story.alone = Some(now);
+        let history = &mut self.hosts[index as usize].history;
+        history.neighbors = history.neighbors.saturating_sub(1);
+        if history.neighbors == 0 && history.left.is_none() {
+            history.alone = Some(now);
         }
         let Some(other) = self.hosts.get(index_of(node) as usize) else { return };
-        if let Some(crash) = other.life_story.departure.and_then(|d| self.watch.departures.get(d as usize))
+        if let Some(crash) = other.history.departure.and_then(|d| self.watch.departures.get(d as usize))
             && crash.crash
             && other.id == *node
             && matches!(loss, NeighborLoss::Lost(_))
@@ -242,37 +245,37 @@ impl World {
         let now = self.now;
         let subject = index_of(node);
         let Some(other) = self.hosts.get(subject as usize).filter(|other| other.id == *node) else { return };
-        let (story, up) = (&other.life_story, other.up);
-        let ran = |at: u64| self.hosts[index as usize].life_story.started <= at;
+        let (history, up) = (&other.history, other.up);
+        let ran = |at: u64| self.hosts[index as usize].history.started <= at;
         let of = |loss: MemberLoss, crash: bool| crash == (loss == MemberLoss::Failed);
-        if let Some(departure) = story.departure.and_then(|d| self.watch.departures.get_mut(d as usize))
+        if let Some(departure) = history.departure.and_then(|d| self.watch.departures.get_mut(d as usize))
             && of(loss, departure.crash)
             && ran(departure.at)
         {
-            departure.told.entry(index).or_insert(now);
+            departure.reported.entry(index).or_insert(now);
         }
         match loss {
             MemberLoss::Expelled => {}
             MemberLoss::Left => {
                 self.watch.reached("heard that a member left");
-                if let Some(left) = story.left {
+                if let Some(left) = history.left {
                     self.watch.leave_seen.add(seconds(now - left));
                 }
             }
             MemberLoss::Failed if !up => {
-                if let Some(crash) = story.departure.and_then(|d| self.watch.departures.get(d as usize)) {
+                if let Some(crash) = history.departure.and_then(|d| self.watch.departures.get(d as usize)) {
                     self.watch.crash_seen.add(seconds(now - crash.at));
                 }
             }
             MemberLoss::Failed => {
-                let walled = self.walled(index, subject) || self.walled(subject, index);
-                if walled || (story.started > 0 && now - story.started < ns(JUST_STARTED)) {
+                let blocked = self.blocked(index, subject) || self.blocked(subject, index);
+                if blocked || (history.started > 0 && now - history.started < ns(JUST_STARTED)) {
                     return;
                 }
                 self.watch.false_events += 1;
                 self.watch.recent.false_failures += 1;
                 let began = self.watch.false_began.entry(subject).or_insert(u64::MAX);
-                if *began == u64::MAX || now - *began > ns(SAME_CASE) {
+                if *began == u64::MAX || now - *began > ns(INCIDENT_WINDOW) {
                     *began = now;
                     self.watch.false_cases += 1;
                 }

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use super::{Event, NOBODY, World, ns};
+use super::{Event, NO_NODE, World, ns};
 use crate::outcome::Mark;
 use crate::plan::{Happening, Mood, Who};
 use crate::watch::seconds;
 
 /// An active partition, which blocks packets.
 #[derive(Debug)]
-pub(super) struct Wall {
+pub(super) struct Partition {
     script: u32,
-    kind: WallKind,
+    kind: PartitionKind,
 }
 
 #[derive(Debug)]
-enum WallKind {
+enum PartitionKind {
     /// Each node's group. Packets between groups are lost.
     Groups(Vec<u8>),
     /// For each node, whether its outbound packets are lost.
@@ -27,20 +27,20 @@ const LATE: u8 = 0;
 
 impl World {
     /// Returns whether a partition blocks packets from one node to another.
-    pub(super) fn walled(&self, from: u32, to: u32) -> bool {
-        if self.walls.is_empty() && self.cut_off == 0 {
+    pub(super) fn blocked(&self, from: u32, to: u32) -> bool {
+        if self.partitions.is_empty() && self.cut_off == 0 {
             return false;
         }
         let (a, b) = (from as usize, to as usize);
         if self.hosts[a].cut > 0 || self.hosts[b].cut > 0 {
             return a != b;
         }
-        self.walls.iter().any(|wall| match &wall.kind {
-            WallKind::Groups(groups) => {
+        self.partitions.iter().any(|wall| match &wall.kind {
+            PartitionKind::Groups(groups) => {
                 let group = |node: usize| groups.get(node).copied().unwrap_or(LATE);
                 group(a) != group(b)
             }
-            WallKind::Mute(mute) => mute.get(a).copied().unwrap_or(false),
+            PartitionKind::Mute(mute) => mute.get(a).copied().unwrap_or(false),
         })
     }
 
@@ -61,7 +61,7 @@ impl World {
             }
             Who::Share(_) | Who::Count(_) => all.map(|(index, _)| index).collect(),
         };
-        self.script_dice.shuffle(&mut chosen);
+        self.script_rng.shuffle(&mut chosen);
         match who {
             Who::Count(count) => chosen.truncate(*count),
             Who::Share(share) => chosen.truncate((share * chosen.len() as f64).round() as usize),
@@ -87,7 +87,7 @@ impl World {
         mark.until = what.passes_after().map(|lasts| mark.at + lasts.as_secs_f64());
         if let Some(lasts) = lasts {
             mark.until = Some(mark.at + lasts.as_secs_f64());
-            self.queue.push(self.now + ns(lasts), NOBODY, Event::ScriptEnds(script));
+            self.queue.push(self.now + ns(lasts), NO_NODE, Event::ScriptEnds(script));
         }
     }
 
@@ -108,7 +108,7 @@ impl World {
             Happening::Join { nodes, over } => {
                 for place in 0..*nodes {
                     let (index, at) = (self.add_host(), self.step(*over, place, *nodes));
-                    self.queue.push(at, index, Event::Start { stranger: false });
+                    self.queue.push(at, index, Event::Start { new_identity: false });
                 }
                 (*nodes, None)
             }
@@ -124,26 +124,26 @@ impl World {
                 for node in &chosen {
                     self.crash(*node, Some(mark));
                     if let Some(back) = back {
-                        self.queue.push(self.now + ns(*back), *node, Event::Start { stranger: false });
+                        self.queue.push(self.now + ns(*back), *node, Event::Start { new_identity: false });
                     }
                 }
                 (chosen.len(), None)
             }
             Happening::Partition { groups, lasts } => {
                 let mut order: Vec<usize> = (0..self.hosts.len()).collect();
-                self.script_dice.shuffle(&mut order);
+                self.script_rng.shuffle(&mut order);
                 let mut group = vec![0; self.hosts.len()];
                 for (place, node) in order.into_iter().enumerate() {
                     group[node] = u8::try_from(place % groups).unwrap_or(0);
                 }
-                self.raise(script, WallKind::Groups(group));
+                self.raise(script, PartitionKind::Groups(group));
                 (self.hosts.len(), Some(*lasts))
             }
             Happening::RegionCut { region, lasts } => {
                 let group: Vec<u8> =
                     self.hosts.iter().map(|h| u8::from(usize::from(h.place.region) == *region)).collect();
                 let nodes = group.iter().filter(|group| **group == 1).count();
-                self.raise(script, WallKind::Groups(group));
+                self.raise(script, PartitionKind::Groups(group));
                 (nodes, Some(*lasts))
             }
             Happening::OneWay { who, lasts } => {
@@ -152,7 +152,7 @@ impl World {
                 for node in &chosen {
                     mute[*node as usize] = true;
                 }
-                self.raise(script, WallKind::Mute(mute));
+                self.raise(script, PartitionKind::Mute(mute));
                 (chosen.len(), Some(*lasts))
             }
             Happening::Resolver { mood, lasts } => {
@@ -162,7 +162,7 @@ impl World {
             Happening::Pause { who, every, .. } => {
                 let chosen = self.choose(who);
                 for node in &chosen {
-                    let phase = every.map_or(Duration::ZERO, |every| self.script_dice.part(every));
+                    let phase = every.map_or(Duration::ZERO, |every| self.script_rng.part(every));
                     self.queue.push(self.now + ns(phase), *node, Event::Pause(script));
                 }
                 (chosen.len(), None)
@@ -170,7 +170,7 @@ impl World {
             Happening::Slow { who, handling, lasts } => {
                 let chosen = self.choose(who);
                 for node in &chosen {
-                    self.hosts[*node as usize].standing.handling = ns(*handling);
+                    self.hosts[*node as usize].scheduling.handling = ns(*handling);
                 }
                 self.slowed.extend(chosen.iter().map(|node| (script, *node)));
                 (chosen.len(), Some(*lasts))
@@ -180,7 +180,7 @@ impl World {
                 for (place, node) in chosen.iter().enumerate() {
                     self.queue.push(self.step(*lasts / 3, place, chosen.len()), *node, Event::Cut);
                 }
-                self.script_dice.shuffle(&mut chosen);
+                self.script_rng.shuffle(&mut chosen);
                 for (place, node) in chosen.iter().enumerate() {
                     let free = self.step(*lasts / 3, place, chosen.len()) + ns(*lasts) * 2 / 3;
                     self.queue.push(free, *node, Event::Uncut);
@@ -189,7 +189,7 @@ impl World {
             }
             Happening::Move { who, migrates } => {
                 let chosen = self.choose(who);
-                chosen.iter().for_each(|node| self.move_away(*node, *migrates));
+                chosen.iter().for_each(|node| self.change_address(*node, *migrates));
                 (chosen.len(), None)
             }
         }
@@ -204,28 +204,28 @@ impl World {
                 self.slowed = rest;
                 let over: Vec<(u32, u32)> = over;
                 for (_, node) in over {
-                    self.hosts[node as usize].standing.handling = 0;
+                    self.hosts[node as usize].scheduling.handling = 0;
                     self.wake(node);
                 }
             }
             _ => {
-                self.walls.retain(|wall| wall.script != script);
-                self.listen_everywhere();
+                self.partitions.retain(|wall| wall.script != script);
+                self.check_silence_everywhere();
                 self.register_again();
             }
         }
     }
 
-    fn raise(&mut self, script: u32, kind: WallKind) {
-        self.walls.push(Wall { script, kind });
-        self.listen_everywhere();
-        self.let_leases_run();
+    fn raise(&mut self, script: u32, kind: PartitionKind) {
+        self.partitions.push(Partition { script, kind });
+        self.check_silence_everywhere();
+        self.schedule_lease_expiry();
     }
 
     pub(super) fn cut(&mut self, node: u32) {
         self.hosts[node as usize].cut += 1;
         self.cut_off += 1;
-        self.listen_around(node);
+        self.check_silence_around(node);
     }
 
     pub(super) fn uncut(&mut self, node: u32) {
@@ -233,10 +233,10 @@ impl World {
         if host.cut > 0 {
             host.cut -= 1;
             self.cut_off -= 1;
-            self.listen_around(node);
+            self.check_silence_around(node);
             for (end, _) in self.links_of(node) {
-                self.send_held_again(end);
-                self.send_held_again(end.other());
+                self.retransmit_held(end);
+                self.retransmit_held(end.other());
             }
         }
     }
@@ -245,7 +245,7 @@ impl World {
         let Some(Happening::Pause { stands, every, lasts, .. }) = self.happening(script) else { return };
         let began = self.plan.events.get(script as usize).map_or(0, |event| ns(event.at));
         let until = began + ns(lasts);
-        self.stand_still(node);
+        self.pause_process(node);
         self.queue.push((self.now + ns(stands)).min(until.max(self.now)), node, Event::Resume(script));
         if let Some(every) = every.filter(|every| self.now + ns(*every) < until) {
             self.queue.push(self.now + ns(every), node, Event::Pause(script));
@@ -253,7 +253,7 @@ impl World {
     }
 
     pub(super) fn resume(&mut self, node: u32, _script: u32) {
-        self.go_on(node);
+        self.resume_process(node);
     }
 
     pub(super) fn restart(&mut self, node: u32, script: u32) {
@@ -270,7 +270,7 @@ impl World {
         }
         // A graceful leave takes up to two seconds.
         let down = if clean { down.max(Duration::from_millis(2500)) } else { down };
-        self.queue.push(self.now + ns(down), node, Event::Start { stranger: false });
+        self.queue.push(self.now + ns(down), node, Event::Start { new_identity: false });
     }
 }
 

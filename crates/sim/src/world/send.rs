@@ -138,7 +138,7 @@ impl World {
         }
         self.watch.counts.queue_full += 1;
         self.watch.reached("a queue was full");
-        self.facts.push_back(Input::QueueFull { link: end.id(), lane: core_lane(lane) });
+        self.pending_inputs.push_back(Input::QueueFull { link: end.id(), lane: core_lane(lane) });
         false
     }
 
@@ -154,10 +154,10 @@ impl World {
         let held = !theirs.held.is_empty();
         let heard = theirs.acknowledged;
         // Frames sent at the same instant share packets.
-        let began = u64::from(ours.said != now || bytes >= PACKET_PAYLOAD);
+        let began = u64::from(ours.last_sent != now || bytes >= PACKET_PAYLOAD);
         let packets = began + bytes / PACKET_PAYLOAD;
         let total = bytes + packets * PACKET_OVERHEAD;
-        let walled = held || self.walled(host, there);
+        let blocked = held || self.blocked(host, there);
         let mut leaves = self.hosts[host as usize].occupy_uplink(lane, total, now);
         let window = u128::from(bytes) * u128::from(2 * delay) / u128::from(STREAM_WINDOW);
         leaves += u64::try_from(window).unwrap_or(0);
@@ -169,17 +169,17 @@ impl World {
             theirs.acknowledged = now;
         }
         let ours = &mut link.ends[usize::from(end.side)];
-        ours.speak(now);
+        ours.record_sent(now);
         let line = &mut ours.lanes[lane];
         let mut rose = false;
-        if walled || leaves > now + AT_ONCE_NS {
-            rose = line.push(lane, bytes, if walled { u64::MAX } else { leaves }) == Pushed::High;
+        if blocked || leaves > now + AT_ONCE_NS {
+            rose = line.push(lane, bytes, if blocked { u64::MAX } else { leaves }) == Pushed::High;
         }
         line.arrives = line.arrives.max(leaves + travels);
         let (arrives, drains) = (line.arrives, if rose { line.drains(lane) } else { None });
         if rose {
             self.watch.reached("a queue was above half");
-            self.facts.push_back(Input::QueueHigh { link: end.id(), lane: core_lane(lane) });
+            self.pending_inputs.push_back(Input::QueueHigh { link: end.id(), lane: core_lane(lane) });
             if let Some(at) = drains {
                 self.queue.push(at, host, Event::Drained(end, lane as u8));
             }
@@ -201,14 +201,14 @@ impl World {
         if !ours.open || ours.finishing {
             return;
         }
-        ours.speak(now);
+        ours.record_sent(now);
         let (host, there) = (ours.host, link.ends[usize::from(1 - end.side)].host);
         let total = bytes + PACKET_OVERHEAD;
         let leaves = self.hosts[host as usize].occupy_uplink(BULK, total, now);
         self.account(host, Kind::Aside, total);
         self.watch.write(6, now, host, bytes);
         let loss = self.plan.packets.loss;
-        if self.net_dice.chance(loss) {
+        if self.net_rng.chance(loss) {
             return;
         }
         let arrives = leaves + delay + self.jitter(delay);
@@ -218,7 +218,7 @@ impl World {
 
     fn jitter(&mut self, delay: u64) -> u64 {
         let jitter = self.plan.packets.jitter;
-        if jitter > 0.0 { (delay as f64 * jitter * self.net_dice.unit()) as u64 } else { 0 }
+        if jitter > 0.0 { (delay as f64 * jitter * self.net_rng.unit()) as u64 } else { 0 }
     }
 
     /// Draws the retransmission delay in ns for a frame that spans `packets` packets.
@@ -228,16 +228,16 @@ impl World {
             return 0;
         }
         let survives = (1.0 - loss).powi(i32::try_from(packets.max(1)).unwrap_or(i32::MAX));
-        if !self.net_dice.chance(1.0 - survives) {
+        if !self.net_rng.chance(1.0 - survives) {
             return 0;
         }
         let rtt = 2 * delay;
         // Later packets reveal a loss quickly, but a tail loss needs a probe timeout.
-        let last = self.net_dice.chance(1.0 / packets.max(1) as f64);
+        let last = self.net_rng.chance(1.0 / packets.max(1) as f64);
         let probe = probe_timeout(rtt, rtt / 16);
         let mut wait = if last { probe } else { rtt + rtt / 8 };
         let mut total = wait;
-        while self.net_dice.chance(loss) && total < 30_000_000_000 {
+        while self.net_rng.chance(loss) && total < 30_000_000_000 {
             wait = wait.max(probe) * 2;
             total += wait;
         }
@@ -258,10 +258,10 @@ impl World {
         let (host, there) = (ours.host, theirs.host);
         let unsent = link.severed || theirs.died.is_some_and(|died| sent > died);
         let (open, held, established) = (ours.open, !ours.held.is_empty(), ours.established);
-        let walled = held || self.walled(there, host);
+        let blocked = held || self.blocked(there, host);
         if unsent {
             self.packets.take(packet);
-        } else if walled {
+        } else if blocked {
             if let Some(end) = self.links.end_mut(to) {
                 end.held.push(packet);
             }
@@ -277,9 +277,9 @@ impl World {
             }
         } else if let Some(Packet { content, .. }) = self.packets.take(packet) {
             if let Some(end) = self.links.end_mut(to) {
-                end.hear(now);
+                end.record_received(now);
             }
-            self.bring(host, to, content);
+            self.deliver_content(host, to, content);
         }
     }
 
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Passes a packet's content to the receiving node.
-    fn bring(&mut self, host: u32, to: EndRef, content: Content) {
+    fn deliver_content(&mut self, host: u32, to: EndRef, content: Content) {
         let link = to.id();
         match content {
             Content::Control(frame) => self.feed(host, Input::Control { link, frame: *frame }),
@@ -307,7 +307,7 @@ impl World {
                 self.note_copies(&frame);
                 self.feed(host, Input::Data { link, frame: *frame });
             }
-            Content::Encoded(lane, bytes) => self.bring_bytes(host, to, lane, &bytes),
+            Content::Encoded(lane, bytes) => self.deliver_encoded(host, to, lane, &bytes),
             Content::Datagram(bytes) => {
                 if let Ok(volatile) = split_datagram(bytes).and_then(|(_, body)| decode_volatile(body)) {
                     self.feed(host, Input::Data { link, frame: DataFrame::Volatile(volatile) });
@@ -335,7 +335,7 @@ impl World {
         }
     }
 
-    fn bring_bytes(&mut self, host: u32, to: EndRef, lane: usize, bytes: &[u8]) {
+    fn deliver_encoded(&mut self, host: u32, to: EndRef, lane: usize, bytes: &[u8]) {
         let link = to.id();
         let mut frames = FrameDecoder::new(limits::BULK_FRAME_MAX);
         frames.push(bytes);
@@ -394,7 +394,7 @@ impl World {
     pub(super) fn account(&mut self, host: u32, kind: Kind, bytes: u64) {
         self.watch.sent[kind as usize] += bytes;
         self.watch.recent.sent[kind as usize] += bytes;
-        self.hosts[host as usize].life_story.sent += bytes;
+        self.hosts[host as usize].history.sent += bytes;
     }
 
     pub(super) fn drained(&mut self, end: EndRef, lane: u8) {

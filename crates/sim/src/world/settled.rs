@@ -12,15 +12,15 @@ use crate::traffic::{Kind, NAMES};
 use crate::watch::seconds;
 
 /// Minimum length of the settled period for the checks to apply.
-const LOOKED_AT: Duration = Duration::from_secs(60);
+const SETTLED_SPAN_MIN: Duration = Duration::from_secs(60);
 
 /// The kinds of traffic that publishing causes.
-const OF_MESSAGES: [Kind; 6] =
+const MESSAGE_KINDS: [Kind; 6] =
     [Kind::Flood, Kind::Aside, Kind::Acknowledge, Kind::Repair, Kind::Positions, Kind::Baselines];
 
 /// Totals over the settled period of a run.
 #[derive(Debug, Default)]
-struct Rest {
+struct SettledPeriod {
     span: f64,
     /// Bytes per node, excluding the traffic that publishing causes.
     bytes: f64,
@@ -32,9 +32,9 @@ struct Rest {
 
 impl World {
     /// Checks the settled period's overhead, link turnover and tree changes against their limits.
-    pub(super) fn check_rest(&mut self) {
+    pub(super) fn check_settled(&mut self) {
         let rest = self.rest();
-        if rest.span < LOOKED_AT.as_secs_f64() {
+        if rest.span < SETTLED_SPAN_MIN.as_secs_f64() {
             return;
         }
         self.watch.reached("a settled mesh was looked at");
@@ -56,18 +56,18 @@ impl World {
         }
     }
 
-    fn rest(&self) -> Rest {
-        let from = seconds(self.last_trouble() + ns(self.plan.checks.settles_in));
+    fn rest(&self) -> SettledPeriod {
+        let from = seconds(self.last_disruption() + ns(self.plan.checks.settles_in));
         // A node that suspects a partition dials former members for half an hour (section 3.11).
         let cores = || self.hosts.iter().filter_map(|host| host.core.as_ref());
         let split = cores().any(|core| core.stats().splits_suspected > 0);
-        let mut rest = Rest::default();
+        let mut rest = SettledPeriod::default();
         let mut before = 0.0;
         for sample in &self.watch.samples {
             let span = sample.at - before;
             if before >= from && sample.up > 0 {
                 rest.span += span;
-                rest.bytes += span * unasked(sample, split);
+                rest.bytes += span * overhead(sample, split);
                 rest.links += sample.links_made as f64 / sample.up as f64;
                 let changes = sample.tree_changes as f64 / sample.up as f64;
                 rest.trees = Some((rest.trees.map_or(changes, |(first, _)| first), changes));
@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Returns the time of the last join or departure, or the end of the last fault if that is later.
-    fn last_trouble(&self) -> u64 {
+    fn last_disruption(&self) -> u64 {
         let joined = match self.plan.join {
             Join::AtOnce => 0,
             Join::Over(span) => ns(span),
@@ -89,9 +89,9 @@ impl World {
 
 /// Returns the overhead in bytes per second and node, excluding message traffic and dials for partition
 /// healing.
-fn unasked(sample: &Sample, split: bool) -> f64 {
+fn overhead(sample: &Sample, split: bool) -> f64 {
     let excused = |name: &str| {
-        let of_messages = OF_MESSAGES.iter().any(|kind| NAMES[*kind as usize] == name);
+        let of_messages = MESSAGE_KINDS.iter().any(|kind| NAMES[*kind as usize] == name);
         of_messages || (split && name == NAMES[Kind::Dial as usize])
     };
     sample.bytes_by_kind.iter().filter(|(name, _)| !excused(name)).map(|(_, bytes)| bytes).sum()

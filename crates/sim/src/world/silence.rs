@@ -19,7 +19,7 @@ impl World {
         }
         let open = self.links.end_mut(end.other()).is_some_and(|theirs| theirs.open);
         if open {
-            self.listen(end.other());
+            self.check_silence(end.other());
         } else if let Some(link) = self.links.remove(end) {
             for (side, gone) in (0u32..).zip(&link.ends) {
                 let links = &mut self.hosts[gone.host as usize].links;
@@ -32,21 +32,21 @@ impl World {
 
     /// Returns whether the peer's packets reach this end: its process is running and knows the connection,
     /// and no partition separates them.
-    fn hears(&self, end: EndRef) -> bool {
+    fn is_receiving(&self, end: EndRef) -> bool {
         let Some(link) = self.links.get(end) else { return false };
         let (ours, theirs) = link.ends(end.side);
         let there = &self.hosts[theirs.host as usize];
         theirs.open
             && !link.severed
             && there.lives(theirs.life)
-            && there.standing.paused.is_none()
-            && !self.walled(theirs.host, ours.host)
+            && there.scheduling.paused.is_none()
+            && !self.blocked(theirs.host, ours.host)
     }
 
     /// Re-evaluates whether an end receives its peer's packets, and schedules its timeout or recovery.
-    pub(super) fn listen(&mut self, end: EndRef) {
+    pub(super) fn check_silence(&mut self, end: EndRef) {
         let now = self.now;
-        let hears = self.hears(end);
+        let is_receiving = self.is_receiving(end);
         let Some(link) = self.links.get_mut(end) else { return };
         let delay = link.delay;
         let ours = &mut link.ends[usize::from(end.side)];
@@ -54,16 +54,16 @@ impl World {
             return;
         }
         let host = ours.host;
-        if hears {
+        if is_receiving {
             if ours.silent {
-                let at = self.speaks_again(end) + self.loss_delay(delay, 1);
+                let at = self.next_packet_at(end) + self.loss_delay(delay, 1);
                 self.queue.push(at, host, Event::Hear(end));
             }
             return;
         }
         if !ours.silent {
             ours.fall_silent(now, delay);
-            let look = ours.gives_up().min(now + IDLE_NS).max(now);
+            let look = ours.idle_deadline().min(now + IDLE_NS).max(now);
             self.queue.push(look, host, Event::Idle(end));
         }
         self.expect_reset(end);
@@ -72,25 +72,25 @@ impl World {
     /// Returns when a silent end receives its next packet. Packets to a paused process are handled when it
     /// resumes, and those lost to a partition are retransmitted at QUIC's next probe. The packet is the
     /// peer's acknowledgement, or the peer's own probe if its end is silent too.
-    fn speaks_again(&self, end: EndRef) -> u64 {
+    fn next_packet_at(&self, end: EndRef) -> u64 {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return now };
         let (ours, theirs) = link.ends(end.side);
-        let stood = self.hosts[theirs.host as usize].standing.went_on == Some(now);
+        let stood = self.hosts[theirs.host as usize].scheduling.resumed_at == Some(now);
         let sent = |first: u64| if stood { first.max(now) } else { next_probe(first, 2 * link.delay, now) };
-        let answered = sent(ours.asks()) + 2 * link.delay;
-        if theirs.silent { answered.min(sent(theirs.asks()) + link.delay) } else { answered }
+        let answered = sent(ours.first_ack_eliciting()) + 2 * link.delay;
+        if theirs.silent { answered.min(sent(theirs.first_ack_eliciting()) + link.delay) } else { answered }
     }
 
     /// Ends the silence of a link end, unless the peer is unreachable again.
-    pub(super) fn hear_again(&mut self, end: EndRef) {
+    pub(super) fn end_silence(&mut self, end: EndRef) {
         let now = self.now;
-        if !self.hears(end) {
+        if !self.is_receiving(end) {
             return;
         }
         if let Some(ours) = self.links.end_mut(end).filter(|ours| ours.open && ours.silent) {
             ours.silent = false;
-            ours.hear(now);
+            ours.record_received(now);
         }
     }
 
@@ -102,8 +102,8 @@ impl World {
         let (ours, theirs) = link.ends(end.side);
         let (host, there, delay) = (ours.host, theirs.host, link.delay);
         let unknown = !theirs.open && self.hosts[there as usize].up && !link.severed;
-        if unknown && !self.walled(host, there) && !self.walled(there, host) {
-            let ping = ours.said.max(ours.heard) + KEEP_ALIVE_NS;
+        if unknown && !self.blocked(host, there) && !self.blocked(there, host) {
+            let ping = ours.last_sent.max(ours.last_received) + KEEP_ALIVE_NS;
             let at = ping.clamp(now, now + KEEP_ALIVE_NS) + 2 * delay;
             self.queue.push(at, host, Event::Reset(end));
         }
@@ -113,9 +113,9 @@ impl World {
     pub(super) fn idle(&mut self, end: EndRef) {
         let now = self.now;
         let Some(ours) = self.links.end_mut(end).filter(|end| end.open && end.silent) else { return };
-        let (host, gives_up) = (ours.host, ours.gives_up());
-        if now < gives_up {
-            return self.queue.push(gives_up, host, Event::Idle(end));
+        let (host, idle_deadline) = (ours.host, ours.idle_deadline());
+        if now < idle_deadline {
+            return self.queue.push(idle_deadline, host, Event::Idle(end));
         }
         self.lose(end, LinkLoss::TimedOut);
     }
@@ -125,8 +125,8 @@ impl World {
         let Some(link) = self.links.get(end) else { return };
         let (ours, theirs) = link.ends(end.side);
         let unknown = !theirs.open && self.hosts[theirs.host as usize].up && !link.severed;
-        let paused = self.hosts[theirs.host as usize].standing.paused.is_some();
-        if ours.open && unknown && !paused && !self.walled(theirs.host, ours.host) {
+        let paused = self.hosts[theirs.host as usize].scheduling.paused.is_some();
+        if ours.open && unknown && !paused && !self.blocked(theirs.host, ours.host) {
             self.lose(end, LinkLoss::Reset);
         }
     }
@@ -142,10 +142,10 @@ impl World {
     }
 
     /// Re-evaluates both ends of every link of a node.
-    pub(super) fn listen_around(&mut self, node: u32) {
+    pub(super) fn check_silence_around(&mut self, node: u32) {
         for (end, _) in self.links_of(node) {
-            self.listen(end);
-            self.listen(end.other());
+            self.check_silence(end);
+            self.check_silence(end.other());
         }
     }
 
@@ -164,22 +164,22 @@ impl World {
     }
 
     /// Re-evaluates every link after a partition began or healed.
-    pub(super) fn listen_everywhere(&mut self) {
+    pub(super) fn check_silence_everywhere(&mut self) {
         for end in self.links.all() {
             for end in [end, end.other()] {
-                self.listen(end);
-                self.send_held_again(end);
+                self.check_silence(end);
+                self.retransmit_held(end);
             }
         }
     }
 
     /// Schedules the retransmission of packets that a partition blocked, at QUIC's next backed-off probe.
-    pub(super) fn send_held_again(&mut self, end: EndRef) {
+    pub(super) fn retransmit_held(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };
         let (ours, theirs) = link.ends(end.side);
         let Some(first) = ours.held.first().and_then(|packet| self.packets.get(*packet)) else { return };
-        if !self.walled(theirs.host, ours.host) {
+        if !self.blocked(theirs.host, ours.host) {
             // Cap the wait at the idle timeout, which would have ended the connection.
             let at = next_probe(first.sent, 2 * link.delay, now).min(now + IDLE_NS) + link.delay;
             self.queue.push(at, ours.host, Event::Release(end));
@@ -192,7 +192,7 @@ impl World {
         let Some(link) = self.links.get(end) else { return };
         let (ours, theirs) = link.ends(end.side);
         let (host, there) = (ours.host, theirs.host);
-        if !ours.open || self.walled(there, host) {
+        if !ours.open || self.blocked(there, host) {
             return;
         }
         let Some(link) = self.links.get_mut(end) else { return };
@@ -236,7 +236,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn what_a_wall_swallowed_is_sent_again_after_pauses_that_double() {
+    fn probes_back_off_exponentially() {
         let rtt = 100 * MS;
         let pause = probe_timeout(rtt, rtt / 16);
         for (now, probe) in [(0, 0), (1, pause), (pause + 1, 3 * pause), (3 * pause + 1, 7 * pause)] {

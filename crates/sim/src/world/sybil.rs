@@ -16,10 +16,10 @@ use crate::seal;
 impl World {
     /// Returns whether the node at `index` is a malicious sybil. The first node never is.
     pub(super) fn is_sybil(&self, index: u32) -> bool {
-        !self.plan.sybils.helpful && self.is_of_many(index)
+        !self.plan.sybils.helpful && self.is_in_sybil_group(index)
     }
 
-    fn is_of_many(&self, index: u32) -> bool {
+    fn is_in_sybil_group(&self, index: u32) -> bool {
         let share = self.plan.sybils.share;
         let drawn = || mix(self.plan.seed ^ mix(u64::from(index) | 1 << 40)) as f64 / u64::MAX as f64;
         share > 0.0 && index > 0 && drawn() < share
@@ -31,7 +31,7 @@ impl World {
 
     /// Returns a node's member name. Sybils that share a certificate also share its name.
     pub(super) fn name_of(&self, index: u32) -> MemberName {
-        let name = if self.plan.sybils.one_certificate && self.is_of_many(index) {
+        let name = if self.plan.sybils.one_certificate && self.is_in_sybil_group(index) {
             "many".to_owned()
         } else {
             format!("n{index}")
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// Removes the references to honest nodes from a sybil's outgoing frame.
-    pub(super) fn twisted(&self, frame: ControlFrame) -> ControlFrame {
+    pub(super) fn filter_for_sybil(&self, frame: ControlFrame) -> ControlFrame {
         let own = |nodes: Vec<NodeAddress>| -> Vec<NodeAddress> {
             nodes.into_iter().filter(|node| self.is_sybil_id(&node.node())).collect()
         };

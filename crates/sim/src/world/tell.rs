@@ -18,7 +18,7 @@ fn per(count: u64, whole: f64) -> f64 {
 }
 
 impl World {
-    pub(super) fn tell(self, took: Duration) -> Outcome {
+    pub(super) fn into_outcome(self, took: Duration) -> Outcome {
         let (crash_seen_by_all, departures_unseen) = self.seen_by_all();
         let watch = self.watch;
         let (transcript, sometimes) = (watch.transcript(), watch.sometimes().clone());
@@ -77,18 +77,18 @@ impl World {
         let (mut meter, mut unseen) = (Meter::default(), 0);
         let running = |node: &u32| self.hosts.get(*node as usize).is_some_and(|host| host.up);
         let mut started: Vec<u64> =
-            self.hosts.iter().filter(|host| host.up).map(|host| host.life_story.started).collect();
+            self.hosts.iter().filter(|host| host.up).map(|host| host.history.started).collect();
         started.sort_unstable();
         for departure in &self.watch.departures {
             let witnesses = started.partition_point(|started| *started <= departure.at);
-            let mut told = 0;
+            let mut reported = 0;
             let mut last = departure.at;
-            for (_, at) in departure.told.iter().filter(|(node, _)| running(node)) {
-                told += 1;
+            for (_, at) in departure.reported.iter().filter(|(node, _)| running(node)) {
+                reported += 1;
                 last = last.max(*at);
             }
             // The count can exceed the witnesses: a restarted node may have reported from an earlier process.
-            if told >= witnesses && witnesses > 0 {
+            if reported >= witnesses && witnesses > 0 {
                 if departure.crash {
                     meter.add(seconds(last - departure.at));
                 }

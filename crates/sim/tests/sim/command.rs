@@ -29,7 +29,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_scenario_that_holds_is_told_written_down_drawn_and_compared() {
+fn passing_run_outputs_table_json_svg_and_comparison() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("small.toml"), SMALL).unwrap();
     let words = ["small.toml", "--seeds", "2", "--json", "a.json", "--svg", "pictures/a.svg"];
@@ -55,7 +55,7 @@ fn a_scenario_that_holds_is_told_written_down_drawn_and_compared() {
 }
 
 #[test]
-fn what_does_not_hold_ends_with_status_1_and_the_command_that_shows_it() {
+fn missed_target_exits_1_with_replay_command() {
     let folder = tempfile::tempdir().unwrap();
     let impossible = SMALL.replace("at_most = 1", "at_most = 0");
     std::fs::write(folder.path().join("impossible.toml"), impossible).unwrap();
@@ -67,7 +67,7 @@ fn what_does_not_hold_ends_with_status_1_and_the_command_that_shows_it() {
 }
 
 #[test]
-fn what_makes_no_sense_ends_with_status_2() {
+fn invalid_input_exits_2() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("wrong.toml"), "title = \"t\"\n[network]\nloss = 2").unwrap();
     let check = |words: &[&str], part: &str| {
@@ -87,7 +87,7 @@ fn what_makes_no_sense_ends_with_status_2() {
 }
 
 #[test]
-fn scenarios_are_listed_a_line_each() {
+fn list_prints_one_line_per_scenario() {
     let folder = tempfile::tempdir().unwrap();
     let output = sim(folder.path(), &["--list"]);
     let list = text(&output.stdout);

@@ -4,7 +4,7 @@ use peerchannel_sim::transport;
 use peerchannel_transport::{EndpointConfig, Lane, LaneLimits};
 
 #[test]
-fn the_models_numbers_are_the_transports() {
+fn constants_match_transport() {
     let config = EndpointConfig::default();
     assert_eq!(transport::KEEP_ALIVE, config.keep_alive);
     assert_eq!(transport::IDLE_TIMEOUT, config.idle_timeout);
@@ -17,11 +17,11 @@ fn the_models_numbers_are_the_transports() {
 }
 
 #[test]
-fn the_model_tells_of_a_pause_when_a_driver_does() {
+fn pause_threshold_matches_core() {
     assert_eq!(transport::RESUME_NOTICED, peerchannel_mesh::STOPPED);
 }
 
 #[test]
-fn the_models_numbers_are_admissions() {
+fn admission_deadline_matches_security_crate() {
     assert_eq!(transport::ADMISSION_DEADLINE, peerchannel_security::ADMISSION_DEADLINE);
 }

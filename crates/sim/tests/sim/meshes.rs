@@ -128,7 +128,7 @@ macro_rules! at_both_sizes {
             )+
 
             #[test]
-            fn a_thousand_lose_a_third() {
+            fn thousand_nodes_survive_30_percent_crash() {
                 let outcome = &super::thousand();
                 super::one_component(outcome, 19.0);
                 super::one_component(outcome, 50.0);
@@ -138,14 +138,14 @@ macro_rules! at_both_sizes {
 }
 
 at_both_sizes!(
-    a_crowd_that_joins_at_once_becomes_one_mesh,
-    a_third_may_crash_at_once,
-    two_halves_become_one_again,
-    nodes_may_come_and_go,
-    standing_still_and_losing_packets_breaks_nothing,
-    a_resolver_in_any_mood_stops_nobody,
-    those_who_are_left_of_an_old_mesh_are_one,
-    a_crowd_that_finds_few_places_becomes_one_mesh,
+    flash_crowd_forms_one_mesh,
+    mesh_survives_30_percent_crash,
+    two_way_partition_heals,
+    mesh_stays_connected_under_churn,
+    mesh_survives_pauses_and_packet_loss,
+    mesh_survives_resolver_faults,
+    old_mesh_reconnects_after_80_percent_crash,
+    flash_crowd_with_few_slots_forms_one_mesh,
 );
 
 /// Runs a plan. It must violate no invariant, and at full size reach its [`BRANCHES`].
@@ -192,7 +192,7 @@ fn flash_crowd(size: Size) -> Outcome {
 
 /// Runs a flash crowd in which dialable nodes have no extra capacity, so each reserves its last slots for
 /// neighbors that it chooses itself.
-fn few_places(size: Size) -> Outcome {
+fn few_slots(size: Size) -> Outcome {
     let mut plan = Plan { join: Join::AtOnce, ..plan("few_places", 200, 60) };
     plan.config.dialable_high = plan.config.neighbors_high;
     run(size, plan)
@@ -270,7 +270,7 @@ fn thousand() -> Outcome {
     run(Size::Full, Plan { events: vec![at(20, crash)], ..plan })
 }
 
-fn a_crowd_that_joins_at_once_becomes_one_mesh(size: Size) {
+fn flash_crowd_forms_one_mesh(size: Size) {
     let outcome = &flash_crowd(size);
     let sample = sample(outcome, 30.0);
     let nodes = if size == Size::Full { 200 } else { SMALL_NODES };
@@ -282,18 +282,18 @@ fn a_crowd_that_joins_at_once_becomes_one_mesh(size: Size) {
     assert!(told < (nodes * (nodes - 1) * 4) as u64, "{told} frames about members: {}", outcome.replay);
 }
 
-fn a_third_may_crash_at_once(size: Size) {
+fn mesh_survives_30_percent_crash(size: Size) {
     let outcome = &mass_kill(size);
     one_component(outcome, 60.0);
     assert!(outcome.crash_seen_by_neighbor_s.max <= 9.5, "{:?}", outcome.crash_seen_by_neighbor_s);
     assert!(outcome.isolation_s.max <= 30.0, "{:?}", outcome.isolation_s);
 }
 
-fn two_halves_become_one_again(size: Size) {
+fn two_way_partition_heals(size: Size) {
     one_component(&split(size), 120.0);
 }
 
-fn nodes_may_come_and_go(size: Size) {
+fn mesh_stays_connected_under_churn(size: Size) {
     let outcome = &churn(size);
     let samples: Vec<_> = outcome.samples.iter().filter(|sample| sample.at > 30.0).collect();
     for pair in samples.windows(2) {
@@ -307,25 +307,25 @@ fn nodes_may_come_and_go(size: Size) {
     one_component(outcome, 180.0);
 }
 
-fn standing_still_and_losing_packets_breaks_nothing(size: Size) {
+fn mesh_survives_pauses_and_packet_loss(size: Size) {
     let outcome = &pauses_and_loss(size);
     one_component(outcome, 200.0);
 }
 
-fn a_resolver_in_any_mood_stops_nobody(size: Size) {
+fn mesh_survives_resolver_faults(size: Size) {
     one_component(&resolver_troubles(size), 190.0);
 }
 
-fn those_who_are_left_of_an_old_mesh_are_one(size: Size) {
+fn old_mesh_reconnects_after_80_percent_crash(size: Size) {
     one_component(&half_an_hour(size), 1400.0);
 }
 
-fn a_crowd_that_finds_few_places_becomes_one_mesh(size: Size) {
-    one_component(&few_places(size), 59.0);
+fn flash_crowd_with_few_slots_forms_one_mesh(size: Size) {
+    one_component(&few_slots(size), 59.0);
 }
 
 #[test]
-fn together_they_reach_every_recovery_branch() {
+fn every_recovery_branch_is_assigned_to_a_run() {
     let assigned = |branch: &&&str| BRANCHES.iter().any(|(_, branches)| branches.contains(branch));
     let unassigned: Vec<_> = RECOVERY_BRANCHES.iter().filter(|branch| !assigned(branch)).collect();
     assert!(unassigned.is_empty(), "no run has to reach {unassigned:?}");

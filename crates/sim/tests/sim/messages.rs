@@ -33,7 +33,7 @@ fn measured(outcome: &Outcome, name: &str) -> f64 {
 }
 
 #[test]
-fn a_flood_takes_the_shortest_way_over_links_and_a_tree_a_little_longer() {
+fn flood_takes_shortest_path_and_tree_stays_close() {
     let flood = run(plan());
     let detour = measured(&flood, "detour_mean");
     assert!((0.999..1.01).contains(&detour), "{detour}");
@@ -53,7 +53,7 @@ fn a_flood_takes_the_shortest_way_over_links_and_a_tree_a_little_longer() {
 }
 
 #[test]
-fn without_a_map_delays_are_those_of_pairs() {
+fn fixed_pair_delay_gives_latency_per_hop() {
     let mut plan = plan();
     plan.map = Map { pair_ms: Some(20.0..20.0), handling: Duration::ZERO, ..Map::default() };
     let outcome = run(plan);
@@ -64,7 +64,7 @@ fn without_a_map_delays_are_those_of_pairs() {
 }
 
 #[test]
-fn what_comes_late_is_counted() {
+fn late_deliveries_lower_soon_share() {
     let mut plan = Plan { duration: seconds(180), ..plan() };
     plan.events =
         vec![Scripted { at: seconds(40), what: Happening::Partition { groups: 2, lasts: seconds(40) } }];

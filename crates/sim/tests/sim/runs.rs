@@ -34,7 +34,7 @@ fn busy(seed: u64) -> Plan {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn same_seed_gives_same_run() {
     let (a, b) = (run(&busy(1)), run(&busy(1)));
     assert_eq!(a.transcript, b.transcript);
     let same = |outcome: Outcome| Outcome { wall_s: 0.0, peak_memory_bytes: None, ..outcome };
@@ -42,12 +42,12 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn another_seed_gives_another_run() {
+fn different_seed_gives_different_run() {
     assert_ne!(run(&busy(1)).transcript, run(&busy(2)).transcript);
 }
 
 #[test]
-fn frames_that_are_really_encoded_tell_the_same_story() {
+fn real_codec_gives_equivalent_results() {
     let plan = Plan { nodes: 30, duration: seconds(60), ..Plan::default() };
     let moved = run(&plan);
     let encoded = run(&Plan { codec: true, ..plan });
@@ -59,7 +59,7 @@ fn frames_that_are_really_encoded_tell_the_same_story() {
 }
 
 #[test]
-fn a_mesh_that_is_asked_for_the_impossible_fails_its_checks() {
+fn exceeded_neighbor_limit_is_a_violation() {
     let mut plan = Plan { nodes: 20, duration: seconds(60), ..Plan::default() };
     plan.checks.neighbors_max = Some(3);
     let outcome = run(&plan);
@@ -69,7 +69,7 @@ fn a_mesh_that_is_asked_for_the_impossible_fails_its_checks() {
 }
 
 #[test]
-fn a_mesh_that_does_not_come_to_rest_fails_its_checks() {
+fn exceeded_settled_mesh_limits_are_violations() {
     let mut plan = Plan { nodes: 30, duration: seconds(150), ..Plan::default() };
     let rules = |plan: &Plan| -> Vec<String> {
         run(plan).violations.into_iter().map(|violation| violation.rule).collect()
@@ -87,7 +87,7 @@ fn a_mesh_that_does_not_come_to_rest_fails_its_checks() {
 }
 
 #[test]
-fn a_report_survives_being_written_down() {
+fn outcome_round_trips_through_json() {
     let outcome = run(&Plan { nodes: 5, duration: seconds(20), ..Plan::default() });
     let text = serde_json::to_string(&outcome).expect("plain data");
     let read: Outcome = serde_json::from_str(&text).expect("what was written");

@@ -14,7 +14,7 @@ fn shipped() -> Vec<Scenario> {
 }
 
 #[test]
-fn every_scenario_says_what_it_shows_and_what_it_looks_at() {
+fn every_scenario_has_description_and_targets() {
     let scenarios = shipped();
     assert!(scenarios.len() > 30, "{}", scenarios.len());
     for scenario in &scenarios {
@@ -31,7 +31,7 @@ fn every_scenario_says_what_it_shows_and_what_it_looks_at() {
 }
 
 #[test]
-fn every_scenario_runs_with_a_few_nodes_until_something_happened_in_it() {
+fn every_scenario_passes_invariants_with_30_nodes() {
     for scenario in shipped() {
         // Run until the first event, plus some time for its effects.
         let first = scenario.plan.events.first().map_or(Duration::ZERO, |event| event.at);
@@ -47,7 +47,7 @@ fn every_scenario_runs_with_a_few_nodes_until_something_happened_in_it() {
 }
 
 #[test]
-fn every_row_of_the_suite_is_a_scenario_and_the_other_way_round() {
+fn suite_rows_match_scenario_files() {
     let rows: Vec<String> = Suite::own().unwrap().entries.into_iter().map(|entry| entry.scenario).collect();
     let names = Shelf::own().names().unwrap();
     assert_eq!(rows.iter().find(|row| !names.contains(row)), None, "in the list, but there is no such file");

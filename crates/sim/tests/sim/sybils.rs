@@ -28,7 +28,7 @@ fn withholding_members_in_a_small_mesh_cause_no_loss() {
 }
 
 #[test]
-fn a_small_fleet_with_one_certificate_settles() {
+fn small_fleet_with_one_certificate_settles() {
     check_fleet(40, &[0.5]);
 }
 
@@ -36,20 +36,20 @@ mod full {
     use super::*;
 
     #[test]
-    fn a_tenth_of_the_members_that_surround_one_and_pass_nothing_on_keep_no_message_from_anybody() {
+    fn ten_percent_sybils_cause_no_loss() {
         let soon =
             run(300, Sybils { share: set("PEERCHANNEL_SYBILS", 0.1), surround: true, ..Sybils::default() });
         assert!(soon >= 0.999, "{soon}");
     }
 
     #[test]
-    fn where_half_of_the_members_pass_nothing_on_the_others_work_their_way_around_them() {
+    fn fifty_percent_sybils_cause_no_loss() {
         let soon = run(300, Sybils { share: 0.5, surround: true, ..Sybils::default() });
         assert!(soon >= 0.99, "{soon}");
     }
 
     #[test]
-    fn who_has_one_certificate_keeps_no_message_from_anybody_with_twenty_nodes_for_each_of_the_others() {
+    fn one_certificate_sybils_at_20_to_1_cause_no_loss() {
         let soon = run(
             300,
             Sybils { share: 20.0 / 21.0, surround: true, one_certificate: true, ..Sybils::default() },
@@ -60,53 +60,53 @@ mod full {
     /// The first messages expose the withholding nodes. After half a minute, hardly any member depends on
     /// them.
     #[test]
-    fn with_four_such_nodes_for_each_of_the_others_messages_take_at_most_twice_as_long_as_without_them() {
+    fn one_certificate_sybils_at_4_to_1_at_most_double_p99() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
-            [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, Duration::ZERO));
+            [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, Duration::ZERO));
         assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
     }
 
     /// Over ten minutes the bound holds for all messages, those of the first half minute included.
     #[test]
-    fn over_ten_minutes_even_the_first_messages_leave_the_slowest_hundredth_within_twice_the_usual() {
+    fn sybils_at_most_double_p99_over_ten_minutes() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
-            [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::LONG, Duration::ZERO));
+            [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::LONG, Duration::ZERO));
         assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
     }
 
     /// Without certificates, sybils can be recognized only by their withholding.
     #[test]
-    fn who_has_the_password_and_four_nodes_for_each_of_the_others_slows_messages_down_for_half_a_minute() {
+    fn password_sybils_delay_messages_only_for_30_s() {
         let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
         let [usual, besieged] =
-            [0.0, 0.8].map(|share| last_hundredth(sybils(share), Talk::SHORT, seconds(30)));
+            [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, seconds(30)));
         assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
     }
 
     /// The sybil defenses must not destabilize honest nodes that legitimately share a certificate.
     #[test]
-    fn machines_of_one_owner_and_others_are_one_mesh_that_comes_to_rest() {
+    fn large_fleet_with_one_certificate_settles() {
         check_fleet(150, &[0.5, 0.9]);
     }
 }
 
 /// The mesh size and publishing duration, unless the environment overrides them.
 #[derive(Clone, Copy)]
-struct Talk {
+struct Workload {
     nodes: usize,
     lasts: Duration,
 }
 
-impl Talk {
+impl Workload {
     const SHORT: Self = Self { nodes: 200, lasts: seconds(90) };
     const LONG: Self = Self { nodes: 60, lasts: seconds(600) };
 }
 
 /// The p99 delivery latencies of a run, in ms.
 #[derive(Debug)]
-struct Slowest {
+struct P99Latencies {
     /// The p99 over all deliveries.
     all: f64,
     /// The p99 of the worst half minute, excluding the first.
@@ -117,7 +117,7 @@ struct Slowest {
 
 /// The stability invariants that do not hold while sybils keep redialing and members keep replacing
 /// neighbors.
-const RULES_OF_PEACE: [&str; 4] = [
+const STABILITY_RULES: [&str; 4] = [
     "no flapping links",
     "an idle mesh is quiet",
     "links do not come and go",
@@ -126,7 +126,7 @@ const RULES_OF_PEACE: [&str; 4] = [
 
 /// Runs a publishing mesh and returns its p99 latencies. Messages published more than `late_for` after the
 /// start of traffic must not be missed.
-fn last_hundredth(sybils: Sybils, Talk { nodes, lasts }: Talk, late_for: Duration) -> Slowest {
+fn measure_p99(sybils: Sybils, Workload { nodes, lasts }: Workload, late_for: Duration) -> P99Latencies {
     let mut plan = surrounded(nodes, sybils);
     plan.sample_every = seconds(30);
     let talk = seconds(60 * set("PEERCHANNEL_MINUTES", 0)).max(lasts);
@@ -153,13 +153,13 @@ fn last_hundredth(sybils: Sybils, Talk { nodes, lasts }: Talk, late_for: Duratio
         counts.lost
     );
     let of_peace = |broken: &&Violation| {
-        talk >= Talk::LONG.lasts && share > 0.0 && RULES_OF_PEACE.contains(&broken.rule.as_str())
+        talk >= Workload::LONG.lasts && share > 0.0 && STABILITY_RULES.contains(&broken.rule.as_str())
     };
     let in_time = |broken: &&Violation| broken.rule == "everyone receives" && broken.at < from;
     let broken = outcome.violations.iter().filter(|broken| !of_peace(broken) && !in_time(broken));
     assert_eq!(broken.collect::<Vec<_>>(), Vec::<&Violation>::new(), "{share}");
     assert!(latest <= 10_000.0, "{share}: {latest} ms");
-    Slowest { all, later: worst, all_soon: counts.soon == counts.due }
+    P99Latencies { all, later: worst, all_soon: counts.soon == counts.due }
 }
 
 /// Checks that a mesh settles although these shares of its members have one certificate.

@@ -143,12 +143,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         Args::command().debug_assert();
     }
 
     #[test]
-    fn good_lines_are_understood_and_bad_ones_are_usage_errors() {
+    fn valid_args_parse_and_invalid_ones_exit_with_2() {
         let parse = |line: &str| Args::try_parse_from(std::iter::once("sim").chain(line.split_whitespace()));
         let args = parse("crash-30 --nodes 1000 --seed 4 --seeds 3 --minutes 0.5 --svg a.svg").unwrap();
         let overrides = args.single.changes.overrides();

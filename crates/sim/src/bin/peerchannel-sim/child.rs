@@ -46,7 +46,7 @@ fn arguments(job: &Job) -> Vec<OsString> {
 }
 
 /// Entry point of the child process: runs one seed and prints its outcome as JSON.
-pub(crate) fn be(options: &OneOptions) -> Result<Verdict, Failure> {
+pub(crate) fn run_in_child(options: &OneOptions) -> Result<Verdict, Failure> {
     let scenario = find(&Shelf::own(), &options.scenario)?;
     let job = Job::new(0, &scenario, options.changes.overrides(), options.seed)?;
     if options.key.as_ref().is_some_and(|key| *key != job.key) {

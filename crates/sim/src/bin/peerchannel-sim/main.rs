@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     let outcome = match args.command {
         Some(Command::Suite(options)) => suite::run(&options),
-        Some(Command::One(options)) => child::be(&options),
+        Some(Command::One(options)) => child::run_in_child(&options),
         None if args.list => list(),
         None => single::run(&args.single),
     };

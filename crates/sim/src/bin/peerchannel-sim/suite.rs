@@ -51,7 +51,7 @@ pub(crate) fn run(options: &SuiteOptions) -> Result<Verdict, Failure> {
             store.put(job, &outcome).map_err(|error| error.to_string())?;
             Ok(outcome)
         }) {
-            Ok(outcome) => eprintln!("{place}: {}", in_short(&outcome)),
+            Ok(outcome) => eprintln!("{place}: {}", summarize(&outcome)),
             Err(why) => {
                 eprintln!("{place}: {why}");
                 troubles.push(format!(
@@ -68,7 +68,7 @@ pub(crate) fn run(options: &SuiteOptions) -> Result<Verdict, Failure> {
     let record = !options.quick && options.rows.is_empty();
     let page =
         Page { words: suite.words.clone(), by_hand: by_hand(&suite)?, commit: commit(), ..Page::default() };
-    let verdict = tell(page, &rows, &jobs, &store, record, options)?;
+    let verdict = write_report(page, &rows, &jobs, &store, record, options)?;
     if !left.is_empty() {
         eprintln!("{} runs are left, the time is up: the same command continues", left.len());
     }
@@ -127,7 +127,7 @@ fn jobs(rows: &[Row]) -> Result<Vec<Job>, Failure> {
     Ok(jobs)
 }
 
-fn in_short(outcome: &Outcome) -> String {
+fn summarize(outcome: &Outcome) -> String {
     let wall = report::Unit::Seconds.show(outcome.wall_s);
     match outcome.violations_total {
         0 => wall,
@@ -136,7 +136,7 @@ fn in_short(outcome: &Outcome) -> String {
 }
 
 /// Prints every row and writes the document.
-fn tell(
+fn write_report(
     mut page: Page,
     rows: &[Row],
     jobs: &[Job],
