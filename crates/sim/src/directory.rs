@@ -2,10 +2,10 @@
 
 use peerchannel_mesh::Candidate;
 
-use crate::dice::SeededRng;
 use crate::host::Host;
 use crate::place::{address, dead_address, foreign_address, node_id};
 use crate::plan::Mood;
+use crate::rng::SeededRng;
 
 /// A directory of the nodes that registered.
 #[derive(Debug, Default)]
@@ -68,13 +68,13 @@ impl Directory {
         count: usize,
         asking: u32,
         hosts: &[Host],
-        dice: &mut SeededRng,
+        rng: &mut SeededRng,
     ) -> Vec<Candidate> {
         let mut chosen: Vec<usize> = Vec::with_capacity(count);
         let entries = self.registered.len() + self.stale.len();
         // Draw twice as often as needed, since a draw may repeat an earlier one.
         for _ in 0..if entries > 0 { 2 * count } else { 0 } {
-            let entry = dice.below(entries);
+            let entry = rng.below(entries);
             let is_asking = self.registered.get(entry) == Some(&asking);
             if !is_asking && chosen.len() < count && !chosen.contains(&entry) {
                 chosen.push(entry);
@@ -87,17 +87,17 @@ impl Directory {
         match self.mood {
             Mood::Honest | Mood::Slow(_) => chosen.into_iter().map(candidate).collect(),
             Mood::Down | Mood::Empty => Vec::new(),
-            Mood::Dead => (0..count).map(|_| bogus_candidate(dead_address(dice.number()), dice)).collect(),
+            Mood::Dead => (0..count).map(|_| bogus_candidate(dead_address(rng.number()), rng)).collect(),
             Mood::Foreign => {
-                (0..count).map(|_| bogus_candidate(foreign_address(dice.number()), dice)).collect()
+                (0..count).map(|_| bogus_candidate(foreign_address(rng.number()), rng)).collect()
             }
             Mood::Lying => {
                 let mut answers: Vec<Candidate> = chosen.into_iter().take(count / 3).map(candidate).collect();
                 while answers.len() < count {
-                    let number = dice.number();
+                    let number = rng.number();
                     let place =
                         if number.is_multiple_of(2) { dead_address(number) } else { foreign_address(number) };
-                    answers.push(bogus_candidate(place, dice));
+                    answers.push(bogus_candidate(place, rng));
                 }
                 answers
             }
@@ -110,8 +110,8 @@ pub(crate) fn candidate(node: u32, host: &Host) -> Candidate {
     Candidate { node: Some(host.id), addresses: vec![address(node, host.place.region, host.moves)] }
 }
 
-fn bogus_candidate(place: std::net::SocketAddr, dice: &mut SeededRng) -> Candidate {
-    Candidate { node: Some(node_id(dice.number(), u32::MAX, 0)), addresses: vec![place] }
+fn bogus_candidate(place: std::net::SocketAddr, rng: &mut SeededRng) -> Candidate {
+    Candidate { node: Some(node_id(rng.number(), u32::MAX, 0)), addresses: vec![place] }
 }
 
 #[cfg(test)]
@@ -135,14 +135,14 @@ mod tests {
 
     #[test]
     fn stale_entry_is_returned_until_lease_expires() {
-        let (mut directory, mut dice) = (Directory::default(), SeededRng::fork(1, "test"));
+        let (mut directory, mut rng) = (Directory::default(), SeededRng::fork(1, "test"));
         let was = Candidate { node: Some(node_id(1, 3, 0)), addresses: vec![dead_address(3)] };
         directory.mark_stale(3, 1, was.clone());
         assert!(directory.stale.is_empty(), "it had said goodbye");
         directory.register(3);
         directory.mark_stale(3, 1, was.clone());
-        assert_eq!(directory.answer(8, 0, &[], &mut dice), [was]);
+        assert_eq!(directory.answer(8, 0, &[], &mut rng), [was]);
         directory.forget(3, 1);
-        assert_eq!(directory.answer(8, 0, &[], &mut dice), []);
+        assert_eq!(directory.answer(8, 0, &[], &mut rng), []);
     }
 }

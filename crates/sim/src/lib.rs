@@ -60,8 +60,8 @@ mod ledger;
 mod meter;
 mod watch;
 
-mod dice;
-mod seal;
+mod fake_crypto;
+mod rng;
 mod slab;
 mod wheel;
 

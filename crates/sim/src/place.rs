@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-use crate::dice::{SeededRng, mix};
 use crate::plan::Map;
+use crate::rng::{SeededRng, mix};
 
 /// Base of the first octet of node addresses, to which the region is added. Each /24 holds one node in 2^16.
 const FIRST_OCTET: u8 = 20;
@@ -32,18 +32,18 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    pub(crate) fn draw(map: &Map, index: usize, dice: &mut SeededRng) -> Self {
+    pub(crate) fn draw(map: &Map, index: usize, rng: &mut SeededRng) -> Self {
         let region = index % map.regions.len();
         let (x, y) = map.regions[region];
-        let angle = dice.unit() * std::f64::consts::TAU;
-        let radius = dice.unit().sqrt() * map.spread_ms;
+        let angle = rng.unit() * std::f64::consts::TAU;
+        let radius = rng.unit().sqrt() * map.spread_ms;
         let mile = &map.last_mile_ms;
         Self {
             region: u16::try_from(region).unwrap_or(0),
             x_ms: (x + radius * angle.cos()) as f32,
             y_ms: (y + radius * angle.sin()) as f32,
-            last_mile_ms: (mile.start + dice.unit() * (mile.end - mile.start)) as f32,
-            lot: if map.pair_ms.is_some() { dice.number() } else { 0 },
+            last_mile_ms: (mile.start + rng.unit() * (mile.end - mile.start)) as f32,
+            lot: if map.pair_ms.is_some() { rng.number() } else { 0 },
         }
     }
 
@@ -153,8 +153,8 @@ mod tests {
 
     #[test]
     fn delay_is_low_within_region_and_high_across() {
-        let (map, mut dice) = (Map::default(), SeededRng::fork(1, "places"));
-        let places: Vec<Place> = (0..800).map(|index| Place::draw(&map, index, &mut dice)).collect();
+        let (map, mut rng) = (Map::default(), SeededRng::fork(1, "places"));
+        let places: Vec<Place> = (0..800).map(|index| Place::draw(&map, index, &mut rng)).collect();
         let ms = |a: usize, b: usize| places[a].delay_to(&places[b], &map).as_secs_f64() * 1000.0;
         let near = (1..100).map(|n| ms(0, 8 * n)).fold(0.0, f64::max);
         let far = (0..800).map(|n| ms(0, n)).fold(0.0, f64::max);
@@ -164,8 +164,8 @@ mod tests {
     #[test]
     fn pairwise_delays_are_uniform_and_symmetric() {
         let map = Map { pair_ms: Some(10.0..50.0), handling: Duration::ZERO, ..Map::default() };
-        let mut dice = SeededRng::fork(1, "places");
-        let places: Vec<Place> = (0..100).map(|index| Place::draw(&map, index, &mut dice)).collect();
+        let mut rng = SeededRng::fork(1, "places");
+        let places: Vec<Place> = (0..100).map(|index| Place::draw(&map, index, &mut rng)).collect();
         let ms = |a: &Place, b: &Place| a.delay_to(b, &map).as_secs_f64() * 1000.0;
         let mut all = Vec::new();
         for (index, a) in places.iter().enumerate() {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use peerchannel_mesh::{Output, Stats};
 use peerchannel_wire::{ControlFrame, LaneEncoder};
 
-use crate::dice::mix;
 use crate::ledger::Message;
 use crate::meter::Meter;
 use crate::outcome::{Counts, Mark, Sample, VIOLATIONS_KEPT, Violation};
+use crate::rng::mix;
 use crate::traffic::KINDS;
 
 /// A crash or a graceful leave.

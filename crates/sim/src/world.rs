@@ -7,16 +7,16 @@
 
 mod dial;
 mod life;
-mod look;
 mod messages;
-mod obey;
+mod outputs;
+mod paths;
+mod results;
+mod sampling;
 mod script;
 mod send;
 mod settled;
 mod silence;
 mod sybil;
-mod tell;
-mod ways;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use std::time::{Duration, Instant};
 use peerchannel_mesh::{Candidate, Config, Input, Time};
 use peerchannel_wire::ChannelName;
 
-use crate::dice::SeededRng;
 use crate::directory::Directory;
 use crate::host::Host;
 use crate::ledger::Ledger;
 use crate::link::{EndRef, Links, Packet};
 use crate::outcome::Outcome;
 use crate::plan::{Plan, PlanError};
+use crate::rng::SeededRng;
 use crate::slab::Slab;
 use crate::watch::Watch;
 use crate::wheel::{Next, Queue};
@@ -205,7 +205,7 @@ impl World {
 
     fn new(plan: Plan) -> Result<Self, PlanError> {
         plan.validate()?;
-        let dice = |purpose| SeededRng::fork(plan.seed, purpose);
+        let rng = |purpose| SeededRng::fork(plan.seed, purpose);
         let channel =
             ChannelName::new(CHANNEL).map_err(|error| PlanError { field: "name", why: error.to_string() })?;
         let mut world = Self {
@@ -231,11 +231,11 @@ impl World {
             ledger: Ledger::default(),
             watch: Watch::default(),
             handled: 0,
-            net_rng: dice("network"),
-            life_rng: dice("life"),
-            script_rng: dice("script"),
-            resolver_rng: dice("resolver"),
-            traffic_rng: dice("traffic"),
+            net_rng: rng("network"),
+            life_rng: rng("life"),
+            script_rng: rng("script"),
+            resolver_rng: rng("resolver"),
+            traffic_rng: rng("traffic"),
             churning: false,
             plan,
         };

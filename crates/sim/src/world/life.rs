@@ -7,13 +7,13 @@ use peerchannel_mesh::{Input, Me, Node, Time};
 use peerchannel_wire::{Epoch, MeshId};
 
 use super::{Event, NO_NODE, World, ns};
-use crate::dice::{SeededRng, mix};
 use crate::directory::candidate;
 use crate::host::{Host, ProcessHistory, Scheduling, byte_time};
 use crate::ledger::Received;
 use crate::link::EndRef;
 use crate::place::{Place, address, node_id};
 use crate::plan::{Happening, Join};
+use crate::rng::{SeededRng, mix};
 use crate::transport::{ANCHORS_KEPT_AFTER, REGISTER_PAUSE, RESUME_NOTICED};
 use crate::watch::{Departure, seconds};
 
@@ -36,9 +36,9 @@ impl World {
             };
             self.queue.push(at, index, Event::Start { new_identity: false });
         }
-        let mut dice = SeededRng::fork(self.plan.seed, "publishers");
+        let mut rng = SeededRng::fork(self.plan.seed, "publishers");
         let mut all: Vec<u32> = (0..nodes).filter(|index| !self.is_sybil(*index)).collect();
-        dice.shuffle(&mut all);
+        rng.shuffle(&mut all);
         all.truncate(self.plan.traffic.publishers);
         self.publishers = all;
         if self.plan.traffic.per_second > 0.0 {
@@ -58,12 +58,12 @@ impl World {
     /// Adds a host and returns its index.
     pub(super) fn add_host(&mut self) -> u32 {
         let index = u32::try_from(self.hosts.len()).unwrap_or(u32::MAX);
-        let dice = &mut self.life_rng;
-        let place = Place::draw(&self.plan.map, self.hosts.len(), dice);
-        let dialable = !dice.chance(self.plan.undialable) || index == 0;
-        let older = dice.chance(self.plan.older);
+        let rng = &mut self.life_rng;
+        let place = Place::draw(&self.plan.map, self.hosts.len(), rng);
+        let dialable = !rng.chance(self.plan.undialable) || index == 0;
+        let older = rng.chance(self.plan.older);
         let weights: f64 = self.plan.bandwidth.iter().map(|class| class.weight).sum();
-        let mut roll = dice.unit() * weights;
+        let mut roll = rng.unit() * weights;
         let class = self.plan.bandwidth.iter().find(|class| {
             roll -= class.weight;
             roll < 0.0

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use peerchannel_wire::{ControlFrame, MemberCertificate, MemberName, NodeAddress, NodeId, Shuffle};
 
 use super::World;
-use crate::dice::mix;
+use crate::fake_crypto;
 use crate::place::index_of;
-use crate::seal;
+use crate::rng::mix;
 
 impl World {
     /// Returns whether the node at `index` is a malicious sybil. The first node never is.
@@ -42,7 +42,7 @@ impl World {
     /// Returns a node's certificate, if the mesh requires one.
     pub(super) fn certificate_of(&self, index: u32) -> Option<Arc<MemberCertificate>> {
         let sybils = self.plan.sybils.one_certificate;
-        sybils.then(|| seal::certificate(&self.name_of(index))).flatten().map(Arc::new)
+        sybils.then(|| fake_crypto::certificate(&self.name_of(index))).flatten().map(Arc::new)
     }
 
     /// Removes the references to honest nodes from a sybil's outgoing frame.

@@ -10,11 +10,11 @@ use peerchannel_wire::{DisconnectReason, NodeId, RefuseReason};
 use super::life::MESH;
 use super::{ALARM_DELAY_MIN, Event, ResolverQuery, World, ns};
 use crate::directory::candidate;
+use crate::fake_crypto;
 use crate::ledger::InvalidDelivery;
 use crate::link::EndRef;
 use crate::place::index_of;
 use crate::plan::Mood;
-use crate::seal;
 use crate::transport::RESOLVE_TIMEOUT;
 use crate::watch::seconds;
 
@@ -62,15 +62,15 @@ impl World {
     fn execute(&mut self, index: u32, core: &mut Node, output: Output) {
         match output {
             Output::Sign { job, transcript } => {
-                let signature = seal::sign(&self.hosts[index as usize].id, &transcript);
+                let signature = fake_crypto::sign(&self.hosts[index as usize].id, &transcript);
                 core.handle(self.time(), Input::Signed { job, signature });
             }
             Output::Verify { job, signer, transcript, signature } => {
-                let valid = seal::verify(&signer, &transcript, &signature);
+                let valid = fake_crypto::verify(&signer, &transcript, &signature);
                 core.handle(self.time(), Input::Verified { job, valid });
             }
             Output::VerifyMember { job, record } => {
-                let valid = seal::verify_member(&MESH, &record);
+                let valid = fake_crypto::verify_member(&MESH, &record);
                 core.handle(self.time(), Input::Verified { job, valid });
             }
             Output::Resolve => self.ask(index),

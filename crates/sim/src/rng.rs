@@ -111,8 +111,8 @@ mod tests {
     use super::*;
 
     fn mean(mut roll: impl FnMut(&mut SeededRng) -> f64) -> f64 {
-        let mut dice = SeededRng::fork(7, "test");
-        (0..100_000).map(|_| roll(&mut dice)).sum::<f64>() / 100_000.0
+        let mut rng = SeededRng::fork(7, "test");
+        (0..100_000).map(|_| roll(&mut rng)).sum::<f64>() / 100_000.0
     }
 
     #[test]
@@ -128,10 +128,10 @@ mod tests {
         close(mean(SeededRng::unit), 0.5);
         close(mean(SeededRng::exponential), 1.0);
         // Mean Γ(1 + 1/k): 2 for k = 1/2.
-        close(mean(|dice| dice.weibull(0.5)), 2.0);
+        close(mean(|rng| rng.weibull(0.5)), 2.0);
         // The exponential distribution is memoryless.
-        close(mean(|dice| dice.weibull_rest(1.0)), 1.0);
+        close(mean(|rng| rng.weibull_rest(1.0)), 1.0);
         // E[X²] / 2 E[X] = 24 / 4 for k = 1/2.
-        close(mean(|dice| dice.weibull_rest(0.5)), 6.0);
+        close(mean(|rng| rng.weibull_rest(0.5)), 6.0);
     }
 }

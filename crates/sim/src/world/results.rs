@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::look::by_kind;
+use super::sampling::by_kind;
 use super::{World, ns};
 use crate::meter::Meter;
 use crate::outcome::{FalseFailures, Outcome};

@@ -6,7 +6,7 @@ use peerchannel_wire::{
     Delegation, Epoch, MemberCertificate, MemberName, MemberRecord, MeshId, NodeId, Signature, Transcript,
 };
 
-use crate::dice::mix;
+use crate::rng::mix;
 
 /// Returns the fake signature of `signer` over `transcript`.
 pub(crate) fn sign(signer: &NodeId, transcript: &Transcript) -> Signature {
