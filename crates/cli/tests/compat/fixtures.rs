@@ -1,4 +1,4 @@
-//! Access to the files that the releases wrote, and the nodes and password that appear in them.
+//! Access to the files written by each release, and the nodes and password that appear in them.
 
 use std::fs::{self, File};
 use std::io::{Seek as _, SeekFrom, Write as _};
@@ -65,14 +65,14 @@ impl Fixtures {
         Self(place)
     }
 
-    /// `args` is split at whitespace.
+    /// Builds a command that runs in the fixture directory. `args` is split at whitespace.
     pub(super) fn command(&self, args: &str) -> Command {
         let mut command = peerchannel(args.split_whitespace());
         command.current_dir(self.path(""));
         command
     }
 
-    /// A command that joins a mesh on loopback.
+    /// Builds a command that joins a mesh on loopback.
     pub(super) fn join(&self, args: &str, resolver: &str) -> Command {
         self.command(&format!("{args} --listen 127.0.0.1:0 --resolver {resolver}"))
     }

@@ -32,7 +32,7 @@ fn epochs_continue_in_every_mesh() {
     let mut identity = IdentityFile::open(fixtures.path("cy.key")).unwrap();
     let other = Admission::open(&MeshName::new("other").unwrap());
     for (admission, stored) in [(password_admission(), 1_735_732_805_706), (other, 1_735_732_806_182)] {
-        // The clock is behind the stored epoch, so the file decides.
+        // The clock is behind the stored epoch, so the next epoch comes from the file.
         assert_eq!(identity.next_epoch(admission.mesh(), WRITTEN_MS).unwrap().get(), stored + 1);
     }
 }
@@ -44,7 +44,7 @@ fn anchors_lead_to_every_former_neighbor() {
         fixtures.start(&format!("node m --password-file password --identity {name}.key"), "none")
     };
     let (ann, bob) = (node("ann"), node("bob"));
-    // The recorded ports may be in use. Ann and bob do not know each other, so cy needs both lines.
+    // The recorded ports may be in use. Ann and bob do not know each other, so cy needs both anchors.
     let mut anchors = fixtures.read("cy.key.anchors");
     for (member, process) in [(ANN, &ann), (BOB, &bob)] {
         let recorded = format!("{}\n", member.addresses.join(" "));
@@ -201,7 +201,7 @@ fn ca_folder_still_admits_refuses_issues_and_revokes() {
         ann.wait_from(0, "member_up", ONLINE, |event| event["name"] == name);
         member
     });
-    // Cy gets no CRL, so the verdict is ann's.
+    // Cy gets no CRL, so the refusal must come from ann.
     let cy = fixtures.start("node m --ca ca/ca.pem --cert ca/cy.pem --key ca/cy.key", &seed(&ann));
     assert_eq!(cy.wait("refused", ONLINE).event["reason"], "revoked");
 

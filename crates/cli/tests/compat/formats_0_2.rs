@@ -13,7 +13,7 @@ use super::fixtures::{ANN, BOB, CY, Fixtures, WRITTEN_MS, password_admission};
 use super::{seed, succeed};
 use crate::common::{ONLINE, Proc};
 
-/// The streams in `sensors.cursor`: one more than version 1 allows.
+/// Number of streams in `sensors.cursor`: one more than cursor version 1 allows.
 const SENSORS: usize = 1025;
 
 #[test]
@@ -40,7 +40,7 @@ fn archive_keeps_latest_values_and_deletions() {
     let subscribe = "subscribe m --password-file password --channel state --latest --json";
     let reader = archive.fixtures.start(subscribe, &seed(&archive.node));
     reader.wait("message", ONLINE);
-    // Live messages follow all values.
+    // Live messages are delivered after all latest values.
     archive.node.send(&json!({ "cmd": "publish", "channel": "state", "payload": "end" }));
     reader.wait_from(0, "message", ONLINE, |event| event["payload"] == "end");
     assert_eq!(entries(&reader), [json!(["state", "door", "closed"]), json!(["state", null, "end"])]);
@@ -75,7 +75,7 @@ fn version_2_cursor_keeps_its_positions() {
     }
 }
 
-/// What ann published after `sensors.cursor` was written, sorted.
+/// The messages that ann published after `sensors.cursor` was written, sorted.
 const AFTER_SENSORS_CURSOR: [&str; 2] = ["[sensors/7] ann: again", "[sensors/new] ann: first"];
 
 #[test]
@@ -105,7 +105,7 @@ fn ticket_keeps_its_relays_directory_and_grant() {
     assert_eq!(password_admission().make_grant(&terms, WRITTEN_MS).unwrap().secret, secret);
 }
 
-/// Only Unix sets a folder's modification time through `File`, and the times are part of the hash.
+/// Unix only: the hash covers modification times, and only Unix can set a folder's through `File`.
 #[cfg(unix)]
 #[test]
 fn partial_folder_download_resumes_without_fetching_its_pieces_again() {
@@ -146,14 +146,14 @@ impl Archive {
         Self { node: fixtures.start("node m --password-file password --store archive", "none"), fixtures }
     }
 
-    /// The output of `subscribe` with these options.
+    /// Returns the output of `subscribe` with `options`.
     fn read(&self, options: &str) -> String {
         let subscribe = format!("subscribe m --password-file password {options}");
         succeed(self.fixtures.join(&subscribe, &seed(&self.node)), "")
     }
 }
 
-/// The channel, key and payload of each message that a process received.
+/// Returns the channel, key and payload of each message that `reader` received.
 fn entries(reader: &Proc) -> Vec<Value> {
     reader.all("message").iter().map(|it| json!([it["channel"], it["key"], it["payload"]])).collect()
 }

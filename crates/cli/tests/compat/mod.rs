@@ -16,17 +16,17 @@ fn succeed(command: Command, stdin: &str) -> String {
     ran.stdout
 }
 
-/// The resolver URI that leads to a node.
+/// Returns a static resolver URI for `node`.
 fn seed(node: &Proc) -> String {
     format!("static:{}", node.addr())
 }
 
-/// The resolver URI of a directory.
+/// Returns the resolver URI of a directory.
 fn directory_uri(directory: &Proc) -> String {
     directory.wait("listening", ONLINE).event["resolver"].as_str().unwrap().to_owned()
 }
 
-/// File content without zero bytes, so that it differs from the holes in a partial download.
+/// Returns file content without zero bytes, so that it differs from the holes in a partial download.
 fn file_content(size: usize) -> Vec<u8> {
     (1..=251).cycle().take(size).collect()
 }

@@ -1,4 +1,4 @@
-//! Bad input: what was wrong, with which value, and what to do.
+//! Errors for bad input name the problem, the offending value and the remedy.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
-/// A command that cannot even begin says so within this time.
+/// Time limit for a command to report a startup error.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
-/// `node` with these arguments fails with this status, and its error has all of these.
+/// Asserts that `node` with `args` exits with `code`, and that its error contains all `parts`.
 fn check(args: &[&str], code: i32, parts: &[&str]) {
     let mut command = peerchannel(["node"]);
     command.args(args).args(["--json", "--resolver", "static:127.0.0.1:9"]);
@@ -30,7 +30,7 @@ fn mesh_and_member_names_are_checked() {
     check(&["m", "--open", "--name", ""], 2, &["--name \"\" is empty"]);
 }
 
-/// A full disk or a reader that went away takes the words, not the exit status.
+/// A full disk or a closed pipe loses the error message but must not change the exit status.
 #[cfg(target_os = "linux")]
 #[test]
 fn stderr_that_cannot_be_written_changes_no_exit_status() {
@@ -43,7 +43,7 @@ fn stderr_that_cannot_be_written_changes_no_exit_status() {
     };
     check(&["node", "", "--open"], 2);
     check(&["node", "--no-such-option"], 2);
-    // What is logged goes there as well.
+    // The log also goes to stderr.
     let alone = ["--open", "--resolver", "static:127.0.0.1:9", "--listen", "127.0.0.1:0", "--timeout"];
     check(&[&["doctor", "m", "--log", "trace"], &alone[..], &["100ms"]].concat(), 1);
     check(&[&["chat", "m", "--channel", "c"], &alone[..5]].concat(), 0);
@@ -56,11 +56,11 @@ fn stderr_that_cannot_be_written_changes_no_exit_status() {
     assert_eq!(doctor.status().unwrap().code(), Some(1));
 }
 
-/// A member that comes and goes for a mistyped option would be seen by all others.
+/// Otherwise a mistyped option would cause a join and a leave that every member sees.
 #[test]
 fn a_channel_is_checked_before_the_mesh_is_joined() {
     let place = Place::new();
-    // Made by the join, had there been one.
+    // A join would create this file.
     let identity = place.path("identity");
     let check = |command: &str, channel: &str, parts: &[&str]| {
         let mut command = peerchannel([command, "m", "--channel", channel, "--open", "--resolver"]);
@@ -232,7 +232,7 @@ fn options_win_over_variables_and_variables_over_the_file() {
     assert_eq!(name(Some("variable"), Some("option")), "option");
 }
 
-/// No secret is in it: it says where the password is, or the certificate.
+/// The config file holds no secret, only the path of the password or certificate.
 #[test]
 fn a_file_names_the_credential() {
     let place = Place::new();
@@ -276,7 +276,7 @@ fn malformed_commands_are_answered_and_disturb_nothing() {
     }
     assert!(node.all("error").iter().any(|error| error["ref"] == "f"));
 
-    // Over the limits: the error names them.
+    // The error for an exceeded limit states the limit.
     let over = |node: &mut Proc, command: Value, limit: &str| {
         let mark = node.mark();
         node.send(&command);
@@ -299,7 +299,7 @@ fn malformed_commands_are_answered_and_disturb_nothing() {
 #[test]
 fn an_unreachable_directory_is_told_and_does_not_stop_the_join() {
     let place = Place::new();
-    // Bound and silent: nobody answers there.
+    // A bound socket that never answers.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let uri = format!("service:{}", silent.local_addr().unwrap());
     let mut node = place.node_at("node", &["--resolver", &uri]);

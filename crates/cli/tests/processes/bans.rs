@@ -1,4 +1,5 @@
-//! Bans among real processes: both sides know why, nobody else is concerned, and it ends.
+//! Bans between real processes: both sides learn the reason, other members are unaffected, and a ban can be
+//! lifted.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, complete, timing};
 
-/// Both sides know within this time.
+/// Time limit for both sides to report a ban.
 const TOLD: Duration = Duration::from_secs(2);
 
 fn heard(node: &Proc, text: &str) -> bool {
@@ -35,14 +36,14 @@ fn a_ban_ends_the_links_of_two_nodes_and_tells_both_why() {
     timing("a banned node knows why", TOLD, told.at.saturating_duration_since(before));
     ann.wait_from(0, "ok", TOLD, |event| event["ref"] == 1);
 
-    // She tries again, and both are told how that ends.
+    // Eve redials, and both sides report the refusal.
     let refused = eve.wait_from(0, "refused", 15 * TOLD, |event| event["reason"] == "banned");
     assert_eq!(refused.event["detail"], "it has temporarily banned this node");
     ann.wait_from(0, "refused", TOLD, |event| {
         event["inbound"] == true && event["reason"] == "banned" && event["node"] == id_of_eve.as_str()
     });
 
-    // To Bob she is a member as before; Ann hears nothing of her.
+    // Bob still treats Eve as a member; Ann receives nothing from her.
     eve.send(&json!({ "cmd": "publish", "channel": "c", "payload": "from eve" }));
     bob.wait_from(0, "message", ONLINE, |event| event["payload"] == "from eve");
     bob.send(&json!({ "cmd": "publish", "channel": "c", "payload": "from bob" }));
@@ -54,7 +55,7 @@ fn a_ban_ends_the_links_of_two_nodes_and_tells_both_why() {
     let failed = ann.wait_from(0, "error", TOLD, |event| event["ref"] == 2).event;
     assert_eq!((&failed["error"], &failed["reason"]), (&json!("direct"), &json!("banned")));
 
-    // The end of it.
+    // List the ban, then lift it.
     ann.send(&json!({ "cmd": "bans", "ref": 3 }));
     let bans = ann.wait_from(0, "bans", TOLD, |event| event["ref"] == 3).event;
     assert_eq!(bans["bans"][0]["node"], id_of_eve.as_str());

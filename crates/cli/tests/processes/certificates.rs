@@ -1,5 +1,4 @@
-//! A mesh with certificates that were made by `peerchannel cert`, from the first command to the
-//! expulsion of a member.
+//! A mesh with certificates from `peerchannel cert`, from creating the CA to expelling a member.
 
 #[cfg(unix)]
 mod formats;
@@ -17,13 +16,13 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
-/// A refusal is told within this time.
+/// Time limit for reporting a refusal.
 const REFUSED: Duration = Duration::from_secs(2);
 
-/// A revoked member has no links within this time of the change of the list.
+/// Time limit from a CRL update until the revoked member has no links.
 const EXPELLED: Duration = Duration::from_secs(10);
 
-/// Runs `peerchannel cert` and gives the file that it names.
+/// Runs `peerchannel cert` and returns the path that it prints.
 fn cert(args: &[&str]) -> String {
     let mut command = peerchannel(["cert"]);
     command.args(args);
@@ -36,10 +35,11 @@ fn path(place: &Place, name: &str) -> String {
     place.path(name).display().to_string()
 }
 
-/// A node of the mesh `plant` that shows a certificate and trusts an authority.
+/// Starts a node of the mesh `plant` with its certificate from the folder `shown`, and the CA and CRL from
+/// `trusted`.
 fn node(label: &str, shown: &Path, trusted: &Path, at: Option<&str>, more: &[&str]) -> Proc {
     let mut command = peerchannel(["node", "plant", "--json", "--listen", "127.0.0.1:0"]);
-    // Somebody has to be first: port 9 discards.
+    // The first node has no seed, so it gets the discard port (9).
     command.args(["--resolver", &format!("static:{}", at.unwrap_or("127.0.0.1:9"))]);
     for (option, folder, file) in [
         ("--ca", trusted, "ca.pem".to_owned()),
@@ -72,7 +72,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
     cert(&["revoke", &ca, "gone"]);
     let (ca_dir, foreign_dir) = (place.path("ca"), place.path("foreign"));
 
-    // Four members find each other, and everybody knows the others by their verified names.
+    // Four members connect and learn each other's verified names.
     let mut ann = node("ann", &ca_dir, &ca_dir, None, &[]);
     let at = ann.addr();
     let mut others: Vec<Proc> =
@@ -90,8 +90,8 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
         assert_eq!(message.event["name"], "ann");
     }
 
-    // Three that are not admitted, each with its reason, on both sides. Each asks another member:
-    // one member tells of strangers once a second at most.
+    // Three nodes are refused, and both sides report the reason. Each dials a different member, because a
+    // member reports at most one unauthenticated peer per second.
     for (name, shown, member, word) in [
         ("eve", &foreign_dir, &ann, "unknown_issuer"),
         ("old", &ca_dir, &others[0], "expired"),
@@ -108,7 +108,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
         assert!(intruder.all("online").is_empty() && intruder.all("member_up").is_empty());
     }
 
-    // Commands say so, and do not wait for somebody else.
+    // A refused command fails with the reason instead of waiting for another member.
     for (name, shown, command, why) in [
         ("eve", &foreign_dir, "publish", "refused this node: this node's certificate was not issued by a CA"),
         ("old", &ca_dir, "subscribe", "this node's certificate has expired"),
@@ -122,7 +122,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
         timing("a command with a refused certificate ends", ONLINE, started.elapsed());
     }
 
-    // A revocation list of another authority would keep nobody out.
+    // A CRL from another CA is an error, because it would revoke nothing.
     let mut misled = peerchannel(["members", "plant", "--listen", "127.0.0.1:0", "--resolver"]);
     misled.arg(format!("static:{at}"));
     for (option, file) in [("--ca", "ca.pem"), ("--cert", "di.pem"), ("--key", "di.key")] {
@@ -131,7 +131,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
     misled.arg("--crl").arg(foreign_dir.join("crl.pem"));
     run(misled, "", ONLINE).expect(1, &["crl.pem", "signature"]);
 
-    // Somebody stole the files of a member, and takes part with them.
+    // A thief joins with a member's stolen certificate and key.
     std::fs::create_dir(place.path("stolen")).unwrap();
     for file in ["cy.pem", "cy.key"] {
         std::fs::copy(ca_dir.join(file), place.path("stolen").join(file)).unwrap();
@@ -143,7 +143,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
         member.wait_from(0, "member_up", ONLINE, |event| event["node"] == json!(stolen));
     }
 
-    // That is noticed, and the certificate revoked: the others read the list by themselves.
+    // The certificate is revoked. The members reload the CRL automatically.
     let mut cy = others.remove(1);
     let id = cy.id();
     let before = std::time::Instant::now();
@@ -159,7 +159,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
     timing("a revoked member has no links", EXPELLED, offline.at - before);
     let (reason, _) = reason(&mut cy);
     assert_eq!(reason, "revoked");
-    // It is not heard any more, and hears nothing.
+    // The revoked member can neither send nor receive.
     cy.send(&json!({ "cmd": "publish", "channel": "c", "payload": "still here" }));
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "without cy" }));
     for member in &others {

@@ -1,4 +1,4 @@
-//! The chat as real processes: files from within it, and the whole screen.
+//! `chat` as a real process: file offers and the full-screen interface.
 
 #[cfg(target_os = "linux")]
 mod terminal;
@@ -13,7 +13,7 @@ use serde_json::json;
 use self::terminal::Terminal;
 use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
-/// A command with a mesh's credential and a node to find.
+/// Builds a command with the mesh's credential and `address` as its seed.
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     let mut command = peerchannel(args);
     command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}")]);
@@ -57,7 +57,7 @@ fn a_file_is_offered_in_the_chat_and_its_progress_told() {
 fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_as_it_was() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
-    // What one says alone is no history: it waits for the first that comes.
+    // A message published without neighbors is held for the first one, and would not count as history.
     let cleo = place.node("cleo", &[&ann.addr()]);
     ann.wait_neighbors(1, ONLINE);
     ann.send(&json!({ "cmd": "publish", "channel": "chat", "payload": "said-before" }));
@@ -70,7 +70,7 @@ fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_
     terminal.wait("end here");
     terminal.process.send_line("hello\r");
     ann.wait_from(0, "message", ONLINE, |event| event["payload"] == "hello" && event["name"] == "bob");
-    // Back to the screen of before.
+    // The chat entered and left the alternate screen.
     let seen = terminal.quit();
     assert!(seen.contains("\u{1b}[?1049h") && seen.contains("\u{1b}[?1049l"), "{seen:?}");
 }
@@ -109,7 +109,7 @@ fn two_members_with_one_name_are_told_apart() {
     };
     assert_eq!(say(&mut first), "ann: hi");
     let mut second = place.node("ann", &[&first.addr()]);
-    // So that the chat has its name before its message.
+    // Ensures that the chat learns the second node's name before its message arrives.
     second.wait_neighbors(2, ONLINE);
     for node in [&mut second, &mut first] {
         let label = format!("ann#{}", &node.id()[..10]);

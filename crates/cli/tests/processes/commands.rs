@@ -1,4 +1,4 @@
-//! The commands for people, as real processes.
+//! The user-facing commands, as real processes.
 
 #[cfg(unix)]
 mod manual;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
-/// A command with a mesh's credential and a node to find.
+/// Builds a command with the mesh's credential and `address` as its seed.
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     let mut command = peerchannel(args);
     command.args(["--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}")]);
@@ -21,7 +21,7 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Another password than the mesh's, in a file of its own: what a node's file says counts for its mesh.
+/// Returns a separate test environment whose password file holds a wrong password.
 fn place_of_strangers() -> Place {
     let place = Place::new();
     place.secret("password", "copper lantern misty walnut fable drum");
@@ -39,13 +39,13 @@ fn publish_ends_well_when_everything_is_acknowledged() {
     let last = ann.wait_from(0, "message", ONLINE, |event| event["payload"] == "three").event;
     assert_eq!((&last["seq"], &last["channel"]), (&json!(4), &json!("c")));
 
-    // More than tokio lets a task do at once.
+    // More messages than tokio's cooperative budget allows a task in one poll.
     let lines: String = (0..300).map(|number| format!("{number}\n")).collect();
     let many = run(at(&place, &ann.addr(), &["publish", "m", "--channel", "many"]), &lines, ONLINE);
     many.expect(0, &[]);
     assert_eq!(many.stdout, "published 300 messages: all acknowledged by a neighbor\n");
 
-    // A file is one message, lines and all.
+    // A file is one message, including its newlines.
     let file = place.secret("file", "a\nb\n");
     let mut publish = at(&place, &ann.addr(), &["publish", "m", "--channel", "c"]);
     publish.arg("--file").arg(file);
@@ -84,7 +84,7 @@ fn publish_names_what_nobody_took() {
     assert!(!ran.stderr.contains("may have arrived"), "{}", ran.stderr);
     assert_eq!(ran.stdout, "");
 
-    // One that is too large is named; the others are published.
+    // An oversized message is reported; the others are published.
     let ann = place.node("ann", &[]);
     let publish = at(&place, &ann.addr(), &["publish", "m", "--channel", "c"]);
     let text = format!("fits\n{}\nfits too\n", "x".repeat((1 << 20) + 1));
@@ -122,7 +122,7 @@ fn subscribe_prints_and_counts() {
     run(open_end, "", ONLINE).expect(0, &[]);
 }
 
-/// A full disk is no reader that had enough.
+/// Unlike a closed pipe, a full disk is an error.
 #[cfg(target_os = "linux")]
 #[test]
 fn what_cannot_be_written_is_a_failure() {
@@ -148,7 +148,7 @@ fn what_cannot_be_written_is_a_failure() {
     run(command, "", ONLINE).expect(1, &["no-such-folder/place: cannot write it"]);
 }
 
-/// `receive-files --count 1 && use-the-file` must not go on without the file.
+/// `receive-files --count 1 && use-the-file` must not continue without the file.
 #[cfg(unix)]
 #[test]
 fn who_is_interrupted_before_all_came_fails() {
@@ -189,7 +189,7 @@ fn members_status_and_invite_look_into_a_mesh() {
     let status: Value = serde_json::from_str(&status.stdout).unwrap();
     assert_eq!((&status["online"], &status["neighbors"][0]["addr"]), (&json!(true), &json!(address)));
 
-    // The ticket leads others there, and says nothing about the password.
+    // The ticket locates the mesh but does not contain the password.
     let invite = run(at(&place, &address, &["invite", "m", "--lifetime", "1h"]), "", ONLINE);
     invite.expect(0, &[]);
     let ticket = invite.stdout.trim();
@@ -278,7 +278,7 @@ fn the_demo_checks_itself() {
     let ran = run(peerchannel(["demo", "--nodes", "4", "--messages", "50"]), "", DEMO);
     ran.expect(0, &[]);
     timing("demo of 4 nodes", DEMO, ran.took);
-    // 4 members x (20 calm + 50 busy) messages x 3 others.
+    // 4 members x (20 idle + 50 under load) messages x 3 receivers.
     assert!(ran.stdout.contains("delivered  840, each checked"), "{}", ran.stdout);
     assert!(ran.stdout.contains("exactly once and in order"), "{}", ran.stdout);
     run(peerchannel(["demo", "--nodes", "1"]), "", DEMO).expect(2, &["--nodes", "2..=256"]);

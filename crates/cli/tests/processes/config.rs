@@ -1,13 +1,13 @@
-//! `peerchannel config`: the file that explains itself, and what counts.
+//! `peerchannel config`: the annotated default file and the precedence of settings.
 
 use std::time::Duration;
 
 use crate::common::{Place, peerchannel, run};
 
-/// A command that joins nothing ends within this time.
+/// Time limit for a command that joins no mesh.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
-/// What `config show` prints with this file, these variables and these options.
+/// Returns the output of `config show` for a config file, environment variables and options.
 fn shown(file: &str, variables: &[(&str, &str)], options: &[&str]) -> String {
     let place = Place::open();
     let mut command = peerchannel(["config", "show", "--config"]);
@@ -17,7 +17,7 @@ fn shown(file: &str, variables: &[(&str, &str)], options: &[&str]) -> String {
     ran.stdout
 }
 
-/// The line of a key, as `value # place`.
+/// Returns the line for `key`, as `value # source`.
 fn line_of(shown: &str, key: &str) -> String {
     let line = shown.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "));
     line.unwrap_or("-").split_whitespace().collect::<Vec<_>>().join(" ")
@@ -54,7 +54,7 @@ fn options_win_over_variables_and_variables_over_the_file_for_every_kind_of_key(
     }
 }
 
-/// Whoever removes a # gets what the line says.
+/// Uncommenting any line of the default file sets the value that the line shows.
 #[test]
 fn every_line_of_the_default_file_can_be_set() {
     let printed = run(peerchannel(["config", "default"]), "", AT_ONCE).stdout;
@@ -72,7 +72,7 @@ fn every_line_of_the_default_file_can_be_set() {
             let line = line.replace("\"ID\"", "\"5f0c9a17d2e4b683\"");
             let (key, value) = line.split_once(" = ").unwrap();
             let shown = shown(&format!("{table}{line}\n"), &[], &[]);
-            // That it is not this credential says nothing.
+            // Credential flags that are false are not shown.
             let expected = match key {
                 "open" | "ask-password" => "-".to_owned(),
                 _ => format!("{value} # file"),

@@ -12,7 +12,7 @@ fn command(verb: &str, resolver: &str, more: &[&str]) -> Command {
     command
 }
 
-/// Publishes lines to a `subscribe` whose stdout nobody has read yet.
+/// Starts a `subscribe` whose stdout is not being read, and publishes `lines` messages to it.
 fn stalled_subscriber(lines: usize, options: &[&str]) -> Proc {
     let mut hub = Proc::start("hub", command("node", "none", &[]));
     hub.send(&serde_json::json!({ "cmd": "subscribe", "channel": "other" }));

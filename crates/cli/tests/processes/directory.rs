@@ -1,4 +1,4 @@
-//! Real processes that know a directory only, and a directory that crashes.
+//! Real processes that find each other only through a directory, including one that crashes.
 
 use std::time::{Duration, Instant};
 
@@ -6,15 +6,15 @@ use serde_json::json;
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
-/// How long a started directory may take until it serves.
+/// Time limit for a directory to start serving.
 const SERVES: Duration = Duration::from_secs(2);
 
-/// A directory on loopback with its store and key in the place.
+/// Starts a directory with its store and key in the test's folder.
 fn directory(place: &Place, listen: &str) -> Proc {
     directory_with(place, listen, &[])
 }
 
-/// The same with further options.
+/// Starts a directory with the additional options in `more`.
 fn directory_with(place: &Place, listen: &str, more: &[&str]) -> Proc {
     let mut command = peerchannel(["resolver", "serve", "--json", "--listen", listen, "--store"]);
     command.arg(place.path("directory.db")).arg("--identity").arg(place.path("directory.key")).args(more);
@@ -62,7 +62,7 @@ fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
         node.wait_from(0, "message", ONLINE, |event| event["payload"] == "hello from cleo");
         for seen in &node.events()[formed..] {
             assert_ne!(seen.event["event"], "offline", "{seen:?}");
-            // Two that dial each other at once close one of the two links.
+            // After a simultaneous dial, one of the two links is closed.
             let lost = seen.event["event"] == "neighbor_down" && seen.event["node"] != json!(cleo.id());
             assert!(!lost, "{seen:?}");
         }
@@ -106,21 +106,21 @@ fn a_store_in_use_and_a_place_that_is_none_are_named() {
     run(nowhere, "", SERVES).expect(1, &["absent"]);
 }
 
-/// How long a registration lives that nobody refreshes.
+/// Lifetime of a registration that is not refreshed.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// A directory removes what ended once a second.
+/// Interval at which a directory removes expired registrations.
 const SWEPT: Duration = Duration::from_secs(1);
 
-/// Whoever leaves says so before it ends.
+/// Time limit for a leaving node to unregister.
 const TAKEN_BACK: Duration = Duration::from_millis(500);
 
-/// Waits until the directory reports so many registrations.
+/// Waits until the directory reports `count` registrations, and returns the time of the report.
 fn wait_registrations(service: &Proc, mark: usize, count: u64, promised: Duration) -> Instant {
     service.wait_from(mark, "metrics", promised, |event| event["registrations"] == json!(count)).at
 }
 
-/// Waits until the directory has this many registrations, and has committed them.
+/// Waits until the directory has committed `count` registrations.
 fn wait_stored(service: &Proc, count: u64) {
     service.wait_from(0, "metrics", ONLINE, |event| {
         event["registrations"] == count && event["changes_committed"].as_u64() >= Some(count)
@@ -185,7 +185,8 @@ fn a_directory_makes_a_line_of_those_who_ask_it() {
     for index in 0..5u8 {
         let mut node = place.node_at(&format!("n{index}"), &["--resolver", &uri]);
         node.wait_neighbors(u64::from(index > 0), ONLINE);
-        // The next node is attached to the last one registered, and a link may come first.
+        // The next node is attached to the last one registered, and a link may open before the registration
+        // completes.
         wait_registrations(&service, 0, u64::from(index) + 1, ONLINE);
         nodes.push(node);
     }
@@ -199,7 +200,7 @@ fn a_directory_makes_a_line_of_those_who_ask_it() {
     }
 }
 
-/// A file brings back whoever was there when the directory went, for the length of a lease.
+/// A restarted directory restores all stored registrations for one lease, including those of dead nodes.
 #[test]
 fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
     let place = Place::open();
@@ -224,7 +225,7 @@ fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
     late.wait_from(0, "message", ONLINE, |event| event["payload"] == "still here");
 }
 
-/// No key is copied anywhere: who has the authority's certificate knows the directory by its name.
+/// No key is distributed: a member verifies the directory's name with the CA certificate.
 #[test]
 fn members_with_certificates_know_a_directory_by_its_name() {
     let place = Place::open();
@@ -256,7 +257,7 @@ fn members_with_certificates_know_a_directory_by_its_name() {
     let why = failed.event["detail"].as_str().unwrap();
     assert!(why.contains("its certificate is for \"directory.plant\""), "{why}");
 
-    // Where there are no authorities a name is no more than a slip with the key.
+    // Without a CA, a name is treated as a mistyped key.
     let mut slip = peerchannel(["node", "m", "--json", "--open", "--listen", "127.0.0.1:0"]);
     slip.args(["--resolver", &named]);
     run(slip, "", ONLINE).expect(2, &["not a node key of 64 hex digits"]);

@@ -1,4 +1,4 @@
-//! Archives, receipts, the outbox and patterns: real processes, which are killed.
+//! Archives, receipts, the outbox and patterns, tested by killing real processes.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -26,7 +26,7 @@ pub(crate) fn ran(place: &Place, at: &str, arguments: &str, stdin: &str) -> Ran 
     run(command(place, at, &arguments.split(' ').collect::<Vec<_>>()), stdin, ONLINE * 3)
 }
 
-/// An archive with its address.
+/// Starts an archive and returns it with its address.
 pub(crate) fn archive(place: &Place, at: &str, folder: &str) -> (Proc, String) {
     let mut archive = Proc::start_unread(folder, command(place, at, &["archive", "m", "--store", folder]));
     let line = BufReader::new(archive.take_stdout()).lines().next();
@@ -120,7 +120,7 @@ fn join(at: &str) -> Join {
     Mesh::join("m").open().listen("127.0.0.1:0".parse().unwrap()).resolver(format!("static:{at}"))
 }
 
-/// The numbers in a store, up to the last one of `end`.
+/// Returns the message numbers in a store, reading up to the largest number in `end`.
 async fn numbers_in(folder: &Path, end: &BTreeSet<u64>) -> BTreeSet<u64> {
     let alone = join(NOBODY).store(folder).await.unwrap();
     let reader = join(&alone.local_address().to_string()).await.unwrap();
@@ -150,7 +150,7 @@ mod full {
     }
 }
 
-/// Each archive meets a new publisher, so nothing refills what a kill may have taken from its store.
+/// Every round uses a new publisher, so messages lost in a kill cannot be repaired afterwards.
 async fn kill_archives_under_load(kills: u64) {
     const LANES: u64 = 4;
     let place = Arc::new(Place::open());
@@ -176,7 +176,7 @@ async fn kill_archives_under_load(kills: u64) {
                 }
             });
             timeout(HANG, count.wait_for(|count| *count > 70 + round % 7 * 30)).await.unwrap().unwrap();
-            // Kills fall into all phases of a commit, which takes some milliseconds.
+            // Vary the delay so that kills hit every phase of a commit, which takes a few milliseconds.
             tokio::time::sleep(Duration::from_millis((round * 5 + lane) % 13)).await;
             tokio::task::block_in_place(|| archive.crash());
             load.shutdown().await;

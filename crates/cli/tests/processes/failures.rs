@@ -1,4 +1,4 @@
-//! Crashes, restarts and goodbyes of real processes.
+//! Crashes, restarts and graceful shutdowns of real processes.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use crate::common;
 use crate::common::{ONLINE, Place, Proc, complete, timing};
 
-/// A dead neighbor is noticed within this time.
+/// Time limit for detecting a dead neighbor.
 const NOTICED: Duration = Duration::from_secs(10);
 
-/// A restarted node is back within this time.
+/// Time limit for a restarted node to rejoin.
 const BACK: Duration = Duration::from_secs(5);
 
-/// A message among neighbors that are well, on a busy machine.
+/// Time limit for delivery between healthy neighbors on a busy machine.
 const DELIVERED: Duration = Duration::from_secs(2);
 
 struct Five {
@@ -40,7 +40,7 @@ impl Five {
         Self { place, nodes, addresses }
     }
 
-    /// Starts the last node again, at an address.
+    /// Restarts the last node on the address `listen`.
     fn restart(&mut self, listen: &str) {
         let known: Vec<&str> = self.addresses[..4].iter().map(String::as_str).collect();
         let identity = self.place.path("n4.key");
@@ -48,7 +48,7 @@ impl Five {
         self.nodes.push(self.place.node_with("n4", &known, &more));
     }
 
-    /// One of the first four publishes, the other three receive.
+    /// Publishes 20 messages from the first node and waits until the next three have them.
     fn traffic(&mut self, text: &str) {
         let marks: Vec<usize> = self.nodes.iter().map(Proc::mark).collect();
         for number in 0..20 {
@@ -61,7 +61,7 @@ impl Five {
         }
     }
 
-    /// The last node publishes, the others receive. Its epoch.
+    /// Publishes from the last node, waits until the others have the message, and returns its epoch.
     fn speak(&mut self, text: &str) -> u64 {
         self.nodes[4].send(&json!({ "cmd": "publish", "channel": "c", "payload": text }));
         let mut epochs = BTreeSet::new();
@@ -73,7 +73,7 @@ impl Five {
         epochs.pop_first().unwrap()
     }
 
-    /// Nobody got anything twice, and nothing is missing.
+    /// Asserts that no node saw a duplicate or a gap.
     fn check(&self) {
         for node in &self.nodes {
             let mut seen = BTreeSet::new();
@@ -114,7 +114,7 @@ fn a_crashed_node_is_noticed_and_comes_back_at_its_port_and_at_a_new_one() {
     let second_epoch = five.speak("after the first restart");
     assert!(second_epoch > first_epoch, "{second_epoch} after {first_epoch}");
 
-    // Again, at a new port and before anybody noticed.
+    // Restart again, on a new port and before the crash is detected.
     let marks: Vec<usize> = five.nodes.iter().map(Proc::mark).collect();
     five.nodes.pop().unwrap().crash();
     five.restart("127.0.0.1:0");
@@ -130,7 +130,7 @@ fn a_crashed_node_is_noticed_and_comes_back_at_its_port_and_at_a_new_one() {
     five.check();
 }
 
-/// Waits until the restarted node is known to all under its new epoch and is online itself.
+/// Waits until the restarted node is online and all others know its new epoch.
 fn back(five: &Five, id: &str, marks: &[usize], name: &str) {
     let node = &five.nodes[4];
     assert_eq!(node.id(), id, "the identity is that of the file");
@@ -159,7 +159,7 @@ fn sigterm_in_the_middle_of_traffic_says_goodbye_within_two_seconds() {
     let id = bob.id();
     let mut stdin = bob.take_stdin();
     let writer = std::thread::spawn(move || {
-        // Ends when the process does.
+        // The loop ends when the process exits.
         for number in 0..1_000_000 {
             let command = json!({ "cmd": "publish", "channel": "c", "payload": format!("{number}") });
             if stdin.write_all(format!("{command}\n").as_bytes()).is_err() {
@@ -190,7 +190,7 @@ fn sigterm_ends_a_node_whose_output_nobody_reads() {
     command.arg(format!("static:{}", ann.addr())).arg(place.credential());
     let mut unread = Proc::start_unread("unread", command);
     ann.wait("online", ONLINE);
-    // More than pipe, output queue and subscription hold together: nothing may wait for it.
+    // More than the pipe, output queue and subscription hold together. The stalled reader must block nothing.
     let payload = "x".repeat(256 << 10);
     for number in 0..150 {
         ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": payload, "ref": number }));

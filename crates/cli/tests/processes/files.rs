@@ -1,4 +1,4 @@
-//! Files from one process to others.
+//! File transfer between processes.
 
 #[cfg(unix)]
 mod folders;
@@ -13,17 +13,19 @@ use std::time::{Duration, Instant};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, run_to_timeout, timing};
 
-/// Enough that memory would show if it held the file, and that a process can die midway.
+/// Test file size: large enough that buffering it would show in memory use, and that a process can be killed
+/// midway.
 const FILE_MIB: usize = 96;
 
-/// Most data memory of a process that sends or receives a file of any size. The promised 64 MiB also cover the
-/// executable, whose resident pages in a debug build are 44 MiB or more and depend on the page cache.
+/// Maximum heap and stack memory of a process that sends or receives a file of any size. The promised 64 MiB
+/// also cover the executable, whose resident pages in a debug build are 44 MiB or more and depend on the page
+/// cache.
 const MEMORY_MAX: u64 = 20 << 20;
 
-/// What a file is fetched in.
+/// Size of a piece, the unit in which a file is fetched.
 const PIECE: usize = 256 << 10;
 
-/// Debug builds on a busy machine.
+/// Time limit for a transfer between debug builds on a busy machine.
 const GIVEN: Duration = Duration::from_secs(20);
 
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
@@ -33,16 +35,16 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     command
 }
 
-/// The first of a mesh without a password: to stretch one takes more memory than a file does.
+/// Starts the first node of an open mesh. Stretching a password would take more memory than a transfer does.
 ///
-/// It looks for nobody: the first of another test would be found on the machine, and its file with it.
+/// Discovery is disabled, because it would find another test's node on this machine, and that test's file.
 fn first_of_open() -> Proc {
     let node =
         ["node", "m", "--json", "--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"];
     Proc::start("first", peerchannel(node))
 }
 
-/// A command that joins it and writes for people.
+/// Starts a command with text output that joins the open mesh at `address`.
 fn at_open(name: &str, address: &str, args: &[&str]) -> Proc {
     let mut command = peerchannel(args);
     command.args(["--open", "--listen", "127.0.0.1:0", "--resolver", &format!("static:{address}")]);
@@ -57,17 +59,17 @@ fn folder(place: &Place, name: &str) -> String {
     path.to_str().unwrap().to_owned()
 }
 
-/// A process that takes one file into a folder.
+/// Starts a process that receives one file into `dir`.
 fn take(address: &str, name: &str, dir: &str) -> Proc {
     at_open(name, address, &["receive-files", "m", "--dir", dir, "--count", "1", "--name", name])
 }
 
-/// A process that gives a file until so many have it.
+/// Starts a process that offers `file` until `count` members have it.
 fn give(address: &str, file: &Path, count: &str) -> Proc {
     at_open("sender", address, &["send-file", "m", file.to_str().unwrap(), "--count", count])
 }
 
-/// A file without a byte that is 0: where a part of it has not come yet, there are only those.
+/// Writes a file without zero bytes, so that the holes in a partial download are recognizable.
 fn film(place: &Place, size: usize) -> (PathBuf, Vec<u8>) {
     let period: Vec<u8> = (0..251).map(|n| (n * 7 % 251 + 1) as u8).collect();
     let (path, mut content) = (place.path("film.bin"), period.repeat(size.div_ceil(period.len())));
@@ -84,19 +86,19 @@ fn wait_until(what: &str, there: impl Fn() -> bool) {
     }
 }
 
-/// The file in which a film is on its way into a folder.
+/// Returns the partial download in `folder`, if any.
 fn part(folder: &str) -> Option<PathBuf> {
     let mut files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     files.find(|path| path.extension().is_some_and(|extension| extension == "part"))
 }
 
-/// How many pieces of a film have come. They come in any order.
+/// Counts the pieces present in a partial download. They arrive in any order.
 fn pieces(path: &Path, size: usize) -> usize {
     let mut file = File::open(path).unwrap();
     let came = |at: &usize| {
         let mut byte = [0];
         file.seek(SeekFrom::Start(*at as u64)).unwrap();
-        // There is none before the file has its size.
+        // The read returns nothing until the file has been extended to its size.
         let _ = file.read(&mut byte).unwrap();
         byte[0] != 0
     };
@@ -112,14 +114,14 @@ fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
     let there = folder(&place, "there");
     let bob = take(&address, "bob", &there);
     let sender = give(&address, &file, "1");
-    // The sender dies when some of it has come, and bob when he has noted what he has.
+    // Kill the sender after part of the file has arrived, and bob after he has saved his progress.
     wait_until("the file's beginning", || part(&there).is_some());
     let part = part(&there).unwrap();
     wait_until("an eighth of the file", || pieces(&part, content.len()) >= FILE_MIB / 2);
     sender.crash();
     let kept = fs::read(&part).unwrap();
     let notes = part.with_extension("notes");
-    // The first may be of before: they were being written when the sender died.
+    // The first `.notes` file may be stale, if it was being written when the sender died.
     for _ in 0..2 {
         let _ = fs::remove_file(&notes);
         wait_until("notes", || notes.exists());
@@ -131,7 +133,8 @@ fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
     assert!(!here.is_empty() && !missing.is_empty());
     let mut sender = give(&address, &file, "1");
     sender.wait_stderr("offering film.bin", GIVEN);
-    // Nobody has these any more but bob: he gets the film only if he asks for the others alone.
+    // Corrupt the sender's copy of the pieces that bob has, so he succeeds only if he requests just the
+    // missing ones.
     let damaged = File::options().write(true).open(&file).unwrap();
     for at in here {
         (&damaged).seek(SeekFrom::Start(at as u64)).unwrap();
@@ -190,7 +193,7 @@ fn a_receiver_that_could_not_store_a_file_fails() {
 mod full {
     use super::*;
 
-    /// `PEERCHANNEL_FILE_MIB=1024` makes it the file that docs/feature-guarantees.md speaks of.
+    /// `PEERCHANNEL_FILE_MIB=1024` gives the file size cited in docs/feature-guarantees.md.
     #[test]
     fn a_file_reaches_all_who_take_files_and_memory_does_not_grow_with_it() {
         let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());
@@ -203,7 +206,7 @@ mod full {
         let mut sender = give(&address, &file, "2");
         let promised = GIVEN * u32::try_from(size.div_ceil(FILE_MIB)).unwrap();
         let mut memory = [0; 3];
-        // The kernel forgets how much one had that has ended.
+        // Sample while the processes run: the kernel keeps no memory figures after exit.
         while let Some(now) = sender.data_memory() {
             assert!(sender.started.elapsed() < promised * 5, "{}", sender.stderr());
             memory[0] = now.max(memory[0]);

@@ -1,7 +1,7 @@
-//! Real processes that know a name and a resolver, and become one mesh: a row for each way.
+//! Real processes that form a mesh from only its name and a resolver, with one test per resolver.
 //!
-//! A row is a test, a function that starts six nodes, and what `doctor` says to somebody who looks
-//! there for a mesh that nobody is in.
+//! Each row gives a function that starts six nodes, and the expected output of `doctor` for a mesh without
+//! members.
 
 #[path = "../../../resolver/tests/resolvers/dns_server.rs"]
 mod dns_server;
@@ -19,41 +19,42 @@ use serde_json::json;
 use crate::common;
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
-/// How long six nodes may take from their start until each heard each of the others.
+/// Time limit from starting six nodes until each has a message from every other.
 const HEARD: Duration = Duration::from_secs(10);
 
-/// The same through a DHT, where each step takes seconds.
+/// Time limit for six nodes to exchange messages when they meet through a DHT, where each step takes seconds.
 const HEARD_BY_DHT: Duration = Duration::from_secs(30);
 
 const NODES: usize = 6;
 
-/// What `doctor` says of a resolver that answers and finds nobody.
+/// The output of `doctor` for a resolver that answers with no nodes.
 const KNOWS_NOBODY: &[&str] = &["answers, but knows no other node of this mesh"];
 
-/// One way to find a mesh.
+/// The test case for one discovery method.
 struct Row {
-    /// What the nodes find each other by.
+    /// The name of the discovery method.
     by: &'static str,
     heard: Duration,
-    /// Open or with a password. The password also decides under which key a resolver lists the mesh.
+    /// Creates an open or password mesh. The password also determines the key under which a resolver lists
+    /// the mesh.
     place: fn() -> Place,
-    /// Starts them, or says why that cannot be here.
+    /// Starts the nodes, or returns why this machine cannot.
     start: fn(&Place) -> Result<Six, String>,
-    /// What `doctor` says of it where a mesh has nobody.
+    /// The expected output of `doctor` for a mesh without members.
     nobody: &'static [&'static str],
 }
 
-/// The command with arguments, where the nodes are.
+/// Builds a command from arguments, to run on the nodes' network.
 type CommandThere = Box<dyn Fn(&[&str]) -> Command>;
 
-/// Six nodes that were started.
+/// Six running nodes and their infrastructure.
 struct Six {
     nodes: Vec<Proc>,
-    /// For somebody who comes later.
+    /// Builds the command of a late joiner.
     command: CommandThere,
-    /// How he finds them.
+    /// The resolver URIs for a late joiner.
     resolvers: Vec<String>,
-    /// What has to be there all the while.
+    /// Servers and sockets that must stay alive during the test.
     needed: Vec<Box<dyn Any>>,
 }
 
@@ -143,8 +144,8 @@ fn a_dead_resolver_does_not_keep_six_from_finding_each_other_by_a_live_one() {
     .unwrap();
 }
 
-/// They become one mesh, each hears all the others, and who comes later is told by `doctor` whom it
-/// found, or why nobody.
+/// Checks that the nodes form one mesh and exchange messages, and that `doctor` reports the members it found,
+/// or why it found none.
 fn check(row: &Row) -> Result<(), String> {
     let place = (row.place)();
     let mut six = (row.start)(&place)?;
@@ -153,7 +154,8 @@ fn check(row: &Row) -> Result<(), String> {
     let mut options = vec![place.credential().to_str().unwrap()];
     options.extend(six.resolvers.iter().flat_map(|resolver| ["--resolver", resolver]));
     let doctor = |mesh: &str| {
-        // It ends as soon as it is admitted; of a mesh without members it waits all the time.
+        // `doctor` exits as soon as it is admitted, but waits for the whole timeout if the mesh has no
+        // members.
         let share = if mesh == "m" { 1 } else { 2 };
         let patience = format!("{}s", row.heard.as_secs() / share);
         let command = (six.command)(&[&["doctor", mesh, "--timeout", &patience], &options[..]].concat());
@@ -185,11 +187,11 @@ fn talk(row: &Row, nodes: &mut [Proc]) {
             node.wait_from(0, "message", row.heard, |event| event["payload"] == json!(text));
         }
     }
-    // The first may have been there before, for the others to be told of.
+    // Measure from the second node: the first may have been started earlier, as the seed.
     timing(&format!("six nodes find each other by {}", row.by), row.heard, nodes[1].started.elapsed());
 }
 
-/// Nodes on loopback, started at once and all alike.
+/// Starts `count` identically configured nodes on loopback.
 fn alike(place: &Place, count: usize, resolvers: &[String]) -> Vec<Proc> {
     let options: Vec<&str> = resolvers.iter().flat_map(|resolver| ["--resolver", resolver]).collect();
     (0..count).map(|index| place.node_at(&format!("n{index}"), &options)).collect()
@@ -200,7 +202,7 @@ fn six(nodes: Vec<Proc>, resolvers: Vec<String>, needed: impl Any) -> Result<Six
     Ok(Six { nodes, resolvers, command, needed: vec![Box::new(needed)] })
 }
 
-/// One that is there, and five that have its address.
+/// Starts one seed node, and five that have its address.
 fn by_list(place: &Place) -> Result<Six, String> {
     let first = place.node("first", &[]);
     let resolvers = vec![format!("static:{}", first.addr())];
@@ -209,7 +211,7 @@ fn by_list(place: &Place) -> Result<Six, String> {
     six(nodes, resolvers, ())
 }
 
-/// One that is there, and five that were invited.
+/// Starts one node, and five that have a ticket to its mesh.
 fn by_ticket(place: &Place) -> Result<Six, String> {
     let first = place.node("first", &[]);
     let mut invite = peerchannel(["invite", "m", "--listen", "127.0.0.1:0", "--password-file"]);
@@ -222,7 +224,7 @@ fn by_ticket(place: &Place) -> Result<Six, String> {
     six(nodes, resolvers, ())
 }
 
-/// Three nodes on each of two hosts that a cable joins, told nothing but the mesh's name.
+/// Starts three nodes on each of two connected hosts, with no resolver option.
 #[cfg(target_os = "linux")]
 fn by_lan(place: &Place) -> Result<Six, String> {
     let cable = common::cable::Cable::new()?;
@@ -231,7 +233,7 @@ fn by_lan(place: &Place) -> Result<Six, String> {
     Ok(Six { nodes, resolvers: Vec::new(), command, needed: Vec::new() })
 }
 
-/// A name server that lists the nodes as they start, as an orchestrator's does.
+/// Starts six nodes and a DNS server that lists them once they run, as an orchestrator's would.
 fn by_dns(place: &Place) -> Result<Six, String> {
     by_dns_beside(place, &[])
 }
@@ -246,7 +248,7 @@ fn by_dns_beside(place: &Place, dead: &[String]) -> Result<Six, String> {
     six(nodes, resolvers, server)
 }
 
-/// A DHT of twenty nodes, of which two are known.
+/// Starts six nodes and a DHT of twenty nodes, two of which are the bootstrap nodes.
 fn by_dht(place: &Place) -> Result<Six, String> {
     let testnet = Testnet::builder(20).bind_address(Ipv4Addr::LOCALHOST).build().unwrap();
     let resolvers = vec![format!("dht:{},{}", testnet.bootstrap[0], testnet.bootstrap[1])];
@@ -270,7 +272,7 @@ fn by_directory(place: &Place, store: &str, count: usize) -> Result<Six, String>
     six(alike(place, count, &resolvers), resolvers, service)
 }
 
-/// Half of the nodes know one directory and half another; what joins these is their database.
+/// Starts two directories that share a database, with half of the nodes on each.
 #[cfg(unix)]
 fn by_database(place: &Place) -> Result<Six, String> {
     let postgres = common::postgres::Postgres::start()?;
@@ -282,7 +284,7 @@ fn by_database(place: &Place) -> Result<Six, String> {
     Ok(one)
 }
 
-/// Nobody at one address, somebody who never answers at another, and the DNS.
+/// Starts six nodes with three resolvers: a closed port, a socket that never answers, and working DNS.
 fn by_one_of_three(place: &Place) -> Result<Six, String> {
     let closed = place.reserve_address();
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -1,8 +1,8 @@
-//! Strangers who flood a member: what it costs the member's process, beside a thousand messages a
-//! second, and that the mesh goes on.
+//! Floods from unauthenticated peers: their cost to a member, relative to 1000 messages per second, and that
+//! the mesh keeps working.
 //!
 //! `cargo test --workspace --test processes floods::full -- --nocapture` prints the table of docs/attacks.md.
-//! The figures are the kernel's, so this runs on Linux.
+//! The figures come from `/proc`, so this runs only on Linux.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,34 +22,34 @@ use tokio::task::JoinSet;
 /// How long each attack lasts.
 const ATTACK: Duration = Duration::from_secs(5);
 
-/// What a node serves while nobody attacks it.
+/// Message rate of the baseline load, measured without an attack.
 const PER_SECOND: u32 = 1000;
 
-/// How much more of the processor an attack may cost than that.
+/// Target for the CPU cost of an attack, as a multiple of the baseline load.
 const FACTOR: f64 = 2.0;
 
-/// What the member's memory may grow by under all attacks together: 1024 connections of 36 KB, as
-/// many streams, and what the allocator keeps.
+/// Maximum memory growth over all attacks: 1024 connections of 36 KB, 1024 streams, and memory retained by
+/// the allocator.
 const MEMORY_MAX: u64 = 128 << 20;
 
 const HALF_OPEN: usize = 10_000;
 
-/// Bytes that a stranger's byte may cause (RFC 9000 section 8.1).
+/// Maximum amplification factor toward an unvalidated address (RFC 9000 section 8.1).
 const AMPLIFIED: f64 = 3.0;
 
-/// Attackers that work side by side.
+/// Number of concurrent attacker tasks.
 const WORKERS: usize = 8;
 
-/// Processor time that a process has used.
+/// Returns the CPU time that a process has used.
 fn cpu(process: &Proc) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.pid())).unwrap();
-    // The name is in brackets and may hold spaces; user and system time are the 14th and 15th.
+    // The parenthesized name may contain spaces; user and system time are the 14th and 15th fields.
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap().split_whitespace().collect();
     let ticks: u64 = fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap();
     Duration::from_millis(ticks * 10)
 }
 
-/// A client that keeps to nothing.
+/// An unauthenticated QUIC client that ignores the mesh protocol.
 #[derive(Clone)]
 struct Stranger {
     endpoint: Endpoint,
@@ -71,7 +71,7 @@ impl Stranger {
         self.endpoint.connect(self.victim, "node.invalid").ok()?.await.ok()
     }
 
-    /// A connection with a control stream on which these bytes were sent.
+    /// Connects, opens a control stream and sends `bytes` on it.
     async fn say(&self, bytes: &[u8]) -> Option<(Connection, SendStream, quinn::RecvStream)> {
         let connection = self.connect().await?;
         let (mut send, recv) = connection.open_bi().await.ok()?;
@@ -80,7 +80,7 @@ impl Stranger {
     }
 }
 
-/// Does something again and again, several at a time, until the attack is over. How often.
+/// Runs `act` repeatedly on `WORKERS` concurrent tasks for `lasts`, and returns the number of runs.
 async fn again<F: Future<Output = ()> + Send + 'static>(lasts: Duration, act: impl Fn() -> F) -> usize {
     let (until, mut working, mut count) = (Instant::now() + lasts, JoinSet::new(), 0);
     while Instant::now() < until {
@@ -93,17 +93,17 @@ async fn again<F: Future<Output = ()> + Send + 'static>(lasts: Duration, act: im
     count
 }
 
-/// Datagrams that a client's hello takes, with its share of a key exchange for the time of quantum computers.
+/// Number of datagrams in a ClientHello with a post-quantum key share.
 const HELLO: u8 = 2;
 
-/// The connection that a packet of a handshake is for, as whom it goes to calls it (RFC 9000 section 17.2).
+/// Returns the Destination Connection ID of a long header packet (RFC 9000 section 17.2).
 fn connection_of(packet: &[u8]) -> Option<&[u8]> {
     let length = usize::from(*packet.get(5)?);
     packet.get(6..6 + length)
 }
 
-/// Handshakes that end after the hello: the relay passes on nothing more to the victim, not even that the
-/// client gave up, and of what comes back only the request to prove the address.
+/// Starts handshakes that stall after the ClientHello. A relay drops all later client packets, including the
+/// close, and all replies except Retry.
 async fn half_open(victim: SocketAddr) -> usize {
     let relay = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let stranger = Stranger::new(relay.local_addr().unwrap(), TransportConfig::default());
@@ -135,7 +135,7 @@ async fn half_open(victim: SocketAddr) -> usize {
     let mut open = std::collections::VecDeque::new();
     for number in 0..HALF_OPEN {
         open.extend(stranger.endpoint.connect(stranger.victim, "node.invalid"));
-        // Long enough for their packets to be sent. The victim does not hear that they are over.
+        // Keep each attempt until its packets are sent. The victim never sees it close.
         if open.len() > 256 {
             open.pop_front();
         }
@@ -143,7 +143,7 @@ async fn half_open(victim: SocketAddr) -> usize {
             tokio::time::sleep(ATTACK / (2 * HALF_OPEN as u32 / 16)).await;
         }
     }
-    // Until the last of them was given up.
+    // Wait until the last handshake has timed out.
     tokio::time::sleep(ATTACK).await;
     relaying.abort();
     let (there, back) = (there.load(Ordering::Relaxed), back.load(Ordering::Relaxed));
@@ -153,7 +153,7 @@ async fn half_open(victim: SocketAddr) -> usize {
     HALF_OPEN
 }
 
-/// Control streams that begin a frame and never end it, on as many connections as are taken.
+/// Opens control streams that start a frame and never finish it, on every connection that the victim accepts.
 async fn slow_loris(victim: SocketAddr, lasts: Duration) -> usize {
     let stranger = Stranger::new(victim, TransportConfig::default());
     let (until, mut held) = (Instant::now() + lasts, Vec::new());
@@ -269,7 +269,7 @@ mod full {
         let victim: SocketAddr = bob.addr().parse().unwrap();
         let idle = bob.memory_max().unwrap();
 
-        // What the node is there for.
+        // Measure the baseline load.
         let (before, started) = (cpu(&bob), Instant::now());
         let messages = PER_SECOND * ATTACK.as_secs() as u32;
         for number in 1..=messages {
@@ -289,14 +289,14 @@ mod full {
             let factor = cost.as_secs_f64() / usual.as_secs_f64();
             println!("{name:<28}{count:>8} in 5 s{:>8.2} s of CPU: {factor:.2}", cost.as_secs_f64());
             worst = worst.max(factor);
-            // The mesh goes on.
+            // The mesh still delivers messages.
             ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": name }));
             bob.wait_from(0, "message", Duration::from_secs(2), |event| event["payload"] == name);
         }
         let grown = bob.memory_max().unwrap().saturating_sub(idle);
         println!("memory: {} MB, {} MB more than idle", bob.memory_max().unwrap() >> 20, grown >> 20);
-        // What it costs is measured on a machine with nothing else to do (docs/attacks.md); a test that
-        // shares one sees only what has no bound.
+        // The real cost is measured on an idle machine (docs/attacks.md). On a shared one, this test can only
+        // detect unbounded cost.
         println!("worst: {worst:.2}, at most {FACTOR} is wanted");
         assert!(worst <= 5.0 * FACTOR, "{worst:.2} times the work of {PER_SECOND} messages a second");
         assert!(grown <= MEMORY_MAX, "{grown} bytes more than idle");

@@ -1,7 +1,7 @@
-//! Real processes whose mesh is cut in two, or who do not run for a while.
+//! Real processes that are partitioned or suspended.
 //!
-//! The outage ends once it has been detected. The `healing` tests of the `peerchannel` crate cover
-//! outages of a minute and assert the promised times, in virtual time.
+//! The outage ends once it has been detected. The `healing` tests of the `peerchannel` crate cover outages of
+//! a minute and assert the promised times, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,18 +10,17 @@ use crate::common::relay::Relay;
 use crate::common::{ONLINE, Place, Proc, timing};
 use serde_json::json;
 
-/// Two halves are one mesh again this soon after the network is.
+/// Time limit for two halves to merge after the partition ends.
 const MERGED: Duration = Duration::from_secs(30);
 
-/// A neighbor that is gone is known to all within this time.
+/// Time limit for all members to detect a failed node.
 const KNOWN_FAILED: Duration = Duration::from_secs(15);
 
-/// A node that was stopped is back this soon.
+/// Time limit for a suspended process to rejoin after it resumes.
 #[cfg(unix)]
 const BACK: Duration = Duration::from_secs(5);
 
-/// Messages for which nobody has room any more, or that nobody will ever send again, are
-/// reported within this time.
+/// Time limit for reporting gaps for messages that were evicted or will never be retransmitted.
 const RECOVERED: Duration = Duration::from_secs(35);
 
 const HALF: usize = 6;
@@ -31,14 +30,14 @@ fn publish(node: &mut Proc, text: &str) {
     node.send(&json!({ "cmd": "publish", "channel": "c", "payload": text, "ref": text }));
 }
 
-/// The ids of the members that are there, as a node sees it; itself included.
+/// Returns the ids of the members that `node` considers alive, including itself.
 fn alive(node: &mut Proc) -> BTreeSet<String> {
     let members = node.members();
     let alive = members.iter().filter(|member| member["status"] == "alive");
     alive.map(|member| member["node"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Waits until every node sees these members and no others.
+/// Waits until every node considers exactly the `expected` members alive.
 fn wait_alive(nodes: &mut [Proc], expected: &BTreeSet<String>, promised: Duration, what: &str) {
     let started = Instant::now();
     for node in nodes {
@@ -60,8 +59,8 @@ fn wait_alive(nodes: &mut [Proc], expected: &BTreeSet<String>, promised: Duratio
     timing(what, promised, started.elapsed());
 }
 
-/// What a node got of each stream: every number once and in order, with gaps only where it was
-/// told of them. The last number of each.
+/// Asserts that `node` received each stream in order, without duplicates or unreported gaps. Returns the last
+/// sequence number of each.
 fn streams(node: &Proc) -> BTreeMap<(String, u64), u64> {
     let mut next: BTreeMap<(String, u64), u64> = BTreeMap::new();
     for seen in node.events() {
@@ -80,7 +79,7 @@ fn streams(node: &Proc) -> BTreeMap<(String, u64), u64> {
     next
 }
 
-/// Waits until a node got, or was told that it will not get, all of an origin up to a number.
+/// Waits until `node` has reported a message or a gap from `origin` that reaches sequence number `last`.
 fn wait_through(node: &Proc, origin: &str, last: u64, promised: Duration) -> Instant {
     node.wait_until(&format!("{origin} through {last}"), promised, |events| {
         events.iter().find_map(|seen| {
@@ -103,7 +102,7 @@ fn wait_more_neighbors_than(node: &mut Proc, count: u64) {
     }
 }
 
-/// The number under which a message was accepted.
+/// Returns the sequence number assigned to the published message `text`.
 fn number(node: &Proc, text: &str) -> u64 {
     node.wait_from(0, "published", ONLINE, |event| event["ref"] == text).event["seq"].as_u64().unwrap()
 }
@@ -115,7 +114,8 @@ fn processes_merge_after_a_partition_and_report_every_message() {
     let relay = Relay::new(&sides);
     let mut nodes = Vec::<Proc>::new();
     for index in 0..NODES {
-        // A node knows one of its own half; only the first of the second knows the other half.
+        // Each node's seed is in its own half, except that the first node of the second half dials the first
+        // half.
         let known = if index == HALF { 0 } else { index / HALF * HALF };
         let resolver = format!("static:{}", relay.address(known));
         let advertise = relay.address(index);
@@ -135,7 +135,7 @@ fn processes_merge_after_a_partition_and_report_every_message() {
         }
     }
 
-    // Then everybody has a neighbor in the other half, and is missed there.
+    // With this many neighbors, every node has one in the other half, which will detect its failure.
     for node in &mut nodes {
         wait_more_neighbors_than(node, HALF as u64 - 1);
     }
@@ -145,7 +145,7 @@ fn processes_merge_after_a_partition_and_report_every_message() {
         let here: BTreeSet<String> = ids[side..side + HALF].iter().cloned().collect();
         wait_alive(half, &here, KNOWN_FAILED, "the other half is known to have failed");
     }
-    // Both halves go on by themselves.
+    // Both halves keep working during the partition.
     for node in &mut nodes {
         publish(node, "apart 1");
         publish(node, "apart 2");
@@ -192,7 +192,7 @@ fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
     let ids: Vec<String> = nodes.iter().map(Proc::id).collect();
     let everybody: BTreeSet<String> = ids.iter().cloned().collect();
     wait_alive(&mut nodes, &everybody, ONLINE, "five processes know each other");
-    // The third knows nobody by itself but the first two: it must find the others by itself.
+    // The third node has only the first two as seeds, so it must rediscover the others.
     let sleeper = 2;
     publish(&mut nodes[sleeper], "before");
     publish(&mut nodes[0], "before");

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::common::{ONLINE, Place, Proc, command_of, peerchannel, run};
 
-/// The last text in backticks.
+/// Returns the last text in backticks in `message`.
 fn suggestion(message: &str) -> &str {
     message.rsplit('`').nth(1).unwrap_or_else(|| panic!("no suggestion in {message}"))
 }

@@ -26,7 +26,7 @@ fn printed(numbers: std::ops::Range<u32>) -> String {
     numbers.map(|number| format!("ann: {number}\n")).collect()
 }
 
-/// The payloads of messages that a node reported from `mark` on, and whether they are history.
+/// Waits for `count` messages from `mark` on, and returns the payload and `history` flag of each.
 fn messages(node: &Proc, mark: usize, count: usize) -> Vec<(String, bool)> {
     node.wait_until(&format!("{count} messages"), ONLINE, |events| {
         let messages = events.get(mark..)?.iter().filter(|seen| seen.event["event"] == "message");
@@ -48,7 +48,7 @@ fn subscribe_begins_with_the_last_messages() {
     ran.expect(0, &[]);
     assert_eq!(ran.stdout, printed(6..10));
 
-    // The same by a command of a node that was there, for one that comes now.
+    // Request history with the `subscribe` JSON command, on a new node and on an existing member.
     let cid = place.node("cid", &[&address]);
     for mut node in [cid, bob] {
         node.wait("online", ONLINE);
@@ -73,7 +73,7 @@ fn subscribe_goes_on_where_the_last_run_ended() {
     let file = place.path("place");
     let file = file.to_str().unwrap();
     let mut next = 7;
-    // Nobody listens between two runs.
+    // No subscriber runs between two runs.
     for count in [3, 1, 9] {
         let (last, number) = (next + count, count.to_string());
         let ran = run(
@@ -89,7 +89,7 @@ fn subscribe_goes_on_where_the_last_run_ended() {
         messages(&bob, 0, known + 10);
     }
 
-    // One that is killed has lost nothing, and may repeat what it printed last.
+    // A killed subscriber loses nothing, but may repeat its last messages.
     let reader = Proc::start("reader", subscribe(&place, &address, &["--json", "--cursor", file]));
     let known = bob.all("message").len();
     let first = messages(&reader, 0, known - next as usize);
@@ -111,7 +111,7 @@ fn subscribe_goes_on_where_the_last_run_ended() {
     run(all, "", ONLINE).expect(2, &["one channel"]);
 }
 
-/// `subscribe --cursor FILE | handle-orders`, where handling takes longer than what comes.
+/// Models `subscribe --cursor FILE | handle-orders` with a consumer that is slower than the publisher.
 #[test]
 fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
     const COUNT: u32 = 700;
@@ -122,7 +122,7 @@ fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
     let more = ["--history", "1", "--cursor", cursor.to_str().unwrap()];
     let mut subscribe = subscribe(&place, &address, &more);
     subscribe.args(["--count", &COUNT.to_string()]);
-    // More than the pipe, the lines that may wait for it and a subscription without history hold together.
+    // More than the pipe, the output queue and a subscription without history hold together.
     let text = "x".repeat(50_000);
     let message = |number| json!({ "cmd": "publish", "channel": "c", "payload": format!("{number} {text}") });
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "0", "ref": 0 }));
@@ -132,7 +132,7 @@ fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
     for number in 1..COUNT {
         ann.send(&message(number));
     }
-    // The reader is slow.
+    // Simulate a slow reader.
     std::thread::sleep(Duration::from_secs(3));
     let lines = BufReader::new(reader.stdout.take().unwrap()).lines();
     let numbers = lines.map(|line| line.unwrap().split(' ').nth(1).unwrap().to_owned());

@@ -1,7 +1,7 @@
-//! Processes with nothing but a name and a password find each other on a network.
+//! LAN discovery with only a mesh name and a password.
 //!
-//! The network is made for the test: namespaces joined by cables (veth pairs), so that nothing
-//! reaches the machine's real networks.
+//! The test network consists of namespaces connected by veth pairs, so no traffic reaches the machine's real
+//! networks.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,11 @@ use serde_json::json;
 use crate::common::cable::Cable;
 use crate::common::{Place, skip, timing};
 
-/// mDNS asks at once and again after one, two, four seconds (RFC 6762 section 5.2).
+/// Time limit for discovery. mDNS queries immediately and again after one, two and four seconds (RFC 6762
+/// section 5.2).
 const FOUND: Duration = Duration::from_secs(10);
 
-/// What a private message may take that has to find its way first: as much as any.
+/// Time limit for a direct message, including path setup. It is the same as for any other message.
 const SENT: Duration = Duration::from_secs(10);
 
 #[test]
@@ -33,7 +34,7 @@ fn a_name_and_a_password_are_enough_on_one_network() {
     bob.wait_from(0, "message", Duration::from_secs(2), |event| event["payload"] == "over the cable");
 }
 
-/// Each has its home's router, as the kernel makes them, and both reach a third. Nobody forwards a port.
+/// Both members are behind a kernel NAT without port forwarding, and both can reach a public node.
 #[test]
 fn members_in_two_homes_reach_each_other_through_their_routers() {
     let homes = match Cable::homes() {
@@ -56,8 +57,8 @@ fn members_in_two_homes_reach_each_other_through_their_routers() {
     ann.wait("direct_sent", SENT);
 }
 
-/// Neither a router nor anybody who set up addresses: IPv6 gives each interface one that counts on
-/// its own cable only. The node in the middle finds a neighbor on each of its two.
+/// Without a router or configured addresses, each interface has only an IPv6 link-local address. The middle
+/// node finds one neighbor on each of its two links.
 #[test]
 fn cables_without_a_router_join_three_machines_that_two_networks_keep_apart() {
     const TEST: &str = "cables_without_a_router_join_three_machines_that_two_networks_keep_apart";

@@ -1,6 +1,7 @@
-//! Ten processes publish without a pause while three of them are killed in turn: whoever stayed
-//! has every message of whoever stayed, once and in order. Those who come back recover all of them from
-//! history. One that only listens is killed, too, and has the rest from its cursor on.
+//! Ten processes publish continuously while three of them are killed in turn.
+//!
+//! Every surviving node receives every message of the other survivors, once and in order. Restarted nodes
+//! recover these messages from history. A subscriber is killed too, and resumes from its cursor.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -17,17 +18,18 @@ use serde_json::json;
 const STAYING: usize = 7;
 const KILLED: usize = 3;
 
-/// What each publishes; a variable asks for more. All ten together, 200 bytes each.
+/// Default number of 200-byte messages that each of the ten nodes publishes. `PEERCHANNEL_MESSAGES` overrides
+/// it.
 const MESSAGES: u64 = 1_000;
 
-/// A thousand messages of each, in debug builds on two processors (measured: a third of it).
+/// Time limit per thousand messages of each node, in debug builds on two cores (measured: a third of this).
 const PER_THOUSAND: Duration = Duration::from_secs(30);
 
-/// For all that is published at full size, as `subscribe --history` has it.
+/// Subscription limits that hold a full-size run, like those of `subscribe --history`.
 const ROOM_FOR_HISTORY: [&str; 2] =
     ["--tuning=subscription_bytes=268435456", "--tuning=subscription_items=1048576"];
 
-/// What of a line of JSON is looked at: two million whole ones would take gigabytes.
+/// The fields that the test reads from a JSON event. Two million complete events would take gigabytes.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Line {
@@ -44,10 +46,10 @@ struct Line {
     payload: String,
 }
 
-/// A stream: its origin and the origin's join.
+/// A stream: its origin's node id and epoch.
 type Stream = (String, u64);
 
-/// How much of a stream a process told of, and how much of that it did not get.
+/// The sequence range that a process reported for a stream, and how many of those messages it missed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Told {
     first: u64,
@@ -55,7 +57,7 @@ struct Told {
     missed: u64,
 }
 
-/// Everything that a process told.
+/// The links and streams that a process has reported.
 #[derive(Debug, Default)]
 struct Account {
     links: usize,
@@ -69,7 +71,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Fails if a line breaks the order of its stream, repeats something, or skips it silently.
+    /// Records an event. Panics on reordering, a duplicate or an unreported gap.
     fn note(&self, line: Line) {
         let mut told = self.told.lock().unwrap();
         let (first, last, missed) = match line.event.as_str() {
@@ -83,7 +85,7 @@ impl Ledger {
                 (line.first, line.last, line.last + 1 - line.first)
             }
             "lagged" => panic!("{} dropped though they were read at once", line.missed),
-            // The answer to `subscribe`: the channel begins anew, with its history.
+            // The reply to `subscribe`: the channel restarts with its history.
             "ok" => return told.streams.clear(),
             "neighbor_up" => {
                 told.links += 1;
@@ -99,7 +101,7 @@ impl Ledger {
         self.more.notify_all();
     }
 
-    /// Waits until what was told is enough. A line that broke a promise ends it too.
+    /// Waits until `enough` returns `Some`. A failed check in the reader thread also fails the wait.
     fn wait<T>(
         &self,
         what: &str,
@@ -117,7 +119,7 @@ impl Ledger {
         }
     }
 
-    /// Waits until a stream was told of up to a number.
+    /// Waits until `stream` has been reported up to sequence number `last`.
     fn wait_for(&self, stream: &Stream, last: u64, deadline: Instant) -> Told {
         let enough = |told: &Told| told.last >= last;
         let what = format!("message {last} of {stream:?}");
@@ -135,7 +137,7 @@ struct Member {
 
 impl Member {
     fn start(place: &Place, name: &str, known: &[String], more: &[&str]) -> Self {
-        // Somebody has to be first: port 9 discards.
+        // The first node has no seed, so it gets the discard port (9).
         let resolver = if known.is_empty() { "127.0.0.1:9".to_owned() } else { known.join(",") };
         let mut command = peerchannel(["node", "m", "--json", "--name", name]);
         command.args(["--listen", &place.reserve_address()]);
@@ -156,7 +158,7 @@ impl Member {
         Self { process, stream: (first.node, first.epoch), addr: first.addr, ledger, reader }
     }
 
-    /// Kills it, and fails if something it said broke a promise.
+    /// Kills the process and returns its stream. Panics if any of its events failed a check.
     fn crash(self) -> Stream {
         self.process.crash();
         self.reader.join().unwrap();
@@ -164,7 +166,7 @@ impl Member {
     }
 }
 
-/// A command that prints what others publish and keeps its place in a file.
+/// Builds a `subscribe` command that saves its cursor in a file.
 fn listen(place: &Place, known: &[String]) -> Command {
     let mut command = peerchannel(["subscribe", "m", "--channel", "c", "--json", "--listen", "127.0.0.1:0"]);
     command.args(["--resolver", &format!("static:{}", known.join(","))]);
@@ -173,7 +175,7 @@ fn listen(place: &Place, known: &[String]) -> Command {
     command
 }
 
-/// Runs it until it has so much of these streams, and kills it. What it told.
+/// Runs the subscriber until each of `streams` reaches `last`, then kills it and returns what it reported.
 fn hear(listen: Command, streams: &[Stream], last: u64, deadline: Instant) -> Account {
     let mut process = Proc::start_unread("listener", listen);
     let (lines, ledger) = (BufReader::new(process.take_stdout()), Arc::<Ledger>::default());
@@ -191,14 +193,14 @@ fn hear(listen: Command, streams: &[Stream], last: u64, deadline: Instant) -> Ac
 
 fn read(lines: BufReader<ChildStdout>, ledger: &Ledger) {
     for line in lines.lines() {
-        // The last line of a process that is killed may be cut off.
+        // The last line of a killed process may be truncated.
         let Ok(line) = line else { return };
         let Ok(line) = serde_json::from_str(&line) else { continue };
         ledger.note(line);
     }
 }
 
-/// Publishes as fast as the command reads, until it is killed.
+/// Publishes `numbers` as fast as the process reads them, or until it is killed.
 fn write(stdin: &mut ChildStdin, numbers: RangeInclusive<u64>) {
     for number in numbers {
         let line = format!("{{\"cmd\":\"publish\",\"channel\":\"c\",\"payload\":\"{number:<200}\"}}\n");
@@ -208,7 +210,7 @@ fn write(stdin: &mut ChildStdin, numbers: RangeInclusive<u64>) {
     }
 }
 
-/// Publishes so many parts of the whole as there were turns, and waits for the next.
+/// Publishes `count` messages in parts, waiting for `turns` to advance before each part.
 fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condvar)) {
     let part = count / (KILLED as u64 + 1);
     for turn in 0..=KILLED as u64 {
@@ -221,7 +223,7 @@ fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condv
 mod full {
     use super::*;
 
-    /// `PEERCHANNEL_MESSAGES=20000` asks for twenty times as many: docs/testing.md.
+    /// `PEERCHANNEL_MESSAGES=20000` runs twenty times the default load (docs/testing.md).
     #[test]
     fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed() {
         let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());
@@ -234,15 +236,15 @@ mod full {
             staying.push(member);
         }
         for member in &staying {
-            // What is published before somebody came would be history to him.
+            // Messages published before a node joins would be history to that node.
             let all = |links, _: &_| (links >= STAYING - 1).then_some(());
             member.ledger.wait("links to all", Instant::now() + ONLINE * 5, all);
         }
 
         let started = Instant::now();
         let deadline = started + promised * 5;
-        // An eleventh only listens. It is killed after two quarters, is away during the third, and goes on
-        // from its cursor.
+        // An eleventh process only subscribes. It is killed halfway, stays away for the third quarter, and
+        // resumes from its cursor.
         let listening = spawn({
             let (before, after) = (listen(&place, &known), listen(&place, &known));
             let streams: Vec<Stream> = staying.iter().map(|member| member.stream.clone()).collect();
@@ -256,7 +258,7 @@ mod full {
         let linked = |links, _: &_| (links >= STAYING).then_some(());
         staying[0].ledger.wait("the listener", deadline, linked);
 
-        // Those who stay publish before, between and after the crashes.
+        // The surviving nodes publish before, between and after the crashes.
         let turns: Arc<(Mutex<u64>, Condvar)> = Arc::default();
         let writers: Vec<_> = staying
             .iter_mut()
@@ -283,7 +285,7 @@ mod full {
                     stdin
                 });
                 if comes_back {
-                    // What is published before it is in the mesh is history to it.
+                    // Messages published before the node has joined are history to it.
                     member
                         .ledger
                         .wait("a link", Instant::now() + ONLINE * 5, |links, _| (links > 0).then_some(()));
@@ -311,7 +313,7 @@ mod full {
         }
         timing("ten nodes have all messages while three are killed", promised, started.elapsed());
         for stream in &crashed {
-            // What one of them has of it, all have.
+            // If one survivor has a message of a crashed node, all survivors get it.
             let had = staying
                 .iter()
                 .filter_map(|member| member.ledger.told.lock().unwrap().streams.get(stream).copied());
@@ -337,7 +339,7 @@ mod full {
         let (before, after) = listening.join().unwrap();
         for member in &staying {
             let (before, then) = (before.streams[&member.stream], after.streams[&member.stream]);
-            // What it printed just before it was killed may come again.
+            // Messages printed just before the kill may be repeated.
             assert!(then.first <= before.last + 1, "lost without a word between {before:?} and {then:?}");
             assert_eq!((before.missed, then.missed), (0, 0), "members retain all of it");
         }

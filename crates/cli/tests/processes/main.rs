@@ -1,4 +1,4 @@
-//! The `peerchannel` command as people run it: real processes, and what they print.
+//! End-to-end tests that run the `peerchannel` command as real processes and check its output.
 #![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic, reason = "helpers of tests")]
 
 mod bad_input;
@@ -7,7 +7,7 @@ mod certificates;
 mod chat;
 mod commands;
 mod common;
-// Beside its fixtures.
+// This module is stored next to its fixtures.
 #[path = "../compat/mod.rs"]
 mod compat;
 mod config;

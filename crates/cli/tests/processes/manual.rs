@@ -12,7 +12,7 @@ use self::page::Example;
 use self::shell::{Machines, Shell};
 use crate::common::{ONLINE, PASSWORD, skip};
 
-/// What one block may take. The demo is the longest.
+/// Time limit for one code block. The demo takes longest.
 const BLOCK: Duration = Duration::from_secs(30);
 
 #[test]
@@ -45,7 +45,7 @@ fn a_broken_example_is_noticed() {
 }
 
 fn check(test: &str, page: &str) {
-    // A page that cannot be read fails on machines without namespaces too.
+    // A page that cannot be parsed must fail even on machines without namespaces.
     assert!(!page::examples(page).unwrap().is_empty(), "the page has no shell examples");
     match Machines::new() {
         Ok(machines) => run(&machines, page, ONLINE).unwrap_or_else(|failure| panic!("{failure}")),
@@ -75,7 +75,7 @@ fn run(machines: &Machines, page: &str, output_delay: Duration) -> Result<(), St
     shell.finish("exit")
 }
 
-/// Starts each chat on a terminal of its own, and checks that all hear each other.
+/// Starts each chat on its own terminal, and checks that each receives the others' messages.
 fn chat(machines: &Machines, commands: &[String]) -> Result<Vec<Shell>, String> {
     let mut chats = Vec::new();
     for (index, command) in commands.iter().enumerate() {

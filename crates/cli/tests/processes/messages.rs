@@ -1,4 +1,4 @@
-//! Five real processes publish at once: everybody gets everything, once and in order.
+//! Five real processes publish concurrently, and each receives every message once and in order.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -12,10 +12,10 @@ const NODES: usize = 5;
 const MESSAGES: usize = 1000;
 const BYTES: usize = 1024;
 
-/// What a debug build on two cores is given for 20,000 signed deliveries (a guess).
+/// Time limit for 20,000 signed deliveries in a debug build on two cores (a guess).
 const ALL_DELIVERED: Duration = Duration::from_secs(30);
 
-/// The payload of a message: its number, and enough text to be of the size wanted.
+/// Returns a payload with the publisher and message number, padded to `BYTES`.
 fn payload(author: &str, number: usize) -> String {
     let mut text = format!("{author} {number} ");
     text.extend(std::iter::repeat_n('x', BYTES - text.len()));
@@ -65,13 +65,13 @@ fn five_processes_deliver_every_message_of_the_others_once_and_in_order() {
     }
     timing("5 processes x 1000 messages of 1 KiB", ALL_DELIVERED, started.elapsed());
 
-    // A duplicate that is still on its way must not escape.
+    // Wait for duplicates that are still in flight.
     std::thread::sleep(Duration::from_millis(500));
     for (index, (node, mut stdin)) in nodes.iter().zip(inputs).enumerate() {
         check(node, index, &ids);
         let mut later = node.events().split_off(formed[index]);
         later.retain(|seen| seen.event["event"] != "message" && seen.event["event"] != "published");
-        // Two nodes that dialed each other at once may close one of the two links at any time.
+        // After a simultaneous dial, one of the two links may be closed at any time.
         later.retain(|seen| seen.event["cause"] != "duplicate");
         for trouble in ["offline", "neighbor_down"] {
             assert!(
@@ -86,7 +86,7 @@ fn five_processes_deliver_every_message_of_the_others_once_and_in_order() {
     }
 }
 
-/// Node `index` got exactly what the others published.
+/// Asserts that node `index` received exactly the messages that the others published.
 fn check(node: &Proc, index: usize, ids: &[String]) {
     let mut by_author: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for message in node.all("message") {

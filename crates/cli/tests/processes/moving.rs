@@ -1,4 +1,4 @@
-//! A process whose machine gets another address while it is linked.
+//! Address changes on the host of a node that has open links.
 
 use std::time::Duration;
 
@@ -7,27 +7,27 @@ use serde_json::{Value, json};
 use crate::common::cable::Cable;
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, skip, timing};
 
-/// The system tells at once; half a second is waited for more of it.
+/// Time limit for detecting an address change. The OS reports it immediately, and the node debounces for half
+/// a second.
 const NOTICED: Duration = Duration::from_secs(2);
 
-/// Messages pass both ways again within this time after an address changed.
+/// Time limit for messages to flow both ways again after an address change.
 const MOVED: Duration = Duration::from_secs(5);
 
-/// A link of this age was not dialed at once with another (docs/protocol.md section 3.2).
+/// Age after which a link no longer counts as part of a simultaneous dial (docs/protocol.md section 3.2).
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// A link that cannot follow is replaced this soon, well before its other end would notice.
+/// Time limit for replacing a link that cannot migrate, well before the peer would detect its failure.
 const REPLACED: Duration = Duration::from_secs(3);
 
-/// How long an address is gone that comes back: an access point that roams, a DHCP client that
-/// starts again.
+/// Duration of a temporary address loss, as when Wi-Fi roams or a DHCP client restarts.
 const BLIP: Duration = Duration::from_millis(1500);
 
 fn publish(node: &mut Proc, text: &str) {
     node.send(&json!({ "cmd": "publish", "channel": "c", "payload": text }));
 }
 
-/// Files with two identities, the smaller first.
+/// Creates two identity files and returns their paths, ordered by node id.
 fn ordered_keys(place: &Place) -> [String; 2] {
     let mut keys = ["one.key", "other.key"].map(|file| {
         let path = place.path(file).to_str().unwrap().to_owned();
@@ -38,9 +38,8 @@ fn ordered_keys(place: &Place) -> [String; 2] {
     keys.map(|(_, path)| path)
 }
 
-/// Three nodes, of which bob dials ann and is dialed by cleo: of bob's two connections only the
-/// first can follow him to another address. Of two links that he and cleo dial at once, his
-/// would be the one to close.
+/// Starts three linked nodes. Bob dials ann and is dialed by cleo, so only his connection to ann can migrate
+/// to a new address. His node id is larger than cleo's, so his link would lose a simultaneous dial.
 fn linked(cable: &Cable, place: &Place) -> [Proc; 3] {
     let at =
         |address: &str, node: &Proc| format!("static:{address}:{}", node.addr().rsplit_once(':').unwrap().1);
@@ -127,7 +126,7 @@ fn a_node_keeps_its_place_when_its_machine_gets_another_address() {
         latest = latest.max(node.wait_from(mark, "message", MOVED, |event| event["payload"] == text).at);
     }
     timing("messages pass after an address changed", MOVED, latest - started);
-    // The one that dialed him has a link again long before the old one is seen to be dead.
+    // Cleo, which had dialed bob, gets a new link long before the old one times out.
     let (id, friend) = (bob.id(), cleo.id());
     let linked = bob.wait_from(marks[1], "neighbor_up", REPLACED, |event| event["node"] == json!(friend));
     timing("a link that cannot follow is replaced", REPLACED, linked.at - changed.at);
@@ -137,7 +136,7 @@ fn a_node_keeps_its_place_when_its_machine_gets_another_address() {
         let lost = seen.event["event"] == "neighbor_down" && seen.event["node"] == json!(id);
         assert!(!lost, "a neighbor all along: {}", seen.event);
     }
-    // The others are told where it is now.
+    // The other members learn bob's new address.
     let told =
         |member: &Value| member["node"] == json!(id) && member["addrs"].to_string().contains("10.77.0.3");
     while !ann.members().iter().any(told) {

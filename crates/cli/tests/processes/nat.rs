@@ -1,5 +1,5 @@
-//! Real processes behind NATs: tickets, paths in `status`, proxies, several services, and what `doctor` and
-//! stalled transfers say.
+//! Real processes behind NATs: tickets, paths in `status`, proxies, several services, and the diagnostics of
+//! `doctor` and stalled transfers.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::common::postgres::Postgres;
 use crate::common::{ONLINE, Place, Proc, command_of, eventually, run, skip};
 
-/// `doctor` waits for a link, for registered nodes and for echoes.
+/// Time limit for `doctor`, which waits for a link, for registered nodes and for echoes.
 const EXAMINED: Duration = Duration::from_secs(15);
 
 fn lab() -> Option<Lab> {
@@ -23,7 +23,7 @@ fn lab() -> Option<Lab> {
     Lab::new().inspect_err(|error| skip(&name, &error.to_string().replace('\n', " "))).ok()
 }
 
-/// The command on a host. `args` is split at spaces.
+/// Builds a command that runs on `host`. `args` is split at spaces.
 fn on(host: &Host, args: &str) -> Command {
     let mut command = command_of(Path::new("ip"), ["netns", "exec", host.namespace()]);
     command.arg(env!("CARGO_BIN_EXE_peerchannel")).args(args.split_whitespace());
@@ -33,7 +33,7 @@ fn on(host: &Host, args: &str) -> Command {
     command
 }
 
-/// A service, and its URI.
+/// Starts a directory service and returns it with its URI.
 fn service(host: &Host, more: &str) -> (Proc, String) {
     let store = if more.contains("--store") { "" } else { "--store memory" };
     let service = Proc::start(
@@ -74,7 +74,8 @@ fn a_ticket_alone_joins_from_another_home_after_its_nodes_are_gone() {
 
     let place = Place::open();
     let by_file = format!("--ticket-file {}", place.secret("ticket", &ticket).display());
-    // Two homes that dial each other at the same moment need no introduction, and their path is direct.
+    // Two nodes behind home NATs that dial each other simultaneously need no introduction, so their path is
+    // direct.
     for (host, mesh, paths) in
         [(&second, ticket.as_str(), &["punched", "direct"][..]), (&third, &by_file, &["relayed"])]
     {
@@ -89,7 +90,7 @@ fn a_ticket_alone_joins_from_another_home_after_its_nodes_are_gone() {
     }
 }
 
-/// Copies both ways between two sockets.
+/// Copies data in both directions between two sockets.
 fn splice(one: TcpStream, other: TcpStream) {
     for (mut from, mut to) in [(one.try_clone().unwrap(), other.try_clone().unwrap()), (other, one)] {
         thread::spawn(move || {
@@ -99,7 +100,8 @@ fn splice(one: TcpStream, other: TcpStream) {
     }
 }
 
-/// An HTTP proxy on port 3128 of a host, for a few connections. Returns the requests that it gets.
+/// Starts an HTTP proxy on port 3128 of `host`, for a few connections. Returns a channel of the requests it
+/// receives.
 fn proxy(host: &Host) -> mpsc::Receiver<String> {
     let listener = host.enter(|| Ok(TcpListener::bind("0.0.0.0:3128")?)).unwrap();
     let (tell, told) = mpsc::channel();
@@ -157,7 +159,7 @@ fn homes_that_know_different_instances_of_one_directory_meet() {
     let database = url.split(['@', '/']).nth(3).unwrap().to_owned();
     let instances = [(); 2].map(|()| {
         let (host, local, database) = (lab.public().unwrap(), database.clone(), database.clone());
-        // The database's loopback address, inside the namespace.
+        // Forward the database's loopback address from inside the namespace.
         let listener = host.enter(move || Ok(TcpListener::bind(local)?)).unwrap();
         thread::spawn(move || {
             for client in listener.incoming().take(32) {
@@ -211,7 +213,7 @@ fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_wh
     hub.wait("online", ONLINE);
     let sender = start(&other, format!("send-file m {}", file.display()));
     directory.wait_from(0, "metrics", ONLINE, |event| event["registrations"] == 4);
-    // It would otherwise become the relay that the others lack.
+    // Without `--no-relay`, the doctor would become the relay that the others lack.
     let said = doctor(&public, &format!("{uri} --no-relay"));
     assert!(said.contains("1 of 4 registered nodes cannot be reached"), "{said}");
     receiver.wait_stderr("is stalled: ", ONLINE);

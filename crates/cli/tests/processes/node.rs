@@ -1,4 +1,4 @@
-//! `node --json` among real processes: what its commands do.
+//! The JSON commands of `node --json`, tested with real processes.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::common::{self, ONLINE, Place, Proc};
 
 const SOON: Duration = Duration::from_secs(2);
 
-/// Two nodes that are linked.
+/// Starts two linked nodes.
 fn pair(place: &Place) -> (Proc, Proc) {
     let ann = place.node("ann", &[]);
     let bob = place.node("bob", &[&ann.addr()]);
@@ -21,7 +21,7 @@ fn publish(node: &mut Proc, channel: &str, payload: &str) {
     node.send(&json!({ "cmd": "publish", "channel": channel, "payload": payload }));
 }
 
-/// The payloads of the messages it got, once `last` is among them.
+/// Waits for the message `last`, and returns the payloads of all received messages.
 fn payloads(node: &Proc, last: &str) -> Vec<Value> {
     node.wait_from(0, "message", SOON, |event| event["payload"] == json!(last));
     node.all("message").into_iter().map(|message| message["payload"].clone()).collect()
@@ -86,7 +86,7 @@ fn a_local_message_goes_no_further_than_told() {
     assert_eq!(error["error"], "too_large", "{error}");
 }
 
-/// With a `ref` every command is answered, and an error says why in a word.
+/// Every command with a `ref` gets a reply, and an error has a machine-readable `reason`.
 #[test]
 fn every_command_with_a_reference_is_answered() {
     let place = Place::open();
@@ -104,12 +104,12 @@ fn every_command_with_a_reference_is_answered() {
     ok(&mut ann, json!({ "cmd": "unsubscribe", "channel": "c", "ref": 2 }));
     ok(&mut ann, json!({ "cmd": "filter", "channel": "c", "verdict": "none", "contains": "spam", "ref": 3 }));
     ok(&mut ann, json!({ "cmd": "refresh", "ref": 4 }));
-    // Without one there is nothing to answer.
+    // A command without a `ref` gets no `ok`.
     ann.send(&json!({ "cmd": "subscribe", "channel": "d" }));
     ann.stats();
     assert_eq!(ann.all("ok").len(), 4);
 
-    // What its own filter keeps is not on its way to anybody.
+    // A message dropped by the local filter is neither numbered nor sent.
     let publish = |payload: &str, reference| json!({ "cmd": "publish", "channel": "c", "payload": payload, "ref": reference });
     let published = ask(&mut ann, "published", publish("spam", 5));
     assert_eq!(
@@ -170,7 +170,7 @@ fn what_was_published_alone_arrives_with_the_first_link_and_leaving_says_goodbye
     bob.wait_from(0, "message", ONLINE, |event| event["payload"] == "9");
     assert_eq!(payloads(&bob, "9"), wanted);
 
-    // Commands before `leave` are done before it.
+    // Commands sent before `leave` are executed first.
     for number in 10..60 {
         publish(&mut ann, "c", &number.to_string());
     }
@@ -192,7 +192,7 @@ fn a_slow_reader_is_told_what_it_missed() {
     command.arg(place.credential());
     let mut slow = Proc::start_unread("slow", command);
     ann.wait("online", ONLINE);
-    // More than the pipe and the output queue hold (8 MiB) while nobody reads.
+    // More than the unread pipe and the output queue (8 MiB) hold.
     let payload = "x".repeat(256 << 10);
     for number in 1..=80 {
         ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": payload, "ref": number }));
@@ -257,7 +257,7 @@ fn what_a_node_says_of_itself_and_its_breaks_are_told() {
     assert_eq!(bob.all("member_down"), Vec::<Value>::new(), "a break is no failure");
 }
 
-/// For people who look for a fault: what happened to links and members, with how grave it is.
+/// For troubleshooting, link and member changes are logged at the right level.
 #[test]
 fn the_log_tells_of_links_and_members() {
     let place = Place::open();
@@ -307,7 +307,7 @@ mod full {
         publish.args(["--channel", "c", "--delivered", "--timeout", "150s"]);
         let lines = ("x".repeat(100_000) + "\n").repeat(COUNT as usize);
         common::run(publish, &lines, Duration::from_secs(30)).expect(0, &[]);
-        // The 128 MiB of a mesh and the 16 MiB of a subscription, against 286 MiB that came.
+        // The budget is 128 MiB for the mesh and 16 MiB for the subscription; 286 MiB were received.
         let grown = (stopped.memory_max().unwrap() - idle) >> 20;
         println!("it grew by {grown} MiB");
         assert!(grown <= 128 + 16, "it grew by {grown} MiB");

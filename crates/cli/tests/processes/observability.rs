@@ -1,4 +1,4 @@
-//! What a node tells those who run it: docs/observability.md, word for word.
+//! The metrics and log events of a node match docs/observability.md exactly.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -9,15 +9,15 @@ use serde_json::json;
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
-/// Numbers are at most this old.
+/// Maximum age of a served metric.
 const FRESH: Duration = Duration::from_secs(5);
 
 const DOCUMENT: &str = include_str!("../../../../docs/observability.md");
 
-/// The heading of the metrics that not every node has.
+/// The heading of the metrics that only some nodes export.
 const OPTIONAL: &str = "\n### Store, outbox and certificate\n";
 
-/// The words in backticks at the beginning of the rows of a table.
+/// Returns the backticked names in the first column of the table under `heading`.
 fn documented(heading: &str) -> BTreeSet<&'static str> {
     let (_, section) = DOCUMENT.split_once(heading).unwrap();
     let section = section.split("\n##").next().unwrap();
@@ -33,7 +33,7 @@ fn get(address: &str, path: &str) -> String {
     answer
 }
 
-/// Where a process serves its numbers.
+/// Returns the address of a process's metrics endpoint.
 fn served(process: &Proc) -> String {
     process.wait_stderr("metrics at http://", ONLINE);
     let log = process.stderr();
@@ -41,7 +41,7 @@ fn served(process: &Proc) -> String {
     rest.split('/').next().unwrap().to_owned()
 }
 
-/// Asks until a line is there.
+/// Polls `/metrics` until the response contains `line`, and returns the response.
 fn wait_number(address: &str, line: &str) -> String {
     let until = Instant::now() + 5 * FRESH;
     let mut answer = get(address, "/metrics");
@@ -100,7 +100,8 @@ fn prometheus_reads_what_a_node_counts() {
     assert!(get(address, "/metricsx?a=b").starts_with("HTTP/1.1 404"));
     assert!(get(address, "/").starts_with("HTTP/1.1 404"));
 
-    // The port is taken: a fault where it was asked for, and none where a setting is for all commands.
+    // A port in use is an error with `--metrics`, but not with the environment variable, which applies to
+    // every command.
     let members = || {
         let mut command = peerchannel(["members", "m", "--listen=127.0.0.1:0", "--password-file"]);
         command.arg(place.path("password")).arg(format!("--resolver=static:{}", ann.addr()));
@@ -148,7 +149,7 @@ fn what_happens_is_logged_by_the_names_that_are_documented() {
     bob.send(&json!({ "cmd": "leave" }));
     bob.wait_end(ONLINE);
     ann.wait("member_down", ONLINE);
-    // What is read of stderr may come later than the events.
+    // Reading stderr may lag behind the JSON events.
     for (node, last) in [(&bob, "left"), (&bob, "unregistered"), (&ann, "offline")] {
         node.wait_stderr(&format!("event=\"{last}\""), ONLINE);
     }

@@ -1,5 +1,5 @@
-//! A mesh of real processes changes its password while it talks: nobody is cut off who has the new
-//! one, and whoever has not is out when the old one ends.
+//! Password rotation in a running mesh: members with the new password stay connected, and the others are
+//! dropped when the old one expires.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::common::{self, ONLINE, Place, Proc, complete, timing};
 
 const NEW: &str = "copper lantern misty walnut fable drum";
 
-/// How long both passwords are accepted here: several times what it takes to look at the file and to
-/// stretch what is in it, on a busy machine.
+/// Period during which both passwords are accepted: several times what a busy machine needs to poll the file
+/// and stretch the password.
 const OVERLAP: Duration = Duration::from_secs(15);
 
-/// After that, whoever does not have the new one is out within this time.
+/// Time limit for disconnecting members without the new password once the overlap has ended.
 const OUT: Duration = Duration::from_secs(5);
 
 fn node(place: &Place, name: &str, file: &str, at: &[&str]) -> Proc {
@@ -45,7 +45,8 @@ fn a_mesh_changes_its_password_without_stopping() {
     for node in &nodes[..2] {
         wait_state(node, "changed", ONLINE);
     }
-    // Meanwhile both let in, and who has changed it is let in by those who have not.
+    // During the overlap both passwords admit, and members with the old password admit those with the new
+    // one.
     let newcomer = node(&place, "cy", "password", &[&at]);
     newcomer.wait("online", ONLINE);
     let late = node(&place, "di", "left behind", &[&at]);
@@ -64,7 +65,7 @@ fn a_mesh_changes_its_password_without_stopping() {
     let refused = eve.wait("refused", 5 * OUT);
     assert_eq!(refused.event["reason"], "bad_credential");
 
-    // The others kept their links, and talk without her.
+    // The other members kept their links, and Eve no longer receives their messages.
     assert_eq!(newcomer.all("offline"), Vec::<Value>::new());
     for (node, other) in [(&*ann, &ids[1]), (&*bob, &ids[0])] {
         assert!(!node.all("neighbor_down").iter().any(|event| event["node"] == other.as_str()));
@@ -76,7 +77,7 @@ fn a_mesh_changes_its_password_without_stopping() {
     assert!(!eve.all("message").iter().any(|event| event["payload"] == "among us"));
 }
 
-/// Somebody has to be out now: who changed the password writes the file once more.
+/// Writing the new password a second time ends the overlap immediately, to expel a member.
 #[test]
 fn the_former_password_ends_at_once_when_the_new_one_is_written_again() {
     let place = Place::new();
@@ -92,13 +93,14 @@ fn the_former_password_ends_at_once_when_the_new_one_is_written_again() {
     eve.wait("online", ONLINE);
     place.secret("password", NEW);
     wait_state(&ann, "changed", ONLINE);
-    // As long as tools may take that write a file more than once.
+    // Wait out the period in which repeated writes count as one save, as some tools write a file more than
+    // once.
     std::thread::sleep(Duration::from_secs(11));
     assert!(eve.all("offline").is_empty(), "for an hour she is a member");
     place.secret("password", NEW);
     wait_state(&ann, "former_ended", ONLINE);
     eve.wait("offline", OUT);
-    // Without a link it is no member any more.
+    // Without any link, eve is removed from the member list.
     ann.wait_from(0, "member_down", 3 * OUT, |event| event["name"] == "eve");
 }
 

@@ -1,4 +1,4 @@
-//! Real processes that are stopped for less than the idle time-out, and keep their links.
+//! Real processes keep their links when they are suspended for less than the idle timeout.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use crate::common::{ONLINE, Proc, peerchannel};
 /// How long one node of each pair is stopped (docs/protocol.md section 1).
 const STOPPED: Duration = Duration::from_secs(5);
 
-/// Pairs, in half of which the node is stopped that dialed. They are linked one after the other,
-/// so that each is stopped in another phase of its keep-alive, which decides how long the idle
-/// timers of both ends still have.
+/// Number of node pairs. In half of them the dialer is stopped. The pairs are linked one after another, so
+/// each is stopped at a different phase of its keep-alive, which determines the time left on both idle
+/// timers.
 const PAIRS: usize = 12;
 
-/// New links are busy, and only those that are quiet are near the end of their idle timer.
+/// Time for new links to become idle. Only an idle link gets close to its idle timeout.
 const QUIET: Duration = Duration::from_millis(7500);
 
-/// A lost link shows within this time: the idle timer of the other end has run out as well.
+/// Time limit for a lost link to be reported, by which the peer's idle timer has also expired.
 const SHOWN: Duration = Duration::from_secs(2);
 
 fn node(name: &str, resolver: &str) -> Proc {

@@ -1,4 +1,5 @@
-//! A node with another password: refused with a reason on both sides, and told nothing.
+//! A node with a wrong password is refused, both sides report why, and the node learns nothing about the
+//! mesh.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::common::{self, ONLINE, Place, timing};
 
-/// Both sides know within this time (issue: "refused with a typed reason within 2 s").
+/// Time limit for both sides to report a refusal with a typed reason (2 s is promised).
 const REFUSED: Duration = Duration::from_secs(2);
 
 #[test]
@@ -18,7 +19,7 @@ fn a_wrong_password_is_refused_on_both_sides_and_learns_nothing() {
     bob.wait("online", ONLINE);
     let wrong = place.secret("wrong", "copper lantern misty walnut fable drum");
 
-    // A second credential would be a usage fault, so the whole command is written here.
+    // A second credential would be a usage error, so the command is built by hand.
     let mut command = common::peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--resolver"]);
     command.arg(format!("static:{at}")).arg("--password-file").arg(wrong);
     let mut intruder = common::Proc::start("intruder", command);
@@ -39,7 +40,7 @@ fn a_wrong_password_is_refused_on_both_sides_and_learns_nothing() {
         (&json!("bad_credential"), &json!(id))
     );
 
-    // The mesh goes on, and the intruder hears nothing of it.
+    // The mesh keeps working, and the intruder receives nothing.
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "among us" }));
     bob.wait_from(0, "message", REFUSED, |event| event["payload"] == "among us");
     std::thread::sleep(Duration::from_secs(1));
@@ -53,7 +54,7 @@ fn a_wrong_password_is_refused_on_both_sides_and_learns_nothing() {
     assert!(!ann.all("member_up").iter().any(|event| event["node"] == json!(id)));
 }
 
-/// A chat with nothing to say does not end as if it had been let in.
+/// A chat with empty input must not exit as if it had been admitted.
 #[test]
 fn a_silent_chat_with_a_wrong_password_fails() {
     let place = Place::new();
@@ -64,7 +65,7 @@ fn a_silent_chat_with_a_wrong_password_fails() {
     common::run(chat, "", ONLINE).expect(1, &["wrong password for this mesh"]);
 }
 
-/// Nor does one wait for somebody to take what it has to say.
+/// A refused chat with input must fail instead of waiting for a member to acknowledge it.
 #[test]
 fn a_script_that_chats_with_a_wrong_password_is_told_at_once() {
     let place = Place::new();

@@ -1,4 +1,4 @@
-//! Resolvers that are down, slow, lying or empty, under a mesh that runs.
+//! A running mesh with resolvers that are down, unresponsive, wrong or empty.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -11,24 +11,23 @@ use serde_json::{Value, json};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, timing};
 
-/// How long the mesh is watched: several pauses of every loop that tries again.
+/// How long the mesh is observed: several backoff intervals of every retry loop.
 const WATCHED: Duration = Duration::from_secs(30);
 
-/// A message among neighbors that are well, on a busy machine.
+/// Time limit for delivery between healthy neighbors on a busy machine.
 const DELIVERED: Duration = Duration::from_secs(2);
 
-/// Processor time of one node while it is watched, debug build: a loop that spins takes all of
-/// it.
+/// Maximum CPU time of one debug-build node during `WATCHED`. A busy loop would use the whole period.
 const CPU_MAX: Duration = Duration::from_millis(1500);
 
-/// Handshakes that a node may begin with one dead address while it is watched: pauses grow from
-/// a second, and five of them fill half a minute.
+/// Maximum handshakes from one node to a dead address during `WATCHED`. The backoff grows from one second,
+/// and five intervals fill half a minute.
 const DIALS_MAX: usize = 8;
 
-/// A place where nobody answers, and that counts who knocks.
+/// A UDP socket that never answers and counts connection attempts.
 struct Silence {
     address: String,
-    // The connection ids that handshakes began with: one per attempt.
+    // The initial connection id of each handshake: one per attempt.
     attempts: Arc<Mutex<BTreeSet<Vec<u8>>>>,
     over: Arc<AtomicBool>,
     counting: Option<JoinHandle<()>>,
@@ -45,8 +44,8 @@ impl Silence {
             let mut datagram = [0; 2048];
             while !ended.load(Ordering::Relaxed) {
                 let Ok(length) = socket.recv(&mut datagram) else { continue };
-                // A long header: flags, version, length of the destination's id, the id
-                // (RFC 9000 section 17.2).
+                // A long header: flags, version, destination connection id length, and the id (RFC 9000
+                // section 17.2).
                 if length > 26 && datagram[0] & 0x80 != 0 {
                     let id = datagram[6..6 + usize::from(datagram[5]).min(20)].to_vec();
                     seen.lock().unwrap().insert(id);
@@ -80,12 +79,12 @@ fn directory(place: &Place, name: &str) -> (Proc, String) {
 #[test]
 fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
     let place = Place::open();
-    // Down: nobody has the port. Slow: somebody has it and says nothing.
+    // Down: the port is closed. Slow: the port is bound but never answers.
     let closed = place.reserve_address();
     let (down, dead, slow) = (format!("service:{closed}"), Silence::new(), Silence::new());
-    // Stopped: it serves, and then it does not.
+    // Stopped: a directory that serves at first and is then suspended.
     let (stopped, stopped_uri) = directory(&place, "stopped.key");
-    // Lying: addresses of nobody, of another mesh, and of a program that is no node of any.
+    // Lying: dead addresses, a node of another mesh, and a program that is not a node.
     let elsewhere = {
         let mut command = peerchannel(["node", "elsewhere", "--json", "--open", "--listen", "127.0.0.1:0"]);
         command.args(["--resolver", "static:127.0.0.1:9"]);
@@ -99,7 +98,7 @@ fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
     let mut nodes = Vec::<Proc>::new();
     for name in ["ann", "bob", "cleo"] {
         let mut more = vec!["--resolver", &down, "--resolver", &slow_uri, "--resolver", &stopped_uri];
-        // This one is empty but for who asks it.
+        // This directory knows only the nodes that query it.
         more.extend(["--resolver", &other_uri, "--resolver", &lying]);
         let first = nodes.first().map(|first| format!("static:{}", first.addr()));
         if let Some(first) = &first {
@@ -123,7 +122,7 @@ fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
         if started.elapsed() >= WATCHED {
             break;
         }
-        // What a program may do that is not content with its neighbors.
+        // An application that wants more neighbors may refresh repeatedly.
         if round % 5 == 0 {
             nodes[2].send(&json!({ "cmd": "refresh" }));
         }
@@ -150,7 +149,7 @@ fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
     let dials = dead.attempts() - dials;
     assert!(dials <= DIALS_MAX * nodes.len(), "{dials} handshakes with an address of nobody");
     eprintln!("{dials} handshakes with an address of nobody in {WATCHED:?}");
-    // What is wrong is told once.
+    // Each failure is reported once.
     for node in &nodes {
         let failed: Vec<Value> = node.all("resolver_failed");
         let of = |address: &str| {
@@ -161,7 +160,7 @@ fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
         }
         assert!(failed.len() <= 4, "{failed:?}");
     }
-    // Resolvers that can do nothing more do not keep anybody from leaving.
+    // Failed resolvers must not delay leaving.
     let leaving = Instant::now();
     nodes[0].send(&json!({ "cmd": "leave" }));
     nodes[0].wait_end(Duration::from_secs(2));

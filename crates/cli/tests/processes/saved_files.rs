@@ -1,4 +1,4 @@
-//! Files and names as people save and paste them, and keys as orchestrators mount them.
+//! Files and names as users save and paste them, and keys as orchestrators mount them.
 
 use std::fs;
 use std::process::Command;
@@ -7,7 +7,7 @@ use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
 const PASSWORD: &str = "cr\u{e8}me anchor tundra pickle orbit lamp";
 
-/// The text as Notepad, PowerShell and classic Mac OS save it.
+/// Returns `text` encoded as PowerShell, Notepad and classic Mac OS save it.
 fn saved(text: &str) -> [Vec<u8>; 3] {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     [

@@ -1,4 +1,4 @@
-//! Directories with one database, as real processes that are killed, stopped and replaced.
+//! Directory processes that share one database and are killed, suspended and replaced.
 
 mod compare;
 mod failover;
@@ -22,19 +22,19 @@ use crate::common::{Place, Proc, peerchannel, run, skip, timing};
 
 const MESH: MeshKey = MeshKey::from_bytes([0x44; 32]);
 
-/// How long a started directory may take until it serves.
+/// Time limit for a directory to start serving.
 const SERVES: Duration = Duration::from_secs(2);
 
-/// How long it may take until another instance answers in the place of one that vanished.
+/// Time limit for failover to another instance.
 const FAIL_OVER: Duration = Duration::from_secs(2);
 
-/// How much longer than stated a thing may take before a test gives it up as hung.
+/// Multiple of the promised time after which a wait counts as a hang.
 const HANG_FACTOR: u32 = 5;
 
 const CLIENTS: u8 = 16;
 
-/// Each client registers in so many, one after the other and again: what a directory lost when it was
-/// killed is not replaced before it is looked for.
+/// Number of meshes in which each client registers in rotation, so that a registration lost in a kill is not
+/// overwritten before it is checked.
 const MESHES: u16 = 40;
 
 const fn mesh_of(port: u16) -> MeshKey {
@@ -51,20 +51,20 @@ fn uri_of(directory: &Proc) -> String {
     directory.wait("listening", SERVES).event["resolver"].as_str().unwrap().to_owned()
 }
 
-/// A client that knows the directories with this key at these places.
+/// Creates a client for the directories in `uri`.
 fn client(identity: Identity, uri: &str) -> ServiceResolver {
     let ResolverUri::Service(addresses) = uri.parse().unwrap() else { panic!("{uri}") };
     ServiceResolver::new(identity, addresses)
 }
 
-/// What a client knows to be stored, and when it heard so.
+/// The last acknowledged write of a client to one registration.
 #[derive(Debug, Clone, Copy)]
 struct Acknowledged {
-    /// `None` after it took its registration back.
+    /// The registered port, or `None` after unregistering.
     port: Option<u16>,
-    /// When it asked for that.
+    /// When the request was sent.
     asked: Instant,
-    /// What it tried since, without an answer.
+    /// The port of the latest unacknowledged write since then.
     tried: Option<u16>,
 }
 
@@ -77,7 +77,7 @@ struct Load {
 }
 
 impl Load {
-    /// Registers at one port after the other, sometimes takes the registration back, and looks for others.
+    /// Registers with increasing ports, sometimes unregisters, and resolves the mesh after each write.
     async fn run(&self, identity: Identity, uri: String, mut rng: SmallRng) {
         let node = identity.node_id();
         let resolver = client(identity, &uri);
@@ -110,12 +110,13 @@ impl Load {
             if let Err(error) = resolver.resolve(mesh, 8).await {
                 self.failures.lock().unwrap().push(format!("look-up: {error}"));
             }
-            // Below the 20 requests a second that a directory allows.
+            // Stay below the directory's limit of 20 requests per second.
             tokio::time::sleep(Duration::from_millis(rng.random_range(100..200))).await;
         }
     }
 
-    /// Waits until every client was answered something that it asked after `since`: how long that took.
+    /// Waits until every client has an acknowledgement for a request sent after `since`, and returns the
+    /// elapsed time.
     fn all_answered(&self, since: Instant) -> Duration {
         loop {
             let known = self.known.lock().unwrap().clone();
@@ -149,7 +150,7 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
     let first = uri_of(&directories[0]);
     directories.push(directory(&place, &postgres, &places[1]));
     let second = uri_of(&directories[1]);
-    // Half of the clients begin with one, half with the other.
+    // Half of the clients try one directory first, and half the other.
     let uris = [format!("{first},{}", places[1]), format!("{second},{}", places[0])];
 
     let load = Arc::<Load>::default();
@@ -164,7 +165,7 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
         .collect();
     load.all_answered(Instant::now());
 
-    // Stopped, as a machine that is moved: what it finds on its return is done already, or outdated.
+    // Suspend one, as in a VM migration. The requests queued when it resumes are duplicates or stale.
     directories[0].signal("STOP");
     println!(
         "a directory was stopped: all clients were answered {:?} later",
@@ -173,7 +174,7 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
     std::thread::sleep(Duration::from_millis(rng.random_range(0..2000)));
     directories[0].signal("CONT");
 
-    // Killed, and back.
+    // Kill and restart each directory.
     for (index, place_of) in places.iter().enumerate() {
         std::thread::sleep(Duration::from_millis(rng.random_range(0..500)));
         directories.remove(0).crash();
@@ -183,7 +184,7 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
         directories.push(directory(&place, &postgres, place_of));
         uri_of(&directories[1]);
     }
-    // Replaced one after the other, as for an upgrade.
+    // Replace each directory in turn, as in a rolling upgrade.
     for place_of in &places {
         std::thread::sleep(Duration::from_millis(rng.random_range(0..500)));
         let mut old = directories.remove(0);

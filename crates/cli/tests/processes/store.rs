@@ -1,4 +1,4 @@
-//! The `store` commands beside a running archive, and stores on a full file system.
+//! The `store` commands while an archive is running, and stores on a full file system.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap()
 }
 
-/// The segment of the store `a` that contains a text, and the text's offset.
+/// Returns the segment of the store `a` that contains `text`, and the offset of `text` in it.
 fn find(place: &Place, text: &str) -> Option<(PathBuf, usize)> {
     let files = fs::read_dir(place.path("a")).unwrap().map(|entry| entry.unwrap().path());
     files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).find_map(|segment| {
@@ -94,7 +94,7 @@ fn repeating_an_interrupted_purge_erases_the_payloads() {
     let (segment, _) = find(&place, "teapots").unwrap();
     let before = fs::read(&segment).unwrap();
     succeeds(store(&place, "purge a --channel c"));
-    // The state after the removal was committed, and before anything was erased.
+    // Recreate the state after the removal was committed but before anything was erased.
     let mut content = fs::read(&segment).unwrap();
     content[..before.len()].copy_from_slice(&before);
     fs::write(&segment, content).unwrap();
@@ -111,7 +111,8 @@ mod full_disk {
     use super::*;
     use crate::common::{command_of, skip};
 
-    /// `fill` takes all free space of the folder `disk`, and `pc` is the command in the mesh at `$AT`.
+    /// Shell helpers: `fill` uses up the free space in `disk`, and `pc` runs the command in the mesh at
+    /// `$AT`.
     const PRELUDE: &str = r#"
         mkdir disk; mount -t tmpfs -o size=8m none disk
         fill() { cat /dev/zero >> disk/junk || true; }

@@ -1,5 +1,5 @@
-//! Newcomers without the password join a mesh of real processes by tickets, and do not by those that
-//! ended, were used up or taken back.
+//! Tickets admit nodes without the password to a mesh of real processes, unless they are expired, used up or
+//! revoked.
 
 use std::time::{Duration, Instant};
 
@@ -7,17 +7,17 @@ use serde_json::json;
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
-/// A refusal is told, or a revocation known to all, within this time.
+/// Time limit for a refusal to be reported, or for a revocation to reach all members.
 const TOLD: Duration = Duration::from_secs(2);
 
-/// `peerchannel invite` of the mesh `m` by who has the password.
+/// Builds a `peerchannel invite` command for the mesh `m`, with the password.
 fn invite(place: &Place, at: &str, more: &[&str]) -> std::process::Command {
     let mut command = peerchannel(["invite", "m", "--listen", "127.0.0.1:0", "--resolver"]);
     command.arg(format!("static:{at}")).arg("--password-file").arg(place.path("password")).args(more);
     command
 }
 
-/// Somebody with a ticket and nothing else.
+/// Starts a node whose only credential is `ticket`.
 fn guest(place: &Place, name: &str, ticket: &str) -> Proc {
     let file = place.secret(&format!("{name}.ticket"), ticket);
     let mut command = peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--name", name]);
@@ -35,7 +35,7 @@ fn a_ticket_admits_until_it_is_taken_back() {
     let ran = run(invite(&place, &at, &["--admit", "--lifetime", "1h"]), "", ONLINE);
     ran.expect(0, &[]);
 
-    // Whoever has it is a member like any other: it talks, hears, and lets others in.
+    // A ticket holder is a full member: it publishes, receives and admits other nodes.
     let mut guests: Vec<Proc> = ["cy", "di"].map(|name| guest(&place, name, &ran.stdout)).into();
     for (guest, name) in guests.iter_mut().zip(["cy", "di"]) {
         guest.wait("online", ONLINE);
@@ -49,7 +49,7 @@ fn a_ticket_admits_until_it_is_taken_back() {
         node.wait_from(0, "message", ONLINE, |event| event["payload"] == "to all");
     }
 
-    // Another member takes it back. Who is in stays in.
+    // Another member revokes the ticket. Nodes that have already joined stay.
     let file = place.path("cy.ticket");
     run(invite(&place, &at, &["--revoke", file.to_str().unwrap()]), "", ONLINE).expect(0, &[]);
     let late = guest(&place, "late", &ran.stdout);
@@ -59,11 +59,11 @@ fn a_ticket_admits_until_it_is_taken_back() {
     assert!(guests.iter().all(|guest| guest.all("offline").is_empty()));
 }
 
-/// Somebody who invites so many, and the ticket that they wrote to a file.
+/// Starts `invite` for a ticket with `uses` uses, and returns the process and the ticket it wrote to `file`.
 fn inviting(place: &Place, at: &str, uses: &str, file: &str) -> (Proc, String) {
     let mut inviting = Proc::start_unread("invite", invite(place, at, &["--uses", uses, "--out", file]));
     inviting.expect_text();
-    // In one step: who can read it has all of it.
+    // The file is written atomically, so a successful read has the whole ticket.
     let started = Instant::now();
     loop {
         match std::fs::read_to_string(file) {
@@ -99,7 +99,7 @@ fn a_ticket_for_one_admits_one() {
     }
     let mut first = guest(&place, "cy", &ticket);
     first.wait("online", ONLINE);
-    // It has done what it was for. The guest goes on with the others.
+    // The inviter exits once the ticket is used up. The guest stays connected to the other members.
     let (status, _) = inviting.wait_end(ONLINE);
     assert_eq!(status.code(), Some(0), "{}", inviting.stderr());
     first.send(&json!({ "cmd": "publish", "channel": "c", "payload": "here" }));
@@ -108,7 +108,7 @@ fn a_ticket_for_one_admits_one() {
     let second = guest(&place, "di", &ticket);
     second.wait("unreachable", ONLINE);
     assert!(second.all("online").is_empty());
-    // A command does not wait on, and says why.
+    // A command fails with the reason instead of waiting.
     let mut third =
         peerchannel(["subscribe", "m", "--channel", "c", "--listen", "127.0.0.1:0", "--resolver"]);
     third.arg(format!("static:{}", ann.addr())).arg("--ticket-file").arg(place.path("di.ticket"));
@@ -125,7 +125,7 @@ fn only_a_mesh_with_a_password_has_tickets_that_admit() {
         peerchannel(["invite", "m", "--admit", "--listen", "127.0.0.1:0", "--open", "--resolver"]);
     command.arg(format!("static:{}", ann.addr()));
     run(command, "", ONLINE).expect(1, &["only a ticket for a mesh with a password"]);
-    // One that only says where the mesh is admits nobody.
+    // A ticket without a grant only locates the mesh and admits no node.
     let bob = place.node("bob", &[]);
     let ran = run(invite(&place, &bob.addr(), &[]), "", ONLINE);
     let file = place.secret("hint.ticket", &ran.stdout);

@@ -1,8 +1,7 @@
-//! A mesh of real processes whose nodes are replaced one by one by a newer release, and back.
+//! Rolling upgrade and downgrade of a mesh of real processes.
 //!
-//! The older release is this one with all optional features withheld, which is what a node of
-//! the first release offers. With the path of a recorded older command in PEERCHANNEL_OLDER
-//! that one takes its place.
+//! The older release is this build with all optional features disabled, which matches what the first release
+//! offers. If `PEERCHANNEL_OLDER` is set, the binary at that path is used instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,18 +10,18 @@ use std::time::{Duration, Instant};
 use crate::common::{ONLINE, Place, Proc, timing};
 use serde_json::json;
 
-/// A node that was replaced is back within this time.
+/// Time limit for a replaced node to rejoin.
 const BACK: Duration = Duration::from_secs(5);
 
-/// A message among neighbors that are well, on a busy machine.
+/// Time limit for delivery between healthy neighbors on a busy machine.
 const DELIVERED: Duration = Duration::from_secs(2);
 
 const NODES: usize = 6;
 
-/// The messages each node sends between two replacements.
+/// Number of messages that each node publishes in one burst.
 const BURST: u64 = 10;
 
-/// Which release a node is of.
+/// The release that a node runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Release {
     Older,
@@ -32,9 +31,9 @@ enum Release {
 struct Mesh {
     place: Place,
     nodes: Vec<Proc>,
-    // What the nodes published that are here now, by id and epoch.
+    // Number of messages published, by node id and epoch.
     published: BTreeMap<(String, u64), u64>,
-    // Processes that ended, to be judged with the others.
+    // Exited processes, whose output is also checked.
     gone: Vec<Proc>,
 }
 
@@ -76,12 +75,12 @@ impl Mesh {
         }
     }
 
-    /// Replaces a node by one with these features, in the middle of traffic.
+    /// Replaces node `index` with one of `release` while the others publish.
     fn replace(&mut self, index: usize, release: Release) {
         self.talk(None);
         let started = Instant::now();
         self.nodes[index].send(&json!({ "cmd": "leave" }));
-        // The others go on while it leaves and comes back.
+        // The other nodes keep publishing during the restart.
         self.talk(Some(index));
         assert_eq!(self.nodes[index].wait_end(BACK).0.code(), Some(0));
         let next = self.node(index, release);
@@ -92,7 +91,7 @@ impl Mesh {
         self.wait_complete();
     }
 
-    /// Everybody publishes, except one.
+    /// Publishes a burst from every node but `except`.
     fn talk(&mut self, except: Option<usize>) {
         for (index, node) in self.nodes.iter_mut().enumerate().filter(|(index, _)| Some(*index) != except) {
             let epoch = epoch(node);
@@ -105,7 +104,7 @@ impl Mesh {
         }
     }
 
-    /// Waits until every node has the latest of all streams that are still published.
+    /// Waits until every node has the last message of every other running node.
     fn settle(&self) {
         for node in &self.nodes {
             for other in self.nodes.iter().filter(|other| other.id() != node.id()) {
@@ -118,7 +117,7 @@ impl Mesh {
         }
     }
 
-    /// Order, once, no loss and no gap, for every process that ever took part.
+    /// Asserts in-order, exactly-once delivery without gaps, for every process that ever ran.
     fn check(&self) {
         for node in self.nodes.iter().chain(&self.gone) {
             assert_eq!(node.all("gap"), Vec::<serde_json::Value>::new());
@@ -130,18 +129,18 @@ impl Mesh {
                 let (sequence, began_later) = (message["seq"].as_u64().unwrap(), key.1 > joined);
                 match next.insert(key, sequence) {
                     Some(before) => assert_eq!(sequence, before + 1, "{message}"),
-                    // Of what began before it came it may miss the beginning.
+                    // A process may miss the start of a stream that began before it joined.
                     None => assert!(sequence == 1 || !began_later, "{message}"),
                 }
             }
-            // A process gets something of each stream that went on after it came, so of each
-            // that began later, unless it left before.
+            // A process that is still running must have received part of every stream that began after it
+            // joined.
             let here = self.nodes.iter().any(|other| other.pid() == node.pid());
             for (stream, _) in self.published.iter().filter(|(s, _)| here && s.1 > joined && s.0 != node.id())
             {
                 assert!(next.contains_key(stream), "nothing of {stream:?} came");
             }
-            // Whoever is here to the end has each stream to its end.
+            // A process that is still running must have the end of each stream that it received.
             for (stream, last) in next.iter().filter(|_| here) {
                 assert_eq!(last, &self.published[stream], "{stream:?} ended early");
             }
@@ -151,7 +150,7 @@ impl Mesh {
     }
 }
 
-/// The join of a process.
+/// Returns the epoch of a node.
 fn epoch(node: &Proc) -> u64 {
     node.wait("listening", ONLINE).event["epoch"].as_u64().unwrap()
 }

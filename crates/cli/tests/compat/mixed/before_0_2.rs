@@ -1,4 +1,4 @@
-//! How a current node deals with what release 0.1.0 lacks.
+//! How a current node handles features that release 0.1.0 lacks.
 
 use serde_json::Value;
 

@@ -222,12 +222,12 @@ impl Build {
         }
     }
 
-    /// A command that listens on loopback. `args` is split at whitespace.
+    /// Builds a command that listens on loopback. `args` is split at whitespace.
     fn command(self, args: &str) -> Command {
         command_of(&self.binary(), args.split_whitespace().chain(["--listen", "127.0.0.1:0"]))
     }
 
-    /// A command that joins an open mesh.
+    /// Builds a command that joins an open mesh.
     fn open(self, args: &str, resolver: &str) -> Command {
         self.command(&format!("{args} --open --resolver {resolver}"))
     }
@@ -249,7 +249,7 @@ fn wait_for_registrations(directory: &Proc, count: u32) {
     directory.wait_from(0, "metrics", ONLINE, |event| event["registrations"] == count);
 }
 
-/// Has every node publish, and checks that all others receive everything.
+/// Publishes from every node, and checks that all other nodes receive every message.
 fn exchange(nodes: &mut [Proc]) {
     for node in nodes.iter_mut() {
         publish(node, 0..50);

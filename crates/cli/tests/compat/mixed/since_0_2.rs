@@ -46,7 +46,7 @@ fn archive_copies_from_another(first: Build, second: Build) {
     original.crash();
     let original = start_archive(first, &places[0], "none");
     let copy = start_archive(second, &places[1], &seed(&original));
-    // No event announces the copy, and a reader would also be served by the original.
+    // No event signals that replication is done, and a reader would also be served by the original.
     eventually("the copy has the last message", ONLINE, || {
         let files = fs::read_dir(places[1].path("archive")).into_iter().flatten();
         files.flat_map(|file| fs::read(file?.path())).any(|bytes| bytes.windows(7).any(|it| it == b"entry 4"))

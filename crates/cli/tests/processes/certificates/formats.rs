@@ -5,7 +5,7 @@ use crate::common::{ONLINE, Proc};
 
 const EXPORT: &str = "openssl pkcs12 -export -in ann.pem -inkey ann.key -certfile issuers.pem";
 
-/// The node that all others join.
+/// Starts the node that all others join.
 fn hub(bench: &Workbench) -> Proc {
     bench.node("--ca root.pem --cert hub.pem --key hub.key", "none")
 }
@@ -93,7 +93,7 @@ fn a_missing_or_wrong_passphrase_is_named() {
 fn unsupported_encryption_has_a_remedy_that_works() {
     let Some(bench) = Workbench::with_pki("outdated encryption") else { return };
     let (hub, common) = (hub(&bench), "--ca root.pem --key-password-file pass");
-    // Instead of the prompts.
+    // These options replace the passphrase prompts.
     let answers = "-passin file:pass -passout file:same";
     bench.sh("cp pass same");
     for how in ["ec -aes256", "pkcs8 -topk8 -v1 PBE-SHA1-3DES"] {

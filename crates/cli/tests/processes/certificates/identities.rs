@@ -5,7 +5,7 @@ use data_encoding::{BASE64, HEXLOWER};
 use super::workbench::{Workbench, remedy};
 use crate::common::{ONLINE, run};
 
-/// The node id of a public key in base64. Both OpenSSH and SPKI put the key last.
+/// Returns the node id of a base64 public key. Both OpenSSH and SPKI put the key last.
 fn node_id(base64: &str) -> String {
     let bytes = BASE64.decode(base64.trim().as_bytes()).unwrap();
     HEXLOWER.encode(&bytes[bytes.len() - 32..])

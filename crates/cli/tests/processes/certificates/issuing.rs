@@ -1,10 +1,10 @@
-//! The CA folder, and what OpenSSL makes of its certificates.
+//! The CA folder, and verification of its certificates with OpenSSL.
 
 use super::workbench::Workbench;
 
 const VERIFY: &str = "openssl verify -x509_strict -crl_check_all -CAfile ca/ca.pem -CRLfile ca/crl.pem";
 
-/// Issues and revokes in the folder `ca`, and asks OpenSSL about the results.
+/// Issues and revokes certificates in the folder `ca`, and verifies the results with OpenSSL.
 fn assert_strictly_valid(bench: &Workbench, options: &str) {
     for command in ["issue ca kept --dns kept.example", "issue ca plain", "issue ca gone", "revoke ca gone"] {
         bench.succeed(&format!("cert {command}{options}"));
@@ -44,7 +44,8 @@ fn a_ca_folder_may_hold_an_encrypted_key_and_resaved_files_of_openssl() {
     assert_eq!(bench.succeed("cert show ca/crl.pem").matches("serial").count(), 2);
 }
 
-/// Where locks are mandatory, a second handle cannot read the locked file. Here it cannot be opened.
+/// With mandatory locks, a second handle cannot read the locked file. The test simulates this by renaming the
+/// file.
 #[cfg(target_os = "linux")]
 #[test]
 fn the_ca_certificate_is_locked_as_released_and_read_through_that_handle() {

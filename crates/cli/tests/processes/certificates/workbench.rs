@@ -18,7 +18,7 @@ CA='basicConstraints=critical,CA:true\nkeyUsage=keyCertSign,cRLSign'
 pub(super) struct Workbench(pub(super) Place);
 
 impl Workbench {
-    /// An empty folder, or `None` after skipping the test.
+    /// Creates an empty folder, or skips the test and returns `None` if a tool is missing.
     pub(super) fn new(test: &str) -> Option<Self> {
         let tools = "command -v ssh-keygen && openssl version | grep '^OpenSSL [3-9]'";
         if !Command::new("sh").args(["-c", tools]).output().unwrap().status.success() {
@@ -28,7 +28,8 @@ impl Workbench {
         Some(Self(Place::open()))
     }
 
-    /// With `root`, which issued `mid` and `hub`; `mid` issued `ann`. The file `pass` holds a passphrase.
+    /// Creates a folder with a PKI: `root` issued `mid` and `hub`, and `mid` issued `ann`. The file `pass`
+    /// holds a passphrase.
     pub(super) fn with_pki(test: &str) -> Option<Self> {
         let bench = Self::new(test)?;
         bench.sh(
@@ -48,7 +49,7 @@ impl Workbench {
         ran.stdout
     }
 
-    /// The command with arguments that are separated by spaces.
+    /// Builds a command that runs in the folder. `args` is split at spaces.
     pub(super) fn command(&self, args: &str) -> Command {
         let mut command = peerchannel(args.split(' '));
         command.current_dir(self.0.path(""));
@@ -78,7 +79,8 @@ impl Workbench {
         ran
     }
 
-    /// Saves a text file again as editors do, and returns the names of the copies.
+    /// Copies a text file with the line endings and encodings that editors produce, and returns the names of
+    /// the copies.
     pub(super) fn resave(&self, name: &str) -> [String; 4] {
         let text = fs::read_to_string(self.0.path(name)).unwrap();
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
@@ -97,7 +99,7 @@ impl Workbench {
     }
 }
 
-/// The last command that an error suggests.
+/// Returns the last command that an error message suggests.
 pub(super) fn remedy(ran: &Ran) -> &str {
     ran.stderr.rsplit('`').nth(1).unwrap()
 }

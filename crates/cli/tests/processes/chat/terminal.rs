@@ -14,7 +14,7 @@ pub(super) struct Terminal {
 }
 
 impl Terminal {
-    /// `None` if the test is skipped.
+    /// Runs `command` on a terminal, or skips the test and returns `None` if `script` is missing.
     pub(super) fn run(command: &Command) -> Option<Self> {
         if !Command::new("script").arg("--version").output().is_ok_and(|ran| ran.status.success()) {
             common::skip("the chat on a terminal", "there is no `script`, which gives it a terminal");

@@ -56,7 +56,7 @@ fn zsh_completes_options() {
     if !is_installed("zsh") {
         return;
     }
-    // Completion needs the line editor, and that a terminal.
+    // Completion needs the line editor, which needs a terminal.
     let script = r#"zmodload zsh/zpty
         zpty shell zsh -f -i
         zpty -w shell 'autoload compinit; compinit -u -D; source ./script; peerchannel() { echo "$@" > line; exit }'

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::at;
 use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run};
 
-/// Publishes, and waits until the node has the message.
+/// Publishes a message and waits until the node has accepted it.
 fn publish(node: &mut Proc, channel: &str, payload: &str) {
     let mark = node.mark();
     node.send(&json!({ "cmd": "publish", "channel": channel, "payload": payload, "key": payload, "ref": 1 }));
@@ -20,7 +20,7 @@ fn sub(place: &Place, node: &Proc, args: &str) -> Ran {
     run(command, "", ONLINE)
 }
 
-/// The lines of a run that succeeded. Channels have no order among each other.
+/// Asserts success and returns the output lines sorted, since there is no order across channels.
 fn sorted(ran: &Ran) -> Vec<&str> {
     ran.expect(0, &[]);
     let mut lines: Vec<&str> = ran.stdout.lines().collect();
@@ -32,7 +32,7 @@ fn sorted(ran: &Ran) -> Vec<&str> {
 fn a_file_on_stdin_arrives_byte_for_byte() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
-    // It starts like UTF-16, and ends like a line.
+    // The data starts with a UTF-16 byte order mark and ends with CRLF.
     let bytes: Vec<u8> =
         [0xff, 0xfe].into_iter().chain((0..=255).cycle().take(200_000)).chain(*b"\r\n").collect();
     fs::write(place.path("x"), &bytes).unwrap();
@@ -133,7 +133,7 @@ fn overlapping_selections_print_each_message_once_and_resume() {
     for start in ["--latest", "--history 9 --cursor place"] {
         assert_eq!(sorted(&sub(&place, &ann, &format!("{selections} {start} --count 4"))), first);
     }
-    // In another order, and interrupted half way.
+    // Resume with the selections reordered, in two runs.
     let second = round(&mut ann, 2);
     let resume = "--channel z --match +/b --channel a/b --match a/# --raw --cursor place --count 2";
     let halves = [sub(&place, &ann, resume), sub(&place, &ann, resume)];
@@ -142,7 +142,7 @@ fn overlapping_selections_print_each_message_once_and_resume() {
     assert_eq!(printed, second);
     sub(&place, &ann, "--channel z --cursor place").expect(1, &["--cursor", "pattern \"a/#\""]);
 
-    // A channel's own history is complete although a pattern that covers it has younger messages.
+    // A channel's history is complete even if a pattern that covers it has newer messages.
     let ran = sub(&place, &ann, "--match a/# --channel a/b --history 1 --count 2");
     assert_eq!(sorted(&ran), ["[a/b a/b2] ann: a/b2", "[a/c a/c2] ann: a/c2"]);
 }

@@ -110,7 +110,7 @@ fn a_failure_of_the_command_reaches_the_requester_and_is_not_retried() {
 fn no_more_commands_run_at_once_than_allowed() {
     let office = Office::new();
     let _ann = office.reply("ann", "mkdir lock && sleep 0.5 && rmdir lock && cat", &["--concurrency", "1"]);
-    // The first of these ends only after the second has started.
+    // Bob's first command ends only after his second has started.
     let _bob = office.reply("bob", "touch $(cat); until [ -e x -a -e y ]; do sleep 0.1; done", &[]);
     std::thread::scope(|scope| {
         for (to, payload, reply) in

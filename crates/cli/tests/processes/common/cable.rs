@@ -1,4 +1,4 @@
-//! Hosts with cables between them: network namespaces joined by veth pairs.
+//! Virtual hosts: network namespaces connected by veth pairs.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::{Place, Proc, command_of};
 
-/// What a router for homes does: all of them have one address outside, and nothing comes in but what
-/// somebody inside began.
+/// nftables rules of a home NAT: masquerade behind one external address, and drop unsolicited inbound
+/// traffic.
 const HOME_ROUTER: &str = "
 table ip nat {
     chain leaving { type nat hook postrouting priority 100; oifname outside masquerade; }
@@ -19,26 +19,26 @@ table ip filter {
 }
 ";
 
-/// Namespaces with cables between them, removed at the end.
+/// Connected network namespaces, removed on drop.
 pub(crate) struct Cable {
     ends: Vec<String>,
 }
 
 impl Cable {
-    /// Two ends at 10.77.0.1 and 10.77.0.2, or why there are none here.
+    /// Creates two hosts at 10.77.0.1 and 10.77.0.2, or returns why this machine cannot.
     pub(crate) fn new() -> Result<Self, String> {
         let cable = Self::hosts(2)?;
         cable.join("cable", 0, 1)?;
         for (end, address) in cable.ends.iter().zip(["10.77.0.1/24", "10.77.0.2/24"]) {
             ip(&["-n", end, "address", "add", address, "dev", "cable"])?;
-            // Multicast goes where the cable goes.
+            // The default route carries multicast over the veth pair.
             ip(&["-n", end, "route", "add", "default", "dev", "cable"])?;
         }
         Ok(cable)
     }
 
-    /// Three hosts in a line, with a cable from each to the next, and no address but those that IPv6
-    /// gives itself: nothing goes from the first to the last but through the one between them.
+    /// Creates three hosts in a line with only IPv6 link-local addresses, so the first and last can
+    /// communicate only through the middle one.
     pub(crate) fn line_without_addresses() -> Result<Self, String> {
         let line = Self::hosts(3)?;
         line.join("left", 0, 1)?;
@@ -46,8 +46,7 @@ impl Cable {
         Ok(line)
     }
 
-    /// Two hosts (0 and 1), each behind a home's router, and a third (2) at [`HUB`](Self::HUB), which all
-    /// of them reach.
+    /// Creates two hosts (0 and 1), each behind a home NAT, and a public host (2) at [`HUB`](Self::HUB).
     pub(crate) fn homes() -> Result<Self, String> {
         let homes = Self::hosts(5)?;
         let (hub, routers) = (2, [3, 4]);
@@ -69,7 +68,7 @@ impl Cable {
             let nft = ["netns", "exec", outside, "nft", "-f", "-"];
             let mut nft = Command::new("ip").args(nft).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
             let nft = nft.as_mut().map_err(|error| error.to_string())?;
-            // Where there is no `nft` nobody reads it, and the status says so.
+            // The write fails if `nft` is missing, which the exit status reports.
             let _ = nft.stdin.take().map(|mut stdin| stdin.write_all(HOME_ROUTER.as_bytes()));
             if !nft.wait().is_ok_and(|status| status.success()) {
                 return Err("no `nft` that translates addresses".into());
@@ -78,18 +77,19 @@ impl Cable {
         Ok(homes)
     }
 
-    /// Where the third of [`homes`](Self::homes) is.
+    /// The address of the public host in [`homes`](Self::homes).
     pub(crate) const HUB: &str = "203.0.113.9";
 
     fn hosts(count: usize) -> Result<Self, String> {
-        // Tests of one process may run at once.
+        // Tests in one process may run concurrently.
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let id = format!("{}n{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let hosts = Self { ends: (0..count).map(|host| format!("pc{id}h{host}")).collect() };
         for end in &hosts.ends {
             ip(&["netns", "add", end])?;
             ip(&["-n", end, "link", "set", "lo", "up"])?;
-            // Addresses of IPv6 count at once: nobody else can have them here.
+            // Disable duplicate address detection, so that IPv6 addresses are usable immediately. They cannot
+            // collide here.
             let at_once = "echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad";
             let _ = Command::new("ip").args(["netns", "exec", end, "sh", "-c", at_once]).output();
         }
@@ -103,14 +103,14 @@ impl Cable {
         ip(&["-n", b, "link", "set", name, "up"])
     }
 
-    /// A node at one end, told the mesh's name, its credential, and what is in `more`.
+    /// Starts a node on host `end` with the mesh name, the credential and the options in `more`.
     pub(crate) fn node(&self, end: usize, name: &str, place: &Place, more: &[&str]) -> Proc {
         let mut command = self.command(end, &["node", "m", "--json"]);
         command.arg(place.credential()).args(more);
         Proc::start(name, command)
     }
 
-    /// The command at one end, with none of this process's settings.
+    /// Builds a command that runs on host `end`, without inherited `PEERCHANNEL_` variables.
     pub(crate) fn command(&self, end: usize, args: &[&str]) -> Command {
         self.command_of(end, Path::new(env!("CARGO_BIN_EXE_peerchannel")), args)
     }
@@ -122,7 +122,7 @@ impl Cable {
         command
     }
 
-    /// Runs `ip` at one end.
+    /// Runs `ip` on host `end`.
     pub(crate) fn ip(&self, end: usize, args: &[&str]) {
         ip(&[&["-n", &self.ends[end]], args].concat()).unwrap();
     }
@@ -131,7 +131,7 @@ impl Cable {
 impl Drop for Cable {
     fn drop(&mut self) {
         for end in &self.ends {
-            // One that was never made cannot be removed either.
+            // Fails harmlessly if the namespace was never created.
             let _ = Command::new("ip").args(["netns", "del", end]).output();
         }
     }

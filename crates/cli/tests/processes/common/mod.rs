@@ -1,8 +1,7 @@
-//! Real processes of the `peerchannel` command: started, read, and always ended.
+//! Harness that starts `peerchannel` processes, reads their output and always kills them.
 //!
-//! Every wait has a hang guard of five times the time that is promised; what is measured goes
-//! to `cargo xtask test --timings`. A process whose stderr tells of a panic or an error fails
-//! its test, whatever else happened.
+//! Every wait times out after five times the promised time; measured times go to
+//! `cargo xtask test --timings`. A panic or a logged error on a process's stderr always fails its test.
 
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;
@@ -27,23 +26,23 @@ use crate::port::ReservedPort;
 /// A password of six words, as the documentation recommends.
 pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// How many times the promised time a test waits before it calls it a hang.
+/// Multiple of the promised time after which a wait counts as a hang.
 const HANG_FACTOR: u32 = 5;
 
-/// How long joining may take, the password's stretching included: generous, since many
-/// processes of debug builds share a small machine.
+/// Time limit for joining, including password stretching. It is generous because many debug-build processes
+/// share a small machine.
 pub(crate) const ONLINE: Duration = Duration::from_secs(10);
 
 /// One test's folder, mesh credential and ports.
 pub(crate) struct Place {
     folder: TempDir,
     credential: OsString,
-    // Nodes keep dialing dead peers, so no other test's node may get a port of this one.
+    // Nodes keep dialing dead peers, so another test must not reuse these ports.
     ports: Mutex<Vec<ReservedPort>>,
 }
 
 impl Place {
-    /// For a mesh whose password is in the file `password`.
+    /// Creates the environment for a mesh whose password is in the file `password`.
     pub(crate) fn new() -> Self {
         let mut place = Self::open();
         place.credential = "--password-file=".into();
@@ -51,17 +50,18 @@ impl Place {
         place
     }
 
-    /// For an open mesh. Its processes start sooner, since they have no password to stretch.
+    /// Creates the environment for an open mesh. Its processes start faster, since they have no password to
+    /// stretch.
     pub(crate) fn open() -> Self {
         Self { folder: tempfile::tempdir().unwrap(), credential: "--open".into(), ports: Mutex::default() }
     }
 
-    /// The option that admits a command to the mesh.
+    /// Returns the command-line option that supplies the mesh's credential.
     pub(crate) fn credential(&self) -> &OsStr {
         &self.credential
     }
 
-    /// A loopback address that belongs to this test until the place is dropped.
+    /// Reserves a loopback address for this test until `self` is dropped.
     pub(crate) fn reserve_address(&self) -> String {
         let port = ReservedPort::new();
         let address = port.address().to_string();
@@ -85,26 +85,26 @@ impl Place {
         path
     }
 
-    /// A node of the mesh `m` on loopback that knows the addresses in `at`.
+    /// Starts a node of the mesh `m` on loopback, with the addresses in `at` as seeds.
     pub(crate) fn node(&self, name: &str, at: &[&str]) -> Proc {
         self.node_with(name, at, &[])
     }
 
-    /// The same with further options.
+    /// Starts a node like `node`, with the additional options in `more`.
     pub(crate) fn node_with(&self, name: &str, at: &[&str], more: &[&str]) -> Proc {
-        // Somebody has to be first.
+        // The first node has no seed.
         let resolver = if at.is_empty() { "none".into() } else { format!("static:{}", at.join(",")) };
         let mut args = vec!["--resolver", &resolver];
         args.extend(more);
         self.node_at(name, &args)
     }
 
-    /// A node of the mesh `m` on loopback that finds others as `more` says.
+    /// Starts a node of the mesh `m` on loopback, with its resolver options in `more`.
     pub(crate) fn node_at(&self, name: &str, more: &[&str]) -> Proc {
         self.node_of(Path::new(env!("CARGO_BIN_EXE_peerchannel")), name, more)
     }
 
-    /// The same of another build of the command.
+    /// Starts a node like `node_at`, from the given binary.
     pub(crate) fn node_of(&self, binary: &Path, name: &str, more: &[&str]) -> Proc {
         let mut command = command_of(binary, ["node", "m", "--json", "--name", name]);
         command.arg(self.credential());
@@ -116,12 +116,12 @@ impl Place {
     }
 }
 
-/// The command with arguments, and none of this process's settings.
+/// Builds a `peerchannel` command without inherited `PEERCHANNEL_` variables.
 pub(crate) fn peerchannel<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
     command_of(Path::new(env!("CARGO_BIN_EXE_peerchannel")), args)
 }
 
-/// The same of another build of it.
+/// Builds a command for `binary` without inherited `PEERCHANNEL_` variables.
 pub(crate) fn command_of<A: AsRef<OsStr>>(binary: &Path, args: impl IntoIterator<Item = A>) -> Command {
     let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
@@ -133,13 +133,13 @@ pub(crate) fn command_of<A: AsRef<OsStr>>(binary: &Path, args: impl IntoIterator
     command
 }
 
-/// Runs a command that ends by itself.
+/// Runs a command to completion.
 pub(crate) fn run(mut command: Command, stdin: &str, promised: Duration) -> Ran {
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut input = child.stdin.take().unwrap();
     let text = stdin.to_owned();
-    // A process that fails early does not read it all.
+    // A process that fails early does not read all of its stdin.
     let writer = std::thread::spawn(move || drop(input.write_all(text.as_bytes())));
     let stdout = collect(child.stdout.take().unwrap());
     let stderr = collect(child.stderr.take().unwrap());
@@ -161,11 +161,11 @@ pub(crate) fn run(mut command: Command, stdin: &str, promised: Duration) -> Ran 
     ran
 }
 
-/// Runs a command that can only end at its `--timeout`, and that must then report `reasons`. In these,
-/// `TIMEOUT` stands for its value.
+/// Runs a command that can only end at its `--timeout`, and asserts that it reports `reasons`. `TIMEOUT` in a
+/// reason stands for the timeout's value.
 ///
-/// The timeout also covers the command's start and join, which no fixed value allows for on every machine.
-/// So it starts short, and doubles as long as the command ends before it has seen the reasons.
+/// The timeout also covers startup and joining, for which no fixed value suits every machine. So it starts
+/// short and doubles until the command reports the reasons.
 pub(crate) fn run_to_timeout(command: impl Fn() -> Command, stdin: &str, reasons: &[&str]) {
     for seconds in (0..=5).map(|doublings| 1 << doublings) {
         let (mut command, timeout) = (command(), format!("{seconds}s"));
@@ -188,7 +188,7 @@ fn collect(mut source: impl std::io::Read + Send + 'static) -> JoinHandle<String
     })
 }
 
-/// A command that has ended.
+/// The result of a finished command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) status: ExitStatus,
@@ -198,7 +198,7 @@ pub(crate) struct Ran {
 }
 
 impl Ran {
-    /// Its exit status is this, and stderr has all of these.
+    /// Asserts that the exit status is `code` and that stderr contains all the given strings.
     pub(crate) fn expect(&self, code: i32, stderr: &[&str]) {
         assert_eq!(self.status.code(), Some(code), "{self:?}");
         for part in stderr {
@@ -207,13 +207,13 @@ impl Ran {
     }
 }
 
-/// Fails if a log tells of something that must never happen.
+/// Asserts that `stderr` contains no panic and no logged error.
 fn healthy(label: &str, stderr: &str) {
     assert!(!stderr.contains("panicked"), "{label} panicked:\n{stderr}");
     assert!(!stderr.lines().any(|line| line.contains(" ERROR ")), "{label} logged an error:\n{stderr}");
 }
 
-/// A JSON line and when it was read.
+/// A JSON event and the time at which it was read.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
     pub(crate) at: Instant,
@@ -234,7 +234,7 @@ pub(crate) struct Proc {
     log: Arc<Log>,
     readers: Vec<JoinHandle<()>>,
     stderr: Arc<Mutex<String>>,
-    // Its stdout is for people.
+    // Whether stdout is plain text instead of JSON.
     text: bool,
     pub(crate) started: Instant,
     ended: bool,
@@ -248,7 +248,7 @@ impl Proc {
         process
     }
 
-    /// Starts a process whose stdout nobody reads yet.
+    /// Starts a process without reading its stdout yet.
     pub(crate) fn start_unread(label: &str, mut command: Command) -> Self {
         let mut child = command
             .stdin(Stdio::piped())
@@ -277,7 +277,7 @@ impl Proc {
         }
     }
 
-    /// Reads its stdout from here on.
+    /// Starts reading stdout in a background thread.
     pub(crate) fn read(&mut self) {
         let (stdout, log) = (self.child.stdout.take().unwrap(), self.log.clone());
         self.readers.push(std::thread::spawn(move || {
@@ -291,59 +291,59 @@ impl Proc {
         }));
     }
 
-    /// Gives its stdout away, for a test that reads more of it than fits into memory.
+    /// Takes stdout, for a test that reads more output than fits in memory.
     pub(crate) fn take_stdout(&mut self) -> ChildStdout {
         self.child.stdout.take().unwrap()
     }
 
-    /// Stops reading its stdout, as `head` does when it has enough.
+    /// Closes stdout, as `head` does after its last line.
     pub(crate) fn close_stdout(&mut self) {
         drop(self.child.stdout.take());
     }
 
-    /// Its stdout is for people, not JSON.
+    /// Allows lines on stdout that are not JSON.
     pub(crate) fn expect_text(&mut self) {
         self.text = true;
     }
 
-    /// Writes a command.
+    /// Writes a JSON command to stdin.
     pub(crate) fn send(&mut self, command: &Value) {
         self.send_line(&command.to_string());
     }
 
-    /// Writes a line, whatever it is.
+    /// Writes an arbitrary line to stdin.
     pub(crate) fn send_line(&mut self, line: &str) {
         let stdin = self.stdin.as_mut().unwrap();
         stdin.write_all(format!("{line}\n").as_bytes()).unwrap();
         stdin.flush().unwrap();
     }
 
-    /// Gives its stdin away, for a thread that writes.
+    /// Takes stdin, for use by a writer thread.
     pub(crate) fn take_stdin(&mut self) -> ChildStdin {
         self.stdin.take().unwrap()
     }
 
-    /// Everything it said so far.
+    /// Returns all events so far.
     pub(crate) fn events(&self) -> Vec<Seen> {
         self.log.events.lock().unwrap().clone()
     }
 
-    /// How many events there are: where to look from for later ones.
+    /// Returns the current event count, to pass to `wait_from`.
     pub(crate) fn mark(&self) -> usize {
         self.log.events.lock().unwrap().len()
     }
 
-    /// The events of a kind.
+    /// Returns all events of type `kind` so far.
     pub(crate) fn all(&self, kind: &str) -> Vec<Value> {
         self.events().into_iter().filter(|seen| seen.event["event"] == kind).map(|seen| seen.event).collect()
     }
 
-    /// Waits for the first event of a kind.
+    /// Waits for the first event of type `kind`.
     pub(crate) fn wait(&self, kind: &str, promised: Duration) -> Seen {
         self.wait_from(0, kind, promised, |_| true)
     }
 
-    /// Waits for the first event of a kind from `mark` on for which something holds.
+    /// Waits for the first event of type `kind`, at index `mark` or later, that satisfies `holds`.
     pub(crate) fn wait_from(
         &self,
         mark: usize,
@@ -357,7 +357,7 @@ impl Proc {
         })
     }
 
-    /// Waits until what it said is enough.
+    /// Waits until `enough` returns `Some` for the events so far.
     pub(crate) fn wait_until<T>(
         &self,
         what: &str,
@@ -385,24 +385,24 @@ impl Proc {
         }
     }
 
-    /// Its address, once it listens.
+    /// Waits until the node listens, and returns its address.
     pub(crate) fn addr(&self) -> String {
         self.wait("listening", ONLINE).event["addr"].as_str().unwrap().to_owned()
     }
 
-    /// Its node id, once it listens.
+    /// Waits until the node listens, and returns its node id.
     pub(crate) fn id(&self) -> String {
         self.wait("listening", ONLINE).event["node"].as_str().unwrap().to_owned()
     }
 
-    /// Asks for counters.
+    /// Sends `stats` and returns the reply.
     pub(crate) fn stats(&mut self) -> Value {
         let mark = self.mark();
         self.send(&json!({ "cmd": "stats" }));
         self.wait_from(mark, "stats", ONLINE, |_| true).event
     }
 
-    /// Waits until it has this many neighbors.
+    /// Waits until the node has exactly `count` neighbors.
     pub(crate) fn wait_neighbors(&mut self, count: u64, promised: Duration) {
         let deadline = Instant::now() + promised * HANG_FACTOR;
         loop {
@@ -420,13 +420,12 @@ impl Proc {
         }
     }
 
-    /// Ends it at once, as a crash or a power cut would.
+    /// Kills the process, to simulate a crash or power loss.
     pub(crate) fn crash(mut self) {
         self.child.kill().unwrap();
         self.finish();
     }
 
-    /// Its process id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -445,22 +444,22 @@ impl Proc {
         assert!(status.success());
     }
 
-    /// Processor time it used so far; `None` where the system does not tell.
+    /// Returns the CPU time used so far, or `None` without `/proc`.
     pub(crate) fn cpu(&self) -> Option<Duration> {
-        // Fields after the parenthesis of the name: utime and stime are the 12th and 13th, in
-        // ticks of 10 ms.
+        // After the parenthesized name, utime and stime are the 12th and 13th fields, in ticks of 10 ms.
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).ok()?;
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let ticks = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
         Some(Duration::from_millis(ticks * 10))
     }
 
-    /// Most memory it had so far, in bytes; `None` where the system does not tell, and of one that ended.
+    /// Returns the peak resident memory in bytes, or `None` without `/proc` or after exit.
     pub(crate) fn memory_max(&self) -> Option<u64> {
         self.memory("VmHWM:")
     }
 
-    /// The same of its present heap and stacks, which leaves out the pages of the executable.
+    /// Returns the resident heap and stack memory in bytes, which excludes the executable's pages. `None`
+    /// without `/proc` or after exit.
     pub(crate) fn data_memory(&self) -> Option<u64> {
         self.memory("RssAnon:")
     }
@@ -471,7 +470,7 @@ impl Proc {
         Some(line.trim().trim_end_matches(" kB").parse::<u64>().ok()? * 1024)
     }
 
-    /// Asks who is there, and waits for the answer.
+    /// Sends `members` and returns the member list.
     pub(crate) fn members(&mut self) -> Vec<Value> {
         let mark = self.mark();
         self.send(&json!({ "cmd": "members" }));
@@ -479,7 +478,7 @@ impl Proc {
         answer["members"].as_array().unwrap().clone()
     }
 
-    /// Waits until it ended by itself, and its output has been read.
+    /// Waits until the process has exited and its output has been read.
     pub(crate) fn wait_end(&mut self, promised: Duration) -> (ExitStatus, Duration) {
         let started = Instant::now();
         loop {
@@ -492,12 +491,12 @@ impl Proc {
         }
     }
 
-    /// What it logged so far.
+    /// Returns the stderr output so far.
     pub(crate) fn stderr(&self) -> String {
         self.stderr.lock().unwrap().clone()
     }
 
-    /// Waits until it logged this.
+    /// Waits until stderr contains `text`.
     pub(crate) fn wait_stderr(&self, text: &str, promised: Duration) {
         let started = Instant::now();
         while !self.stderr().contains(text) {
@@ -511,7 +510,7 @@ impl Proc {
             return;
         }
         drop(self.stdin.take());
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         for reader in self.readers.drain(..) {
@@ -543,7 +542,7 @@ fn shortened(event: &Value) -> String {
     }
 }
 
-/// Polls until a condition holds that no event announces.
+/// Polls until `holds` returns true, for conditions that no event signals.
 pub(crate) fn eventually(what: &str, promised: Duration, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
@@ -552,7 +551,7 @@ pub(crate) fn eventually(what: &str, promised: Duration, mut holds: impl FnMut()
     }
 }
 
-/// Connects everybody with everybody and waits until that is so.
+/// Waits until the nodes form a full mesh.
 pub(crate) fn complete(nodes: &mut [Proc]) {
     let others = nodes.len() as u64 - 1;
     for node in nodes {
@@ -560,8 +559,8 @@ pub(crate) fn complete(nodes: &mut [Proc]) {
     }
 }
 
-/// Notes a measured time beside the promised one. Exceeding it is judged by
-/// `cargo xtask test --timings`, not here: other tests share the machine.
+/// Records a measured time with its promised limit. `cargo xtask test --timings` enforces the limit, not this
+/// function, because other tests share the machine.
 pub(crate) fn timing(name: &str, promised: Duration, measured: Duration) {
     append(
         "PEERCHANNEL_TIMINGS",
@@ -569,7 +568,7 @@ pub(crate) fn timing(name: &str, promised: Duration, measured: Duration) {
     );
 }
 
-/// Says that a test cannot run here, and why.
+/// Reports that a test is skipped on this machine, and why.
 pub(crate) fn skip(name: &str, reason: &str) {
     eprintln!("SKIPPED {name}: {reason}");
     append("PEERCHANNEL_SKIPS", &format!("{name}: {reason}"));

@@ -1,9 +1,9 @@
-//! A PostgreSQL server of a test's own: in a temporary folder, at a free port of loopback.
+//! A private PostgreSQL server for one test, in a temporary folder and on a free loopback port.
 //!
-//! It ends with the test, also when that fails or is killed. The machine's own servers, if there
-//! are any, are left alone.
+//! The server stops with the test, even if the test fails or is killed. Other servers on the machine are not
+//! touched.
 
-#![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)] // A test that cannot go on ends here.
+#![allow(clippy::unwrap_used, clippy::unwrap_in_result, clippy::panic)] // Test helpers may panic.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -14,31 +14,32 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-/// Who runs the server where the test may not: it refuses to be run by root.
+/// The user that runs the server when the test runs as root, which PostgreSQL refuses.
 const SERVER_USER: &str = "postgres";
 
-/// How long it may take to start, on a busy machine.
+/// Startup timeout, sized for a busy machine.
 const STARTS: Duration = Duration::from_secs(60);
 
-/// A server, its cluster and its user `directory`, who needs no password unless `access` says so.
+/// A server with its own cluster. The user `directory` needs no password by default.
 pub(crate) struct Postgres {
     folder: TempDir,
     programs: PathBuf,
-    /// Who runs it: user and group, if not who runs the test.
+    /// The uid and gid of the server, if they differ from the test's.
     owner: Option<(u32, u32)>,
     port: u16,
     server: Option<Child>,
-    /// The ids of its processes that are stopped.
+    /// The pids of the server processes stopped with SIGSTOP.
     frozen: Vec<String>,
 }
 
 impl Postgres {
-    /// Makes a cluster and starts its server, or says why there is none here.
+    /// Creates a cluster and starts its server, or returns why this machine cannot.
     pub(crate) fn start() -> Result<Self, String> {
         Self::start_with(&[], |_| {})
     }
 
-    /// The same with settings (`ssl=on`), after `prepare` has changed what is in the cluster's folder.
+    /// Starts a server with extra `settings` (such as `ssl=on`), after `prepare` has modified the data
+    /// directory.
     pub(crate) fn start_with(settings: &[&str], prepare: impl FnOnce(&Path)) -> Result<Self, String> {
         let programs = programs().ok_or("no PostgreSQL server is installed")?;
         let folder = tempfile::Builder::new().prefix("peerchannel-postgres").tempdir().unwrap();
@@ -61,7 +62,7 @@ impl Postgres {
         lines.extend(settings.iter().map(|setting| format!("{setting}\n")));
         let file = data.join("postgresql.conf");
         fs::write(&file, fs::read_to_string(&file).unwrap() + &lines).unwrap();
-        // Somebody else may take the port before the server does.
+        // Another process may take the port before the server binds it.
         for _ in 0..5 {
             postgres.port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
             if postgres.serve().is_ok() {
@@ -71,7 +72,7 @@ impl Postgres {
         panic!("no server starts: {}", postgres.log());
     }
 
-    /// What to give to `--store`.
+    /// Returns the connection URL for `--store`.
     pub(crate) fn url(&self) -> String {
         format!("postgres://directory@127.0.0.1:{}/postgres", self.port)
     }
@@ -80,7 +81,7 @@ impl Postgres {
         self.port
     }
 
-    /// Stops its processes: connections are accepted, and nothing is answered.
+    /// Suspends the server's processes, so that connections are accepted but never answered.
     pub(crate) fn freeze(&mut self) {
         let sessions =
             self.sql("SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'peerchannel%'");
@@ -89,25 +90,25 @@ impl Postgres {
         assert!(Command::new("kill").arg("-STOP").args(&self.frozen).status().unwrap().success());
     }
 
-    /// Restarts it as a hot standby.
+    /// Restarts the server as a hot standby.
     pub(crate) fn demote(&mut self) {
         self.crash();
         File::create(self.data().join("standby.signal")).unwrap();
         self.restart();
     }
 
-    /// Ends it at once, as a crash would.
+    /// Stops the server immediately, to simulate a crash.
     pub(crate) fn crash(&mut self) {
         let Some(mut server) = self.server.take() else { return };
         for process in self.frozen.drain(..) {
             let _ = Command::new("kill").args(["-CONT", &process]).status();
         }
-        // SIGQUIT: it ends its processes, and neither tells clients nor writes anything.
+        // On SIGQUIT the server stops its children without notifying clients or writing anything.
         let _ = Command::new("kill").args(["-QUIT", &server.id().to_string()]).status();
         let _ = server.wait();
     }
 
-    /// Starts it again where it was.
+    /// Restarts the server on the same port and data.
     pub(crate) fn restart(&mut self) {
         let started = Instant::now();
         while let Err(log) = self.serve() {
@@ -115,7 +116,7 @@ impl Postgres {
         }
     }
 
-    /// Runs SQL, and returns what it prints.
+    /// Runs SQL and returns its output.
     pub(crate) fn sql(&self, text: &str) -> String {
         let mut psql = self.psql(&self.url(), text);
         let ran = psql.output().unwrap();
@@ -123,7 +124,7 @@ impl Postgres {
         String::from_utf8(ran.stdout).unwrap().trim().to_owned()
     }
 
-    /// `psql` with this connection string, and none of the user's settings.
+    /// Builds a `psql` command for `connection` that ignores the user's settings.
     pub(crate) fn psql(&self, connection: &str, sql: &str) -> Command {
         let mut psql = Command::new(self.programs.join("psql"));
         psql.env_clear().env("HOME", self.folder.path());
@@ -147,7 +148,7 @@ impl Postgres {
         fs::read_to_string(self.folder.path().join("log")).unwrap_or_default()
     }
 
-    /// Starts the server and waits until it takes connections; else what it said.
+    /// Starts the server and waits until it accepts connections. Returns its log on failure.
     fn serve(&mut self) -> Result<(), String> {
         let log = File::create(self.folder.path().join("log")).unwrap();
         let mut command = self.program("postgres");
@@ -168,7 +169,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// One of its programs, or one at an absolute path, which ends when the test's thread does.
+    /// Builds a command for a PostgreSQL program or an absolute path. The process exits when the test's
+    /// thread does.
     pub(crate) fn program(&self, name: impl AsRef<Path>) -> Command {
         let path = self.programs.join(name);
         if !cfg!(target_os = "linux") {
@@ -195,7 +197,7 @@ impl Drop for Postgres {
     }
 }
 
-/// The folder of the newest installed server's programs: Debian has one for each version.
+/// Returns the `bin` directory of the newest installed server. Debian has one per version.
 fn programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut folders: Vec<(u32, PathBuf)> = versions
@@ -207,7 +209,7 @@ fn programs() -> Option<PathBuf> {
     folders.into_iter().find(|folder| folder.join("initdb").exists() && folder.join("postgres").exists())
 }
 
-/// The ids of a user and its group.
+/// Returns the uid and gid of `user`.
 fn ids_of(user: &str) -> Result<(u32, u32), String> {
     let id = |flag: &str| {
         let output = Command::new("id").args([flag, user]).output().ok()?;

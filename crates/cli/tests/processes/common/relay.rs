@@ -1,8 +1,8 @@
-//! A userspace network between processes on loopback: each node is known to the others by an
-//! address of the relay, which passes datagrams on, or does not.
+//! A userspace UDP relay that can partition processes on loopback. Nodes know each other only by addresses of
+//! the relay.
 //!
-//! Node X is known as `R_X`. What Y sends to `R_X` arrives at X as if it came from `R_Y`, so that
-//! both ends agree about each other's addresses and a cut is a cut for both.
+//! Node X is known as `R_X`. A datagram from Y to `R_X` arrives at X from `R_Y`, so both ends agree on each
+//! other's addresses and a partition affects both directions.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// A relay for some nodes, each with a side.
+/// A relay between nodes, each assigned to one side of a partition.
 pub(crate) struct Relay {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 struct Shared {
-    // By the node's index: the socket others know it by, and its side.
+    // Per node index: the relay socket that represents the node, and the node's side.
     ports: Vec<(UdpSocket, usize)>,
     nodes: Mutex<Nodes>,
     cut: AtomicBool,
@@ -32,7 +32,7 @@ struct Nodes {
 }
 
 impl Relay {
-    /// A relay for nodes of these sides.
+    /// Creates a relay with one node per entry of `sides`.
     pub(crate) fn new(sides: &[usize]) -> Self {
         let port = |side: &usize| {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -54,12 +54,12 @@ impl Relay {
         Self { shared, threads }
     }
 
-    /// How the others know a node.
+    /// Returns the address by which other nodes reach node `index`.
     pub(crate) fn address(&self, index: usize) -> String {
         self.shared.ports[index].0.local_addr().unwrap().to_string()
     }
 
-    /// A node listens here. Nothing of it is passed on before.
+    /// Registers the real address of node `index`. Its traffic is dropped until then.
     pub(crate) fn attach(&self, index: usize, address: &str) {
         let address: SocketAddr = address.parse().unwrap();
         let mut nodes = self.shared.nodes.lock().unwrap();
@@ -67,7 +67,7 @@ impl Relay {
         nodes.indices.insert(address, index);
     }
 
-    /// Whether nothing passes between the sides.
+    /// Starts or ends the partition between the sides.
     pub(crate) fn cut(&self, cut: bool) {
         self.shared.cut.store(cut, Ordering::Relaxed);
     }
@@ -83,12 +83,12 @@ impl Drop for Relay {
 }
 
 impl Shared {
-    /// Passes on what others send to a node.
+    /// Forwards the datagrams addressed to node `to`.
     fn pass_on(&self, to: usize) {
         let (socket, side) = &self.ports[to];
         let mut datagram = vec![0; 65_536];
         while !self.over.load(Ordering::Relaxed) {
-            // A time-out, or news of a datagram that found nobody.
+            // A read timeout, or an ICMP error for an earlier datagram.
             let Ok((length, sender)) = socket.recv_from(&mut datagram) else { continue };
             let nodes = self.nodes.lock().unwrap();
             let (Some(from), Some(target)) =

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use super::{GIVEN, at, film, first_of_open, folder};
 use crate::common::{ONLINE, Place, Proc, Ran, command_of, peerchannel, run};
 
-/// Far fewer descriptors than the tests have files.
+/// Wraps `command` with a file descriptor limit far below the number of files in these tests.
 fn with_few_descriptors(command: &Command) -> Command {
     let mut limited = command_of(Path::new("sh"), ["-c", "ulimit -n 96 && exec \"$@\"", "sh"]);
     limited.arg(command.get_program()).args(command.get_args());
@@ -41,7 +41,7 @@ fn write(path: &Path, content: &str) {
     fs::write(path, content).unwrap();
 }
 
-/// The content, executable bit and modification time of everything in a folder.
+/// Returns the content, executable bit and modification time of every entry under `root`.
 fn snapshot(root: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, bool, SystemTime)> {
     let (mut found, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(path) = pending.pop() {
@@ -177,7 +177,7 @@ mod full {
     fn hundreds_of_files_and_a_folder_arrive_from_one_command() {
         for audience in [["--count", "1"], ["--to", "Zo\u{eb}"]] {
             let place = Place::open();
-            // Many have equal contents, and a third are empty.
+            // Many files have equal contents, and a third are empty.
             let content =
                 |number: usize| if number.is_multiple_of(2) { number.to_string() } else { "same".into() };
             let content =

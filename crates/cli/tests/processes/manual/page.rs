@@ -8,21 +8,21 @@
 /// Cargo cannot run inside the suite. This prefix is replaced by the built binary.
 const CARGO_RUN: &str = "cargo peerchannel ";
 
-/// These build or test the workspace, and are not run.
+/// Commands that build or test the workspace, which are skipped.
 const NOT_RUN: [&str; 2] = ["cargo xtask test", "cargo install --path crates/cli"];
 
-/// What an example may run.
+/// The programs that an example may run.
 const PROGRAMS: [&str; 10] =
     ["peerchannel", "cat", "echo", "export", "gunzip", "gzip", "kill", "mkdir", "umask", "wait"];
 
-/// Languages of blocks that are not for a shell.
+/// Code block languages that are ignored.
 const OTHER_LANGUAGES: [&str; 3] = ["rust", "toml", "json"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Example {
     pub(super) commands: Vec<String>,
     pub(super) output: Vec<String>,
-    /// Each command is a chat on its own terminal.
+    /// Whether each command is a chat on its own terminal.
     pub(super) terminals: bool,
 }
 
@@ -67,8 +67,8 @@ fn example(paragraph: &str, body: &str) -> Result<Example, String> {
     Ok(Example { commands, output: output.map(str::to_owned).collect(), terminals })
 }
 
-/// Whether this is an assignment or a pipeline of known programs. Lists and command substitutions
-/// are not: they can hide a failure from `set -e`.
+/// Returns whether `command` is an assignment or a pipeline of known programs. Lists and command
+/// substitutions are rejected, because they can hide a failure from `set -e`.
 fn is_known(command: &str) -> bool {
     let words = words(command);
     let hides = |word: &String| ["&&", "||"].contains(&&**word) || word.ends_with(';') || word.contains("$(");
@@ -79,7 +79,7 @@ fn is_known(command: &str) -> bool {
     !words.iter().any(hides) && words.split(|word| word == "|").all(is_known_stage)
 }
 
-/// The words of a command, without its comment; none if its quotes are unbalanced.
+/// Splits a command into words, without its comment. Returns none if its quotes are unbalanced.
 fn words(command: &str) -> Vec<String> {
     shlex::split(command).unwrap_or_default()
 }

@@ -11,10 +11,10 @@ use tempfile::TempDir;
 use crate::common::cable::Cable;
 use crate::common::{ONLINE, Proc};
 
-/// How many times its expected duration a step may take before it counts as hung.
+/// Multiple of its expected duration after which a step counts as hung.
 const HANG_FACTOR: u32 = 5;
 
-/// What the shell prints after each block, and when it exits.
+/// Markers that the shell prints after each block and on exit.
 const BLOCK_ENDED: &str = "<block ended>";
 const SHELL_EXITED: &str = "<shell exited>";
 
@@ -25,7 +25,7 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    /// Fails with the reason if this host cannot provide them.
+    /// Creates the machines, or returns why this host cannot.
     pub(super) fn new() -> Result<Self, String> {
         let machines = Self { cable: Cable::new()?, home: tempfile::tempdir().unwrap() };
         let probe = machines.command(0, &["bash", "-c", "script --version"]).output().unwrap();
@@ -35,7 +35,7 @@ impl Machines {
         Ok(machines)
     }
 
-    /// A shell on the first machine that exits when any command fails.
+    /// Starts a shell on the first machine that exits when any command fails.
     pub(super) fn shell(&self) -> Shell {
         let mut shell = Shell::start(self.command(0, &["bash", "-euo", "pipefail"]), '\n');
         shell.enter(&format!("trap 'echo \"{SHELL_EXITED} at: $BASH_COMMAND\"' EXIT"));
@@ -63,7 +63,7 @@ impl Machines {
     }
 }
 
-/// A running shell or terminal, and what it has printed.
+/// A running shell or terminal, and its output so far.
 pub(super) struct Shell {
     process: Proc,
     keyboard: ChildStdin,
@@ -76,7 +76,7 @@ impl Shell {
         let mut process = Proc::start_unread("an example", command);
         let (mut stdout, output) = (process.take_stdout(), Arc::<Mutex<String>>::default());
         let written = output.clone();
-        // Ends with the process, which `Proc` kills when it is dropped.
+        // The thread ends with the process, which `Proc` kills on drop.
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(count @ 1..) = stdout.read(&mut bytes) {
@@ -112,7 +112,7 @@ impl Shell {
         Err(format!("{text:?} did not appear\n{}", self.transcript()))
     }
 
-    /// Types the line that ends the process, which must succeed.
+    /// Enters `line` to end the process, and checks that it exits successfully.
     pub(super) fn finish(mut self, line: &str) -> Result<(), String> {
         self.enter(line);
         let (status, _) = self.process.wait_end(ONLINE);

@@ -1,4 +1,4 @@
-//! Gives one connection string to `psql` and to a directory.
+//! Compares how `psql` and a directory treat the same connection string.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
@@ -8,12 +8,13 @@ use crate::common::{Place, Proc, peerchannel, skip};
 
 pub(super) const PASSWORD: &str = "hunter2";
 
-/// A server, or `None` after the test was reported as skipped.
+/// Returns the started server, or reports the test as skipped and returns `None`.
 pub(super) fn or_skip<T>(started: Result<T, String>) -> Option<T> {
     started.inspect_err(|why| skip(std::thread::current().name().unwrap_or("shared_store"), why)).ok()
 }
 
-/// A connection string as a URL and as a list. `parameters` is a list, without quotes.
+/// Returns a connection string in URL form and in keyword/value form. `parameters` is in keyword/value form,
+/// without quotes.
 pub(super) fn forms(user: &str, host: &str, ports: &[u16], parameters: &str) -> [String; 2] {
     let each = |entry: &dyn Fn(&u16) -> String| ports.iter().map(entry).collect::<Vec<_>>().join(",");
     let (addresses, query) = (each(&|port| format!("{host}:{port}")), parameters.replace(' ', "&"));
@@ -24,13 +25,14 @@ pub(super) fn forms(user: &str, host: &str, ports: &[u16], parameters: &str) -> 
     ]
 }
 
-/// Runs it in the test's folder, which is also its home, and where `system.crt` has the system's roots.
+/// Makes the test's folder the working and home directory of `command`, with `system.crt` as the system's
+/// root certificates.
 fn confine<'a>(command: &'a mut Command, place: &Place) -> &'a mut Command {
     command.current_dir(place.path("")).env("HOME", place.path(""));
     command.env("SSL_CERT_FILE", place.path("system.crt")).env_remove("SSL_CERT_DIR")
 }
 
-/// What `psql` prints for `sql`, or its error.
+/// Returns the output of `psql` for `sql`, or its error.
 pub(super) fn psql(
     place: &Place,
     postgres: &Postgres,
@@ -49,12 +51,13 @@ fn command(place: &Place, connection: &str, more: &[&str]) -> Command {
     command
 }
 
-/// A directory that keeps running.
+/// Starts a directory that keeps running.
 pub(super) fn serve(place: &Place, connection: &str) -> Proc {
     Proc::start("directory", command(place, connection, &[]))
 }
 
-/// What `inspect` finds while a directory runs, or the error with which that ends.
+/// Starts a directory and returns the result of calling `inspect` while it runs, or its stderr if it does not
+/// start.
 pub(super) fn directory<T>(
     place: &Place,
     connection: &str,
@@ -74,7 +77,7 @@ pub(super) fn directory<T>(
     seen.map(Result::unwrap).ok_or(stderr)
 }
 
-/// Fails unless `outcome` is the expected value, or an error that contains the expected text.
+/// Asserts that `outcome` is the expected value, or an error that contains the expected text.
 #[track_caller]
 pub(super) fn expect(connection: &str, outcome: &Result<String, String>, expected: Result<&str, &str>) {
     match (outcome, expected) {
@@ -84,7 +87,7 @@ pub(super) fn expect(connection: &str, outcome: &Result<String, String>, expecte
     }
 }
 
-/// What `column` of `pg_stat_activity` or `pg_stat_ssl` is for the connection that a directory made last.
+/// Returns `column` of `pg_stat_activity` or `pg_stat_ssl` for the most recent directory connection.
 pub(super) fn newest(postgres: &Postgres, column: &str) -> String {
     postgres.sql(&format!(
         "SELECT {column} FROM pg_stat_activity JOIN pg_stat_ssl USING (pid) \

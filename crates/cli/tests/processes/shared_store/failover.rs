@@ -1,4 +1,4 @@
-//! A directory selects among several hosts as `psql` does, and passes over those that hang.
+//! A directory selects among several hosts as `psql` does, and skips hosts that hang.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ fn target_session_attrs_selects_the_server() {
         let parameter = format!("target_session_attrs={attributes}");
         for connection in &forms("directory", "127.0.0.1", &ports, &parameter) {
             expect(connection, &psql(&place, &primary, connection, "SHOW port"), expected.map_err(|_| ""));
-            // Sessions of the directories before may linger, so the newest one counts.
+            // Sessions of earlier directories may linger, so use the newest one.
             let started = |server: &&&Postgres| newest(server, "extract(epoch FROM backend_start)");
             let chosen = || servers.iter().max_by_key(started).unwrap().port().to_string();
             expect(connection, &directory(&place, connection, &[], chosen), expected);

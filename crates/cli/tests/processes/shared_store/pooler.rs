@@ -14,7 +14,7 @@ use super::{MESH, client, uri_of};
 use crate::common::postgres::Postgres;
 use crate::common::{ONLINE, Place, eventually};
 
-/// What a directory could leave behind in a server connection.
+/// Query for the session state that a directory could leak into a pooled connection.
 const STATE: &str = "SELECT current_setting('jit'), current_setting('enable_seqscan'), \
                      current_setting('enable_bitmapscan'), current_setting('statement_timeout'), \
                      current_setting('transaction_isolation'), (SELECT count(*) FROM pg_prepared_statements)";
@@ -31,10 +31,10 @@ impl Pooler {
         let folders = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
         let program = folders.map(|folder| folder.join("pgbouncer")).find(|file| file.exists());
         let program = program.ok_or("PgBouncer is not installed")?;
-        // It may run as another user.
+        // PgBouncer may run as another user.
         fs::set_permissions(place.path(""), Permissions::from_mode(0o755)).unwrap();
         let log = || fs::read_to_string(place.path("log")).unwrap();
-        // Somebody else may take the port first.
+        // Another process may take the port first.
         for _ in 0..5 {
             let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
             let settings = format!(
@@ -88,7 +88,7 @@ fn a_directory_leaves_nothing_in_a_pooled_connection_and_needs_nothing_there() {
         let _ = runtime.block_on(client(identity, &uri).register(&registration)).unwrap();
         assert_eq!(runtime.block_on(bob.resolve(MESH, 8)).unwrap().len(), usize::from(count));
         assert_eq!(other_client(STATE), before);
-        // To the directory this is as if the pool gave it another connection.
+        // To the directory, this looks like a different pooled connection.
         other_client("DISCARD ALL");
     }
     assert!(!service.stderr().contains("database failed"), "{}", service.stderr());

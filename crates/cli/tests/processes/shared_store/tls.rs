@@ -1,4 +1,4 @@
-//! The TLS parameters of a connection string do what they do in `psql`.
+//! The TLS parameters of a connection string behave as in `psql`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,7 +12,8 @@ const TLS13: Result<&str, &str> = Ok("TLSv1.3");
 const PLAIN: Result<&str, &str> = Ok("");
 const UNTRUSTED: Result<&str, &str> = Err("not from a trusted authority");
 
-/// `secure` needs TLS, `clear` must not use it, `holder` needs a certificate, `either` a password only.
+/// The `pg_hba.conf`: `secure` needs TLS, `clear` must not use it, `holder` needs a certificate, and `either`
+/// only a password.
 const ACCESS: &str = "host all directory 127.0.0.1/32 trust\n\
                       hostssl all secure 127.0.0.1/32 scram-sha-256\n\
                       hostnossl all clear 127.0.0.1/32 scram-sha-256\n\
@@ -21,14 +22,14 @@ const ACCESS: &str = "host all directory 127.0.0.1/32 trust\n\
 
 const EC: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 
-/// A server with TLS, and a folder with `root.crt` and an unrelated `other.crt` of the same name.
+/// A TLS server, and a folder with `root.crt` and an unrelated `other.crt` that has the same subject.
 struct Setup {
     place: Place,
     postgres: Postgres,
 }
 
 impl Setup {
-    /// `certify` makes `server.crt` and `server.key`.
+    /// Starts the server after `certify` has created `server.crt` and `server.key`.
     fn start(settings: &[&str], certify: impl FnOnce(&Place)) -> Option<Self> {
         or_skip(Command::new("openssl").arg("version").output().map_err(|_| "no openssl".to_owned()))?;
         let place = Place::open();
@@ -48,7 +49,8 @@ impl Setup {
         Some(Self { place, postgres })
     }
 
-    /// The TLS version or the error, in both forms; `psql` gets the same version, or fails too.
+    /// Asserts the directory's TLS version or error for both connection string forms, and that `psql` gets
+    /// the same version or also fails.
     #[track_caller]
     fn like_psql(&self, login: &str, parameters: &str, expected: Result<&str, &str>) {
         let sql = "SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
@@ -70,7 +72,8 @@ impl Setup {
         }
     }
 
-    /// `login` is `USER@HOST`; any host is dialed at 127.0.0.1.
+    /// Returns both forms of the connection string. `login` is `USER@HOST`, and every host is dialed at
+    /// 127.0.0.1.
     fn forms(&self, login: &str, parameters: &str) -> [String; 2] {
         let (user, host) = login.split_once('@').unwrap();
         let address = if host.ends_with(".test") { " hostaddr=127.0.0.1" } else { "" };
@@ -83,7 +86,8 @@ fn openssl(place: &Place, arguments: &str) {
     assert!(ran.as_ref().unwrap().status.success(), "openssl {arguments}: {ran:?}");
 }
 
-/// As by default in `openssl req -x509`: marked as a CA, without alternative names.
+/// Creates a self-signed certificate with the defaults of `openssl req -x509`: marked as a CA, without
+/// alternative names.
 fn self_sign(place: &Place, file: &str, name: &str, options: &str) {
     openssl(
         place,
@@ -92,7 +96,7 @@ fn self_sign(place: &Place, file: &str, name: &str, options: &str) {
     fs::set_permissions(place.path(&format!("{file}.key")), fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-/// A certificate by `root.crt`. Without extensions, OpenSSL before 3.2 makes one of X.509 version 1.
+/// Issues a certificate from `root.crt`. Without extensions, OpenSSL before 3.2 writes X.509 version 1.
 fn issue(place: &Place, file: &str, name: &str, extensions: &str) {
     openssl(place, &format!("req -new -nodes {EC} -subj /CN={name} -keyout {file}.key -out request"));
     fs::set_permissions(place.path(&format!("{file}.key")), fs::Permissions::from_mode(0o600)).unwrap();
@@ -117,7 +121,7 @@ fn sslmode_selects_encryption() {
     setup.like_psql("clear@127.0.0.1", "sslmode=prefer", PLAIN);
     setup.like_psql("secure@127.0.0.1", "sslmode=disable", Err("no encryption"));
     setup.like_psql("clear@127.0.0.1", "sslmode=require sslrootcert=root.crt", Err("SSL encryption"));
-    // Here `psql` accepts any server.
+    // Unlike the directory, `psql` accepts any server in this mode.
     setup.alone("either@127.0.0.1", "sslmode=require", &[], UNTRUSTED);
 }
 
