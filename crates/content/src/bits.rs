@@ -7,7 +7,7 @@ use bytes::Bytes;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Bits {
     set: BitSet,
-    // Pieces in the object. At most `PIECES_MAX`, so every index fits in `usize`.
+    // Number of pieces in the object. At most `PIECES_MAX`, so every index fits in `usize`.
     len: u64,
     // Invariant: equals `set.len()`, which takes linear time.
     count: u64,
@@ -45,12 +45,12 @@ impl Bits {
         self.count -= u64::from(index < self.len && self.set.remove(index as usize));
     }
 
-    /// The pieces that are in this set and not in `other`, in ascending order.
+    /// Returns the pieces that are in this set and not in `other`, in ascending order.
     pub(crate) fn without<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = u64> + 'a {
         self.set.difference(&other.set).map(|index| index as u64)
     }
 
-    /// Eight pieces per byte, lowest bit first, padded to a multiple of eight bytes.
+    /// Encodes the set as eight pieces per byte, lowest bit first, padded to a multiple of eight bytes.
     pub(crate) fn to_bytes(&self) -> Bytes {
         let bytes = self.set.get_ref().blocks().flat_map(u32::to_le_bytes);
         bytes.chain(std::iter::repeat(0)).take(self.len.div_ceil(64) as usize * 8).collect()

@@ -11,13 +11,13 @@ use std::time::{Duration, SystemTime};
 use crate::info::{Info, Kind};
 use crate::names::numbered;
 
-/// Numbered variants of a name that are tried before an offer is refused (a guess).
+/// Maximum number of numbered variants of a name to try before an offer is refused (a guess).
 const NAMES_MAX: usize = 10_000;
 
-/// The metadata that travels with a file or folder.
+/// The metadata that is sent with a file or folder.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Attributes {
-    /// Nanoseconds since the Unix epoch.
+    /// Modification time in nanoseconds since the Unix epoch.
     pub(crate) modified: Option<i64>,
     pub(crate) executable: bool,
 }
@@ -35,16 +35,17 @@ impl Attributes {
         Self { modified: metadata.modified().ok().and_then(nanos), executable }
     }
 
-    /// Applies them and flushes the file or folder to disk. It must not be written afterwards.
+    /// Applies the attributes and syncs the file or folder to disk. It must not be written afterwards.
     pub(crate) fn seal(self, path: &Path, kind: Kind) -> io::Result<()> {
         match kind {
             Kind::File => {
                 let file = File::options().write(true).open(path)?;
-                // Some file systems have no modes or times, which is no reason to lose the content.
+                // Errors are ignored: some file systems support no modes or times, and the content matters
+                // more.
                 #[cfg(unix)]
                 if self.executable {
                     use std::os::unix::fs::PermissionsExt as _;
-                    // Executable for those whom the umask lets read it.
+                    // Set the execute bit wherever the umask left the read bit.
                     let mode = file.metadata()?.permissions().mode() & 0o777;
                     let _ = file.set_permissions(fs::Permissions::from_mode(mode | (mode & 0o444) >> 2));
                 }
@@ -76,12 +77,12 @@ impl Attributes {
     }
 }
 
-/// Where an offer may be stored: `a.txt`, `a (2).txt`, and so on.
+/// Returns the candidate paths for an offer: `a.txt`, `a (2).txt`, and so on.
 pub(crate) fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
     (1..=NAMES_MAX).map(move |number| folder.join(numbered(name, number)))
 }
 
-/// Creates an empty file or folder at the first path where nothing is, not even a symbolic link.
+/// Creates an empty file or folder at the first of `paths` that does not exist, even as a symbolic link.
 pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> io::Result<PathBuf> {
     for path in paths {
         let created = match kind {
@@ -90,7 +91,7 @@ pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> 
         };
         match created {
             Ok(()) => return Ok(path),
-            // Windows answers "access denied" if a folder has the name of a new file.
+            // Windows returns "access denied" if a folder already has the new file's name.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists || path.symlink_metadata().is_ok() => {
             }
             Err(error) => return Err(error),
@@ -101,7 +102,7 @@ pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> 
 
 /// Moves a closed file or folder to the first free variant of its offered name.
 pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<PathBuf> {
-    // Created, not looked for: another program may want the same name.
+    // Reserve the name by creating it, since a mere check would race with other programs.
     let path = create_first(paths(folder, &info.name), info.kind)?;
     let release = || match info.kind {
         Kind::File => fs::remove_file(&path),
@@ -112,7 +113,7 @@ pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<P
         release()?;
     }
     rename(from, &path).inspect_err(|_| _ = release())?;
-    // Moved back on failure, or the next offer would find the name and confirm it.
+    // Move it back if the sync fails, or the next offer would find the file and confirm it.
     Attributes::default().seal(folder, Kind::Folder).inspect_err(|_| _ = rename(&path, from))?;
     Ok(path)
 }
@@ -153,9 +154,9 @@ fn sync_folder(folder: &File) -> io::Result<()> {
     folder.sync_all()
 }
 
-/// Whether an error says that this file system does not sync folders.
+/// Returns whether `error` means that the file system cannot sync folders.
 fn is_unsupported(error: &io::Error) -> bool {
-    // Only on Apple's systems does it differ from `EOPNOTSUPP`.
+    // `ENOTSUP` differs from `EOPNOTSUPP` only on Apple's systems.
     const ENOTSUP: i32 = 45;
     matches!(error.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput)
         || (cfg!(target_vendor = "apple") && error.raw_os_error() == Some(ENOTSUP))

@@ -1,4 +1,4 @@
-//! What one is told of objects.
+//! The events that report transfers to the application.
 
 use std::path::PathBuf;
 
@@ -6,47 +6,47 @@ use peerchannel::NodeId;
 
 use crate::info::{Info, ObjectId};
 
-/// News of an object.
+/// An event in the transfer of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ContentEvent {
-    /// A member has an object for this node, which fetches it from now on.
+    /// A member offered an object, and this node has started to fetch it.
     Offered {
         /// The object.
         info: Info,
-        /// The member.
+        /// The member that offered it.
         by: NodeId,
     },
-    /// More of it is here. Told twice a second at most.
+    /// A download made progress. Reported at most twice per second.
     Progress {
         /// The object.
         info: Info,
-        /// Bytes that are here.
+        /// Number of bytes received so far.
         here: u64,
     },
-    /// All of it is here and verified.
+    /// An object was downloaded completely and verified.
     Received {
         /// The object.
         info: Info,
-        /// Its file or folder.
+        /// The path of the stored file or folder.
         path: PathBuf,
     },
-    /// It will not be fetched; or, of what this node offered: it is offered no longer.
+    /// A download failed or was refused, or an offer of this node was withdrawn after an error.
     Failed {
         /// The object.
         info: Info,
-        /// What went wrong, for people.
+        /// A human-readable description of the cause.
         why: String,
     },
-    /// A member fetches what this node offers.
+    /// A member has started to fetch an object that this node offers.
     Fetches {
         /// The object.
         id: ObjectId,
         /// The member.
         member: NodeId,
     },
-    /// A member has all of what this node offers. [`Delivered`](Self::Delivered) follows, or
-    /// [`Declined`](Self::Declined) if it has that content only under another name.
+    /// A member has the complete content of an object that this node offers. [`Delivered`](Self::Delivered)
+    /// follows, or [`Declined`](Self::Declined) if the member has that content only under another name.
     Has {
         /// The object.
         id: ObjectId,
@@ -61,27 +61,28 @@ pub enum ContentEvent {
         /// The member.
         member: NodeId,
     },
-    /// A member will not store what this node offers, unless it restarts or gets a new offer.
+    /// A member will not store an object that this node offers, unless the member restarts or gets a new
+    /// offer.
     Declined {
         /// The file or folder.
         info: Info,
         /// The member.
         member: NodeId,
-        /// The cause, for people.
+        /// A human-readable description of the cause.
         why: String,
     },
     /// A transfer to or from this node has made no progress for several seconds. It is still retried.
     Stalled {
         /// The object.
         info: Info,
-        /// The cause, for people.
+        /// A human-readable description of the cause.
         why: String,
     },
-    /// More of what this node offers has been sent. Told twice a second at most.
+    /// The upload of an object that this node offers made progress. Reported at most twice per second.
     Uploaded {
         /// The object.
         info: Info,
-        /// Bytes sent to all members together, which may exceed its size.
+        /// Total bytes sent to all members, which may exceed the object's size.
         bytes: u64,
     },
 }

@@ -1,7 +1,7 @@
 //! The task behind [`Contents`](crate::Contents): it connects the mesh, the inbox and the shares.
 //!
-//! It waits for nobody: what takes time is a task that comes back as [`Done`], and events wait in a
-//! queue of their own until the application reads them.
+//! The task never blocks. Slow work runs in subtasks that return a [`Done`], and events are queued until the
+//! application reads them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -30,57 +30,57 @@ use crate::serve::serve;
 use crate::shares::{Role, Shares};
 use crate::stall::Expected;
 
-/// Members that one object is given to at a time. They pass it on: more would divide this node's
-/// bandwidth, not multiply the mesh's (a guess).
+/// Maximum number of members to which one object is served concurrently. They relay it, so serving more would
+/// only divide this node's bandwidth without adding to the mesh's (a guess).
 const SERVED_MAX: usize = 4;
 
-/// Streams of others whose first frame is awaited: in all, and of one member.
+/// Maximum number of inbound streams awaiting their first frame, in total and per member.
 const GREETED_MAX: usize = 64;
 const GREETED_OF_ONE_MAX: usize = 8;
 
-/// How long that may take, and any other word of a stream's beginning.
+/// Timeout for reading the first frame of an inbound stream, and for replying `Busy` to it.
 const GREETED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often progress is told and due offers are repeated. Every tenth time notes are made for a later
-/// run, and the offers of others are relayed.
+/// Interval for reporting progress and repeating due offers. Every tenth tick also saves the resume state of
+/// downloads and relays other members' offers.
 const TICK: Duration = Duration::from_millis(500);
 const OFFERED_EVERY: u64 = 10;
 
-/// Offers repeated in one round (a guess). The others follow in later rounds.
+/// Maximum number of offers repeated in one round (a guess). The others follow in later rounds.
 const REPEATED_MAX: usize = 64;
 
-/// Notices that may wait for the mesh to take them. Offers come again.
+/// Number of pending publishes at which offers stop being repeated. A later tick repeats them.
 const SAYING_MAX: usize = 64;
 
-/// Events that wait for the application. Beyond, new offers wait for their next repeat, and the
-/// application is not told who fetches and who has an object.
+/// Maximum number of events queued for the application. At the limit, new offers are ignored until they are
+/// repeated, and events about other members' downloads are dropped.
 const UNREAD_MAX: usize = 1024;
 
-/// Ticks that a download waits for another receiver in the same folder: ten minutes. The next repeat of the
-/// offer waits again.
+/// Number of ticks that a download waits for another receiver's lock in the same folder: ten minutes. The
+/// next repeat of the offer starts a new wait.
 const LOCKED_TICKS_MAX: usize = 1200;
 
-/// An order of the handle.
+/// A command from the `Contents` handle.
 pub(crate) enum Order {
-    /// Have this object for everybody, or for one member.
+    /// Offers an object to the member `with`, or to all members if `None`.
     Share { object: Arc<Object>, with: Option<NodeId> },
 }
 
 enum Done {
-    /// What a stream of another begins with.
+    /// The first frame of an inbound stream was read, or `None` on failure.
     Greeted(Box<MemberStream>, Option<Say>),
-    /// An object can be fetched, or not.
+    /// A download was prepared, or could not be started.
     Prepared { key: Key, object: io::Result<Arc<Object>> },
-    /// It is stored, or cannot be.
+    /// A download was stored, or failed.
     Fetched { key: Key, stored: io::Result<(PathBuf, Sources)> },
-    /// A member ended the stream on which it fetched.
+    /// A member closed the stream on which it was fetching.
     Served { key: Key, member: NodeId, receipt: Option<Receipt> },
     /// A member confirmed a direct offer.
     Given { key: Key, member: NodeId, receipt: Receipt },
-    /// A notice was published. An object is told of after it: its application may wait for nothing
-    /// else, and leave.
+    /// A notice was published. The attached event is reported only now, because the application may leave the
+    /// mesh as soon as it sees the event.
     Said(Option<ContentEvent>),
-    /// Nothing follows from it.
+    /// The task needs no follow-up.
     Nothing,
 }
 
@@ -171,11 +171,11 @@ impl Exchange {
             }
         }
         let objects: Vec<_> = self.inbox.downloads().filter_map(|download| download.object.take()).collect();
-        // For the next run. A runtime that ends meanwhile leaves the notes of before.
+        // Save the resume state. If the runtime shuts down first, the previous state remains.
         let _ = spawn_blocking(move || objects.iter().for_each(|object| _ = object.note())).await;
     }
 
-    // ---- what this node has ------------------------------------------------
+    // ---- local offers ------------------------------------------------------
 
     fn share(&mut self, object: Arc<Object>, with: Option<NodeId>) {
         let offer = Offer::new(object.info.clone(), object.attributes);
@@ -192,7 +192,7 @@ impl Exchange {
             });
             Role::Direct { member, _delivering: delivering }
         } else {
-            // Relays will bring it back.
+            // Relays will echo this offer back, and it must not be downloaded.
             self.inbox.mark_stored(&offer);
             self.say(News::offer(&offer), Receipt::default());
             self.legacy.declines(&offer.info).into_iter().for_each(|event| self.tell_of(event));
@@ -201,7 +201,7 @@ impl Exchange {
         self.shares.insert(id, object, role, Instant::now());
     }
 
-    /// Tells everybody, without waiting for it.
+    /// Publishes a notice to all members in a background task.
     fn say(&mut self, news: News, receipt: Receipt) {
         let channel = self.channel.clone();
         self.saying += 1;
@@ -228,7 +228,7 @@ impl Exchange {
         }
     }
 
-    // ---- what others say ---------------------------------------------------
+    // ---- notices and streams from other members ----------------------------
 
     fn heard(&mut self, author: Author, Notice { news, offers }: Notice) {
         let (member, receipt) = (author.0, Receipt(offers));
@@ -308,7 +308,7 @@ impl Exchange {
         }
     }
 
-    /// Publishes that this node fetches an object, and is a source for it.
+    /// Announces that this node is fetching an object and can serve its pieces.
     fn announce(&mut self, key: Key) {
         let started = self.inbox.download(&key).filter(|download| download.object.is_some());
         if let Some(receipt) = started.and_then(|download| download.published()) {
@@ -341,7 +341,7 @@ impl Exchange {
         }
     }
 
-    // ---- what came of it ---------------------------------------------------
+    // ---- task results ------------------------------------------------------
 
     fn done(&mut self, done: Done) {
         match done {
@@ -403,7 +403,8 @@ impl Exchange {
         self.tasks.spawn(async move { Done::Fetched { key, stored: stored.await } });
     }
 
-    /// An intact file that is sent again is confirmed, but not reported to the application twice.
+    /// Returns whether to report `object` to the application. An intact file that is sent again is confirmed,
+    /// but not reported twice.
     fn is_news(&mut self, object: &Object) -> bool {
         !(object.was_found() && self.inbox.was_stored(&object.info))
     }
@@ -438,16 +439,16 @@ impl Exchange {
 
     fn failed(&mut self, key: &Key, error: &io::Error) {
         let Some(download) = self.inbox.remove(key) else { return };
-        // Otherwise the next repeat of the offer resumes it.
+        // Unless the failure is final, the next repeat of the offer resumes the download.
         let is_final = match &download.object {
-            // Unpacking again would hash it all and fill the disk every few seconds.
+            // Retrying would rehash the whole folder and fill the disk every few seconds.
             Some(object) => object.info.kind == Kind::Folder && object.is_complete() && !object.was_found(),
             None => error.kind() != io::ErrorKind::WouldBlock,
         };
         download.object.iter().for_each(|object| object.discard());
         if is_final {
             let refusal = Refusal::of(error);
-            // A direct sender is told when it repeats its offer, which it does at once.
+            // A direct sender gets the refusal when it repeats its offer, which it does immediately.
             download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id, refusal));
             if let Some(receipt) = download.published() {
                 let frame = DeclinesFrame { key: key.to_vec().into(), refusal: refusal.into() };
@@ -483,7 +484,7 @@ impl Exchange {
             let Some(object) = download.object.clone().filter(|object| !object.was_found()) else { continue };
             let here = (object.here.borrow().count() * PIECE).min(object.info.size);
             if std::mem::replace(&mut download.reported_bytes, here) != here {
-                // Who does not read learns the next.
+                // If the queue is full, the next progress event supersedes this one.
                 let _ = self.events.try_send(ContentEvent::Progress { info: object.info.clone(), here });
                 download.stall.note_progress(now);
             } else if !object.is_complete()
@@ -509,7 +510,7 @@ impl Exchange {
         }
     }
 
-    /// Repeats offers for members that joined since, unless the file is gone.
+    /// Repeats offers for members that joined later, skipping files that no longer exist.
     fn repeat_offers(&mut self, due: Vec<(OfferId, Arc<Object>)>) {
         let channel = self.channel.clone();
         self.saying += 1;

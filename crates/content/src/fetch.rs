@@ -1,4 +1,4 @@
-//! Getting an object from several members at once.
+//! Downloads an object from several members in parallel.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -17,42 +17,43 @@ use crate::offer::Receipt;
 use crate::refusal::Refusal;
 use crate::stall::no_answer;
 
-/// Members that an object is fetched from at a time.
+/// Maximum number of members from which one object is fetched concurrently.
 const SOURCES_MAX: usize = 4;
 
-/// Pieces asked of one member ahead: 1 MiB, and on a long path what arrives in two round trips, up to 8 MiB.
+/// Bounds on the piece requests in flight to one member: at least 1 MiB, and on a high-latency path two round
+/// trips' worth, up to 8 MiB.
 const AHEAD_MIN: usize = 4;
 const AHEAD_MAX: usize = 32;
 
-/// How long one that was asked for a piece may take (a guess: 256 KiB at 10 KiB/s).
+/// Timeout for a source to send a requested piece (a guess: 256 KiB at 10 KiB/s).
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long one is kept that has nothing new: others may have.
+/// Time after which a source with no needed pieces is dropped, to make way for others.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// An object of which nothing comes for so long is given up: nobody may have it.
+/// Time without any new piece after which a download fails, since no member may have the object.
 const STALLED: Duration = Duration::from_secs(600);
 
-/// How long it may take to tell all sources that they are needed no more.
+/// Timeout for sending the final receipt to all sources.
 const TOLD_WITHIN: Duration = Duration::from_secs(2);
 
-/// Pause before a member that was busy or lost is asked again; doubles.
+/// Initial backoff before retrying a busy or unreachable source. It doubles up to the maximum below.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// How one member was as a source.
+/// The outcome of fetching from one source.
 enum Ended {
-    /// It gave what it had.
+    /// The source sent the pieces that it had.
     Well,
-    /// It has too much to do, or could not be reached.
+    /// The source is overloaded or unreachable.
     Busy,
-    /// What it sent was not what it should be: it is not asked again.
+    /// The source sent a corrupt or unrequested piece, and is not asked again.
     Forger,
-    /// This machine cannot write.
+    /// A local write failed.
     Failed(io::Error),
 }
 
-/// Opens streams to sources, and notes why that failed.
+/// Opens streams to sources, and records the cause of the last failure.
 #[derive(Clone)]
 pub(crate) struct Dialer {
     pub(crate) channel: Channel,
@@ -62,7 +63,7 @@ pub(crate) struct Dialer {
 /// Sizes the requests in flight to the bandwidth-delay product of one source.
 struct Pipeline {
     rtt: Duration,
-    /// When the pieces of the last two round trips arrived.
+    /// Arrival times of the pieces received in the last two round trips.
     arrivals: VecDeque<Instant>,
 }
 
@@ -79,7 +80,7 @@ impl Pipeline {
     }
 }
 
-/// A member that was asked.
+/// The retry state of one source.
 struct Known {
     again: Instant,
     pause: Duration,
@@ -105,18 +106,18 @@ impl Sources {
             });
         }
         self.stored.send_replace(Some(receipt));
-        // A source that does not listen holds nothing up.
+        // An unresponsive source must not delay completion.
         let told = async { while self.tasks.join_next().await.is_some() {} };
         let _ = timeout(TOLD_WITHIN, told).await;
     }
 }
 
-/// Answers a direct offer of a file that is stored already. If that fails, the sender offers it again.
+/// Confirms a direct offer of a file that is already stored. If this fails, the sender repeats the offer.
 pub(crate) async fn confirm(stream: MemberStream, pieces: u64, receipt: Receipt) {
     answer(stream, Say::Pieces(Bits::all(pieces).to_bytes()), receipt).await;
 }
 
-/// Answers a direct offer that will not be stored.
+/// Declines a direct offer.
 pub(crate) async fn decline(stream: MemberStream, refusal: Refusal) {
     answer(stream, Say::Declines(refusal.into()), Receipt::default()).await;
 }
@@ -124,17 +125,18 @@ pub(crate) async fn decline(stream: MemberStream, refusal: Refusal) {
 async fn answer(mut stream: MemberStream, say: Say, receipt: Receipt) {
     let told = async {
         frames::write_with_receipt(&mut stream, say, receipt).await?;
-        // The sender ends the stream when it has the answer.
+        // The sender closes the stream once it has read the answer.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
     let _ = timeout(IDLE, told).await;
 }
 
-/// Fetches until everything is here. `holders` may grow meanwhile; `first` is a stream that its
-/// holder opened.
+/// Fetches pieces until the object is complete. `holders` may grow meanwhile. `first` is the stream of a
+/// direct offer, opened by its sender.
 ///
 /// # Errors
-/// The disk's; other members' failures only cost time.
+/// Returns local disk errors, and `TimedOut` if no piece arrives for ten minutes. Failing sources only delay
+/// the download.
 pub(crate) async fn fetch(
     object: Arc<Object>,
     dialer: Dialer,
@@ -217,7 +219,8 @@ async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Store
     from(object, stream, stored).await
 }
 
-/// Fetches what one member has, until there is nothing left to ask it for.
+/// Fetches pieces from one source until it has no more that are needed, then releases the unanswered
+/// requests.
 async fn from(object: Arc<Object>, stream: MemberStream, stored: Stored) -> (NodeId, Ended) {
     let holder = stream.member();
     let mut asked = Vec::new();
@@ -241,7 +244,7 @@ async fn take(
         Some(Say::Pieces(pieces)) => Bits::from_bytes(&pieces, object.info.pieces()),
         _ => return Ok(Ended::Busy),
     };
-    // Of the last piece, or of the first question after it.
+    // Time of the last piece, or of the first request sent after the pipeline was empty.
     let mut since = Instant::now();
     let mut next = Box::pin(next(&mut reading));
     loop {
@@ -260,7 +263,7 @@ async fn take(
             let Some(receipt) = receipt else { return Ok(Ended::Well) };
             let all = object.here.borrow().to_bytes();
             frames::write_with_receipt(&mut writing, Say::Pieces(all), receipt).await?;
-            // It ends the stream when it has that.
+            // The source closes the stream once it has the receipt.
             let (said, reading) = next.await;
             let mut said = said?;
             while said.is_some() {
@@ -294,7 +297,7 @@ async fn take(
                 }
                 next = Box::pin(self::next(reading));
             }
-            // A piece that another did not send may be asked of this one.
+            // A piece that another source failed to send can now be requested from this one.
             _ = here.changed() => {}
             () = sleep_until(until) => return Ok(Ended::Busy),
         }

@@ -17,19 +17,19 @@ use crate::disk::Attributes;
 use crate::frames::EntryFrame;
 use crate::info::Kind;
 
-/// Files and folders in one folder. Five times the Linux source tree.
+/// Maximum number of entries in a folder object: five times the Linux source tree.
 pub(crate) const ENTRIES_MAX: usize = 500_000;
 
-/// Largest index, in bytes: 45 bytes of name for each of `ENTRIES_MAX`.
+/// Maximum size of an index in bytes: 45 bytes of name for each of `ENTRIES_MAX` entries.
 pub(crate) const INDEX_MAX: usize = 32 << 20;
 
-/// Levels of nesting. Deeper paths exceed what most systems can open.
+/// Maximum nesting depth. Deeper paths exceed what most systems can open.
 pub(crate) const DEPTH_MAX: usize = 256;
 
-/// Bytes before the index, which hold its length.
+/// Size in bytes of the length prefix before the index.
 pub(crate) const PREFIX: usize = size_of::<u32>();
 
-/// Where the bytes of a folder object are on this machine.
+/// Maps the bytes of a folder object to local files.
 #[derive(Debug)]
 pub(crate) struct Folder {
     root: PathBuf,
@@ -49,7 +49,7 @@ struct Entry {
     end: u64,
 }
 
-/// What [`Folder::scan`] found.
+/// The file count and skipped entries from [`Folder::scan`].
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) files: usize,
@@ -58,12 +58,12 @@ pub(crate) struct Listing {
 }
 
 impl Folder {
-    /// A folder whose entries are still to be [pushed](Self::push).
+    /// Creates a folder whose entries are still to be [pushed](Self::push).
     pub(crate) const fn new(root: PathBuf, head: Vec<u8>) -> Self {
         Self { root, head, entries: Vec::new() }
     }
 
-    /// Lists a folder in the order of names, so that an unchanged folder keeps its hash.
+    /// Scans a folder in name order, so that an unchanged folder keeps its hash.
     pub(crate) fn scan(root: &Path) -> io::Result<(Self, Listing)> {
         let (mut head, mut listing) = (vec![0; PREFIX], Listing::default());
         let (mut found, mut parents) = (Vec::new(), vec![0]);
@@ -115,7 +115,7 @@ impl Folder {
         Self { root, ..self }
     }
 
-    /// The path of the entry with a number from 1, or of the root for 0.
+    /// Returns the path of entry `number`, counted from 1, or of the root for 0.
     pub(crate) fn path(&self, number: usize) -> PathBuf {
         let entry = |number: usize| self.entries.get(number.checked_sub(1)?);
         let upwards: Vec<&Entry> =
@@ -125,12 +125,12 @@ impl Folder {
         path
     }
 
-    /// The size of the object.
+    /// Returns the size of the object in bytes.
     pub(crate) fn size(&self) -> u64 {
         self.entries.last().map_or(self.head.len() as u64, |entry| entry.end)
     }
 
-    /// An estimate in bytes. Names are held twice.
+    /// Estimates the memory use in bytes. Each name is stored twice.
     pub(crate) const fn memory(&self) -> usize {
         2 * self.head.len() + self.entries.len() * size_of::<Entry>()
     }

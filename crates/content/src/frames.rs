@@ -1,4 +1,5 @@
-//! What members say of objects: to all in the channel, and to one on a stream.
+//! The wire format of content sharing: notices published in the channel, and frames on a stream to one
+//! member.
 
 use std::io;
 
@@ -10,15 +11,15 @@ use crate::disk::Attributes;
 use crate::info::{Info, Kind, ObjectId, PIECE, PIECES_MAX};
 use crate::offer::{Offer, OfferId, Receipt};
 
-/// Longest frame of a stream: a piece and its proof, or one bit for each piece.
+/// Maximum size of a stream frame: a piece with its proof, or a bitmap of all pieces.
 const FRAME_MAX: usize = PIECE as usize + 64 * 1024;
 
 const _: () = assert!(PIECES_MAX / 8 + 64 < FRAME_MAX as u64);
 
-/// Memory taken at once for a frame that has not arrived.
+/// Maximum memory allocated for a frame before its body has arrived.
 const READ_AT_ONCE: usize = 64 * 1024;
 
-/// An object as it travels.
+/// The wire form of an offer.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct InfoFrame {
     #[prost(bytes = "bytes", tag = "1")]
@@ -27,10 +28,10 @@ pub(crate) struct InfoFrame {
     pub(crate) size: u64,
     #[prost(string, tag = "3")]
     pub(crate) name: String,
-    /// Absent in version 0.1.0.
+    /// The offer id. Absent in version 0.1.0.
     #[prost(fixed64, optional, tag = "4")]
     pub(crate) offer: Option<OfferId>,
-    /// Nanoseconds since the Unix epoch.
+    /// Modification time in nanoseconds since the Unix epoch.
     #[prost(sint64, optional, tag = "5")]
     pub(crate) modified: Option<i64>,
     #[prost(bool, tag = "6")]
@@ -57,31 +58,31 @@ pub(crate) struct EntryFrame {
     pub(crate) executable: bool,
 }
 
-/// A message of the channel.
+/// A message published in the channel.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Notice {
     #[prost(oneof = "News", tags = "1, 2, 3, 5, 6")]
     pub(crate) news: Option<News>,
-    /// With `Fetching`, `Has` and `Declines`: the offers that it answers.
+    /// With `Fetching`, `Has` and `Declines`: the offers that the notice answers.
     #[prost(fixed64, repeated, tag = "4")]
     pub(crate) offers: Vec<OfferId>,
 }
 
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum News {
-    /// Its author has this object for everybody.
+    /// The publisher offers this file to all members.
     #[prost(message, tag = "1")]
     Offer(InfoFrame),
-    /// Its author fetches the object of this key (its id and its size), and passes on what it has.
+    /// The publisher is fetching the object with this key (id and size), and serves the pieces it has.
     #[prost(bytes = "bytes", tag = "2")]
     Fetching(Bytes),
-    /// Its author has all of it.
+    /// The publisher has the complete object with this key.
     #[prost(bytes = "bytes", tag = "3")]
     Has(Bytes),
     /// An offer of a folder. Version 0.1.0 ignores this tag, and would store an `Offer` as a file.
     #[prost(message, tag = "5")]
     OfferFolder(InfoFrame),
-    /// Its author will not store it. Version 0.1.0 ignores this tag.
+    /// The publisher will not store the object. Version 0.1.0 ignores this tag.
     #[prost(message, tag = "6")]
     Declines(DeclinesFrame),
 }
@@ -104,34 +105,34 @@ struct Frame {
     offers: Vec<OfferId>,
 }
 
-/// What is said on a stream.
+/// The body of a stream frame.
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum Say {
-    /// First: give me the object of this key.
+    /// Opens a stream: requests the object with this key.
     #[prost(bytes = "bytes", tag = "1")]
     Fetch(Bytes),
-    /// First: this object is for you.
+    /// Opens a stream: offers a file to the recipient.
     #[prost(message, tag = "2")]
     Offer(InfoFrame),
-    /// These pieces are here; from who fetches: all of them.
+    /// A bitmap of the pieces that the sender has. From the fetching side, a full bitmap confirms completion.
     #[prost(bytes = "bytes", tag = "3")]
     Pieces(Bytes),
-    /// This one came.
+    /// Announces a newly available piece.
     #[prost(uint64, tag = "4")]
     Have(u64),
-    /// Send this one.
+    /// Requests a piece.
     #[prost(uint64, tag = "5")]
     Want(u64),
-    /// A piece.
+    /// Carries a requested piece.
     #[prost(message, tag = "6")]
     Piece(PieceFrame),
-    /// Ask somebody else, or later.
+    /// Rejects a fetch: try another member, or retry later.
     #[prost(message, tag = "7")]
     Busy(()),
-    /// First: this folder is for you. Version 0.1.0 ends the stream.
+    /// Opens a stream: offers a folder to the recipient. Version 0.1.0 closes the stream.
     #[prost(message, tag = "9")]
     OfferFolder(InfoFrame),
-    /// The answer to an offer: a [`Refusal`](crate::refusal::Refusal). Version 0.1.0 ends the stream.
+    /// Declines an offer with a [`Refusal`](crate::refusal::Refusal). Version 0.1.0 closes the stream.
     #[prost(int32, tag = "10")]
     Declines(i32),
 }
@@ -140,7 +141,7 @@ pub(crate) enum Say {
 pub(crate) struct PieceFrame {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
-    /// Its bytes behind the hashes that prove them (BLAKE3's tree, in the order of bao).
+    /// The piece in bao encoding: the BLAKE3 tree hashes that prove it, followed by its bytes.
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) encoded: Bytes,
 }
@@ -172,7 +173,8 @@ impl From<&Offer> for InfoFrame {
 }
 
 impl InfoFrame {
-    /// `None` if it cannot be an object. `legacy` identifies an offer that has no id.
+    /// Validates the frame and converts it to an offer, or returns `None` if it is invalid. `legacy` assigns
+    /// an id to an offer that has none.
     pub(crate) fn check(&self, kind: Kind, legacy: impl FnOnce(Info) -> Offer) -> Option<Offer> {
         let info = Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name, kind)?;
         let attributes = Attributes { modified: self.modified, executable: self.executable };
@@ -183,7 +185,7 @@ impl InfoFrame {
     }
 }
 
-/// Writes a frame: its length in four bytes, big endian, and its body.
+/// Writes a frame: a four-byte big-endian length, then the body.
 pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), say: Say) -> io::Result<()> {
     write_with_receipt(stream, say, Receipt::default()).await
 }
@@ -200,7 +202,7 @@ pub(crate) async fn write_with_receipt(
     stream.write_all(&body).await
 }
 
-/// Reads a frame; `None` at the end of the stream. Not cancel safe.
+/// Reads a frame, or returns `None` at the end of the stream. Not cancel safe.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Say>> {
     Ok(read_with_receipt(stream).await?.map(|(say, _)| say))
 }

@@ -17,27 +17,28 @@ use crate::offer::{Offer, Receipt};
 use crate::serve::serve;
 use crate::stall::{STALLED_AFTER, no_answer};
 
-/// Offers in progress to one member. Below the 8 downloads of a receiver, which drops further offers.
+/// Maximum number of concurrent offers to one member. It is below a receiver's limit of 8 downloads, beyond
+/// which offers are dropped.
 const CONCURRENT_MAX: usize = 6;
 
-/// How long the first frame may take.
+/// Timeout for sending the offer frame.
 const OFFERED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Pause before an offer that was not taken is repeated; doubles up to the second.
+/// Initial backoff before repeating an unconfirmed offer. It doubles up to the maximum below.
 const PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// How long failures go unreported: the receiver may just be starting.
+/// Period during which failures are not reported, because the receiver may still be starting.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Queues direct offers, so that a receiver gets no more at once than it accepts.
+/// Queues direct offers, so that a receiver gets no more concurrent offers than it accepts.
 #[derive(Default)]
 pub(crate) struct Queues(BTreeMap<(NodeId, Option<Key>), Weak<Semaphore>>);
 
-/// The queues in which one offer waits before each attempt.
+/// The recipient of a direct offer, and the semaphores that each attempt must acquire.
 pub(crate) struct Recipient {
     member: NodeId,
-    // A receiver downloads equal contents one after the other.
+    // A receiver downloads files with equal content one at a time.
     content: Arc<Semaphore>,
     streams: Arc<Semaphore>,
 }
@@ -73,7 +74,7 @@ pub(crate) async fn give(
         let permits = (content.acquire().await, streams.acquire().await);
         let started = *started.get_or_insert_with(Instant::now);
         let mut opening = pin!(channel.open_stream(member));
-        // A dial with introductions may take longer than the user should wait for a word.
+        // A dial with introductions may be slow, so report a stall while it continues.
         let (opened, was_slow) = match timeout(STALLED_AFTER, &mut opening).await {
             Ok(opened) => (opened, false),
             Err(_) => {
@@ -91,7 +92,7 @@ pub(crate) async fn give(
                 let is_ignored = object.uploaded() == 0 && started.elapsed() >= GRACE;
                 match verdict {
                     Some(Ok(receipt)) if receipt.covers(offer.id) => return receipt,
-                    // The offer stands: the member may restart with other limits.
+                    // Keep offering: the member may restart with different limits.
                     Some(Err(refusal)) if !is_declined => {
                         let (info, why) = (offer.info.clone(), refusal.to_string());
                         is_declined = events.try_send(ContentEvent::Declined { info, member, why }).is_ok();

@@ -1,7 +1,7 @@
-//! The offers of other members: which are new, in progress, waiting or settled.
+//! Tracks the offers of other members: new, downloading, waiting, stored or refused.
 //!
-//! A new offer is always checked against the folder. A repeated one never is, so that a file that the
-//! application has moved away does not come back until somebody sends it again.
+//! A new offer is always checked against the folder. A repeated one never is, so a file that the application
+//! has moved away is not downloaded again until a member makes a new offer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,24 +18,25 @@ use crate::recent::Recent;
 use crate::refusal::Refusal;
 use crate::stall::Stall;
 
-/// Concurrent downloads (a guess).
+/// Maximum number of concurrent downloads (a guess).
 const DOWNLOADS_MAX: usize = 8;
 
-/// Offers that one download answers. Each may hold a stream; further ones wait.
+/// Maximum number of offers that one download answers. Each may hold a stream; further ones wait.
 const REQUESTS_MAX: usize = 8;
 
-/// Offers that wait for a download. Further ones are taken when their sender repeats them.
+/// Maximum number of offers waiting for a download slot. Further ones are ignored until their sender repeats
+/// them.
 const WAITING_MAX: usize = 256;
 
 /// A waiting offer is dropped after two missed repeats: its sender is probably gone.
 const WAITING_TIME: Duration = Duration::from_secs(12);
 
-/// Members that an object may be fetched from.
+/// Maximum number of known sources per download.
 const HOLDERS_MAX: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Inbox {
-    // One per content, which also names the partial file.
+    // One download per content key, which also names the partial file.
     downloads: BTreeMap<Key, Download>,
     waiting: VecDeque<(Instant, Request)>,
     stored: Recent<OfferId>,
@@ -45,7 +46,7 @@ pub(crate) struct Inbox {
     legacy_relays: Recent<(Author, Key)>,
 }
 
-/// An offer as it reached this node.
+/// A received offer, with its sender and route.
 pub(crate) struct Request {
     pub(crate) offer: Offer,
     pub(crate) by: NodeId,
@@ -55,29 +56,29 @@ pub(crate) struct Request {
 pub(crate) enum Route {
     /// Published to all members.
     Channel,
-    /// Sent to this node alone. The stream is here unless the download reads from it.
+    /// Sent only to this node. Holds the stream until the download takes it.
     Direct(Option<Box<MemberStream>>),
 }
 
-/// What to do about a request.
+/// The action to take for a received offer.
 pub(crate) enum Action {
-    /// Look for the file in the folder, and fetch it if it is not there.
+    /// Look for a copy in the folder, and fetch the file if there is none.
     Start(Offer),
-    /// It joined a download in progress.
+    /// The offer was added to a running download: announce that download again.
     Announce(Key),
-    /// It was stored before.
+    /// The offer was already stored: confirm it.
     Confirm(Request),
-    /// It was refused before, and its sender waits on this stream.
+    /// The offer was already refused: decline it on the sender's stream.
     Decline(Box<MemberStream>, Refusal),
     Ignore,
 }
 
-/// One file on its way into the folder.
+/// A download in progress.
 pub(crate) struct Download {
     pub(crate) info: Info,
     pub(crate) requests: Vec<Request>,
     pub(crate) holders: watch::Sender<Vec<NodeId>>,
-    /// `None` while the folder is searched.
+    /// The object being fetched, or `None` while the folder is searched for a copy.
     pub(crate) object: Option<Arc<Object>>,
     pub(crate) reported_bytes: u64,
     pub(crate) stall: Stall,
@@ -143,7 +144,7 @@ impl Inbox {
         current.map(|(received, request)| self.accept(request, received)).collect()
     }
 
-    /// Identifies a published offer without an id. A relay's offer of a known file is a repeat.
+    /// Assigns an id to a published offer that has none. A relay's offer of a known file counts as a repeat.
     pub(crate) fn legacy_published(&mut self, info: Info, author: Author) -> Offer {
         let offer = Offer::legacy(info, author);
         if self.legacy_relays.touch(&(author, offer.info.key())) && self.was_stored(&offer.info) {
@@ -152,7 +153,8 @@ impl Inbox {
         offer
     }
 
-    /// Identifies a direct offer without an id. Its sender stops after a receipt, so the next one is new.
+    /// Assigns an id to a direct offer that has none. Its sender stops after a receipt, so a later offer
+    /// counts as new.
     pub(crate) fn legacy_direct(&mut self, info: Info, member: NodeId) -> Offer {
         let offer = Offer::legacy(info, (member, 0));
         if self.stored.touch(&offer.id) { Offer::new(offer.info, offer.attributes) } else { offer }
@@ -200,7 +202,8 @@ impl Inbox {
 }
 
 impl Download {
-    /// Its published offers. Without any, other members learn nothing of it.
+    /// Returns the ids of the download's published offers, or `None` if all are direct. Such a download is
+    /// not announced to other members.
     pub(crate) fn published(&self) -> Option<Receipt> {
         let published = self.requests.iter().filter(|request| matches!(request.route, Route::Channel));
         Some(Receipt(published.map(|request| request.offer.id).collect())).filter(|ids| !ids.0.is_empty())

@@ -1,4 +1,4 @@
-//! What an object is called, and how it is cut.
+//! The identity and description of an object, and its division into pieces.
 
 use std::fmt;
 
@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use crate::names::offer_name;
 
-/// Bytes of a piece: what is verified and passed on at once. At 100 Mbit/s it takes 21 ms; proofs
+/// Size in bytes of a piece, the unit of verification and relaying. A piece takes 21 ms at 100 Mbit/s; proofs
 /// add 0.3 % to a gigabyte.
 pub(crate) const PIECE: u64 = 256 * 1024;
 
-/// Most pieces of an object.
+/// Maximum number of pieces in an object.
 pub(crate) const PIECES_MAX: u64 = 1 << 21;
 
-/// Largest object, in bytes: 512 GiB.
+/// Maximum size of an object in bytes: 512 GiB.
 pub const SIZE_MAX: u64 = PIECE * PIECES_MAX;
 
 /// The BLAKE3 hash of an object's bytes, as `b3sum` prints it for a file.
@@ -22,7 +22,7 @@ pub const SIZE_MAX: u64 = PIECE * PIECES_MAX;
 pub struct ObjectId([u8; 32]);
 
 impl ObjectId {
-    /// Its 32 bytes.
+    /// Returns the 32 bytes of the hash.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -59,10 +59,10 @@ impl fmt::Debug for ObjectId {
     }
 }
 
-/// An id and a size.
+/// The key of an object's content: its id followed by its size.
 pub(crate) type Key = [u8; 40];
 
-/// What an object is stored as.
+/// Whether an object is stored as a file or a folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {
@@ -72,29 +72,29 @@ pub enum Kind {
     Folder = 1,
 }
 
-/// An object: bytes with a name.
+/// The description of a shared file or folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Info {
-    /// Its hash.
+    /// The hash of the content.
     pub id: ObjectId,
-    /// Its size in bytes. For a folder, that of all its files and of their index.
+    /// The size in bytes. For a folder, the total size of its files and their index.
     pub size: u64,
-    /// Its name, without parent folders; safe to create.
+    /// The file name, without parent folders and sanitized so that it is safe to create.
     pub name: String,
-    /// Whether it is a file or a folder.
+    /// Whether the object is a file or a folder.
     pub kind: Kind,
 }
 
 impl Info {
-    /// `None` if there can be no such object. The name is made safe: others choose it.
+    /// Returns `None` if the size is impossible for this id. Sanitizes `name`, which may come from a peer.
     pub(crate) fn new(id: ObjectId, size: u64, name: &str, kind: Kind) -> Option<Self> {
         let is_one = size <= SIZE_MAX && (size > 0 || id == bao_tree::blake3::hash(b"").into());
         is_one.then(|| Self { id, size, name: offer_name(name), kind })
     }
 
-    /// What tells it from all others. A wrong size makes another object, which nobody has: whoever
-    /// names one keeps nobody from the true one.
+    /// Returns the key that identifies the content. It includes the size, so an offer with a wrong size names
+    /// a different object and cannot block the real one.
     pub(crate) fn key(&self) -> Key {
         let mut key = [0; 40];
         key[..32].copy_from_slice(self.id.as_bytes());

@@ -1,7 +1,7 @@
-//! What the receipts of version 0.1.0 prove.
+//! Interprets the receipts of version 0.1.0.
 //!
-//! They name only the content, and such a member stores each content once, whatever its name. So only
-//! the first name that it confirms counts as delivered.
+//! These receipts name only the content, and a 0.1.0 member stores each content once, whatever its name. So
+//! only the first name that it confirms counts as delivered.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,16 @@ use crate::event::ContentEvent;
 use crate::info::{Info, Key};
 use crate::recent::Recent;
 
-/// Members remembered per content.
+/// Maximum number of members tracked per content.
 const MEMBERS_MAX: usize = 256;
 
-/// Per content that this node offers: the members that confirmed it, and the name that was counted.
+/// For each content that this node offers: the members that confirmed it, and the name counted as delivered.
 #[derive(Default)]
 pub(crate) struct LegacyReceipts(Recent<Key, BTreeMap<NodeId, String>>);
 
 impl LegacyReceipts {
-    /// The outcome for each of the files that one receipt covers. They have equal contents.
+    /// Returns a `Delivered` or `Declined` event for each file that one receipt covers. The files have equal
+    /// contents.
     pub(crate) fn confirm(&mut self, files: Vec<Info>, member: NodeId) -> Vec<ContentEvent> {
         let Some(first) = files.first() else { return Vec::new() };
         let members = self.0.entry(first.key());
@@ -37,7 +38,8 @@ impl LegacyReceipts {
         files.into_iter().map(outcome).collect()
     }
 
-    /// The members that will not store a newly published file, and may never answer its offer.
+    /// Returns a `Declined` event for each member that has this content under another name, and so may never
+    /// answer the new offer.
     pub(crate) fn declines(&mut self, info: &Info) -> Vec<ContentEvent> {
         let others = self.0.get(&info.key()).into_iter().flatten().filter(|(_, name)| **name != info.name);
         others.map(|(member, _)| declined(info.clone(), *member)).collect()

@@ -1,36 +1,36 @@
-//! Files and folders for every member of a mesh: verified, resumable, fetched from many members at once.
+//! Verified, resumable file and folder sharing in a mesh, with downloads from many members in parallel.
 //!
-//! # The idea
-//! A file is offered in a channel of a [`Mesh`](peerchannel::Mesh) by its BLAKE3 hash, the one that
-//! `b3sum` prints. Whoever wants it fetches pieces of 256 KiB over
-//! [byte streams](peerchannel::Channel::open_stream), from the member that offered it and from all
-//! that have a part of it already. Each piece proves by itself that it belongs to the hash, so that
-//! it can be passed on before the rest is there: a file spreads at the speed of everybody's
-//! connections together.
+//! # How it works
+//! A file is offered in a channel of a [`Mesh`](peerchannel::Mesh) by its BLAKE3 hash, the one that `b3sum`
+//! prints. A receiver fetches pieces of 256 KiB over [byte streams](peerchannel::Channel::open_stream), from
+//! the member that offered the file and from any member that already has part of it. Each piece is verified
+//! against the hash on its own, so it can be relayed before the rest has arrived, and a file spreads at the
+//! combined bandwidth of all members.
 //!
-//! # Promises
-//! - A file that is [`Received`](ContentEvent::Received) has the hash that was offered. Until then
-//!   it has another name.
-//! - [`Delivered`](ContentEvent::Delivered) means that the member had the file in its folder after
-//!   the offer was made, under the offered name or a numbered variant of it. Offering it again
-//!   restores a copy that was moved or damaged. A member of version 0.1.0 confirms only the content,
-//!   so further names for it are [`Declined`](ContentEvent::Declined).
+//! # Guarantees
+//! - A file that is [`Received`](ContentEvent::Received) has the hash that was offered. Until then it has a
+//!   temporary name.
+//! - [`Delivered`](ContentEvent::Delivered) means that the member had the file in its folder after the offer
+//!   was made, under the offered name or a numbered variant of it. Offering it again restores a copy that was
+//!   moved or damaged. A member of version 0.1.0 confirms only the content, so further names for it are
+//!   [`Declined`](ContentEvent::Declined).
 //! - A received file is open only while a piece of it is read for another member.
-//! - What is here after a crash is not fetched again: the same offer goes on with it.
-//! - No file of this machine is ever overwritten, and no name of others leads out of the folder.
-//! - Modification times and the executable bit are kept. Owners and other mode bits are not sent.
+//! - After a crash, the same offer resumes the download without fetching the saved pieces again.
+//! - No local file is ever overwritten, and a name chosen by a peer cannot escape the folder.
+//! - Modification times and the executable bit are preserved. Owners and other mode bits are not sent.
 //! - A folder is one object. It appears complete, as a new folder, and is never merged into an existing one.
-//!   Unpacking it briefly takes twice its size on disk. See [`ContentOptions::accept_folders`] and [`Source`].
-//! - Memory does not grow with the file, but for 64 bytes a piece: 256 KiB for a gigabyte.
-//! - A member that sends what does not belong to the hash is not asked again.
+//!   Unpacking it briefly takes twice its size on disk. See [`ContentOptions::accept_folders`] and
+//!   [`Source`].
+//! - Memory use does not grow with the file, except for 64 bytes per piece: 256 KiB for a gigabyte.
+//! - A member that sends data that does not match the hash is not asked again.
 //!
-//! # Left to others
-//! Who may join, and so who may offer, is the mesh's. What is offered to everybody, every member
-//! can fetch; what is offered to one, only that one.
+//! # Access control
+//! The mesh's admission decides which nodes can join, and therefore offer files. Every member can fetch a
+//! file that is offered to all; only the recipient can fetch a file that is offered to one member.
 //!
 //! # Example
-//! This runs: two members in one process, which find each other by an address. Between machines of one
-//! network leave the `listen` and `resolver` options out.
+//! Two members in one process find each other by address. Between machines on one LAN, omit the `listen` and
+//! `resolver` options.
 //!
 //! ```
 //! use peerchannel::Mesh;
@@ -43,7 +43,7 @@
 //! # std::fs::write(&menu, "soup")?;
 //! let here = "127.0.0.1:0".parse()?;
 //! let ann = Mesh::join("kitchen").open().listen(here)
-//! #   .resolver("static:127.0.0.1:9") // Asks no network: nobody is there.
+//! #   .resolver("static:127.0.0.1:9") // Disables LAN discovery.
 //!     .await?;
 //! let near_ann = format!("static:{}", ann.local_address());
 //! let bob = Mesh::join("kitchen").open().listen(here).resolver(near_ann).await?;
@@ -96,17 +96,17 @@ pub use crate::source::Source;
 
 use crate::exchange::{Exchange, Order};
 
-/// Events that wait for the application; progress beyond is not told.
+/// Capacity of the event channel. Progress events are dropped while it is full.
 const EVENTS_MAX: usize = 256;
 
-/// What a member takes part in.
+/// Options that control which offers a member accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ContentOptions {
-    /// Where files of others go. Default nowhere: nothing is fetched.
+    /// The folder for received files. The default is `None`, which fetches nothing.
     pub folder: Option<PathBuf>,
-    /// Larger files and folders are not fetched, in bytes. Default 16 GiB: whoever may offer fills the disk.
-    /// Beyond 1024 entries, a folder may have one for each 4 KiB of this limit.
+    /// Maximum size in bytes of a file or folder to fetch. The default is 16 GiB; any member can make offers
+    /// that fill the disk. Beyond 1024 entries, a folder may have one entry per 4 KiB of this limit.
     pub size_max: u64,
     /// Whether folders are fetched too, so that a received path may be a folder. Default `false`.
     pub accept_folders: bool,
@@ -119,32 +119,33 @@ impl Default for ContentOptions {
 }
 
 impl ContentOptions {
-    /// Fetches all offered files into a folder, which must be there.
+    /// Returns options that fetch all offered files into `folder`, which must exist.
     pub fn receive_into(folder: impl Into<PathBuf>) -> Self {
         Self { folder: Some(folder.into()), ..Self::default() }
     }
 }
 
-/// A file that is not offered.
+/// An error from offering a file or folder. Nothing was offered.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum OfferError {
-    /// It cannot be read, or is none.
+    /// The path cannot be read, is not a file or folder, or exceeds a limit.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file.
+        /// The path that was to be offered.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The mesh was left.
+    /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
 }
 
-/// This member's part in what a channel shares. It offers and passes on until it is dropped.
+/// A handle for offering and receiving files in one channel. Offers, downloads and relaying stop when it is
+/// dropped.
 ///
-/// Two of one channel and one node take each other's streams: make one.
+/// Create only one per channel and node: two would take each other's streams.
 #[derive(Debug)]
 #[must_use = "nothing is offered or fetched once it is dropped"]
 pub struct Contents {
@@ -153,7 +154,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Takes part in what the channel shares. The channel should carry nothing else.
+    /// Starts sharing content in `channel`, which should carry nothing else.
     ///
     /// Must be called within a tokio runtime.
     pub fn new(channel: Channel, options: ContentOptions) -> Self {
@@ -161,14 +162,14 @@ impl Contents {
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
         let (notices, streams) = (channel.subscribe(), channel.streams());
         let exchange = Exchange::new(channel, options, events_in);
-        // Ends with the handle, and all transfers with it.
+        // The task ends when the handle is dropped, and aborts all transfers.
         tokio::spawn(exchange.run(orders_in, notices, streams));
         Self { orders, events }
     }
 
-    /// Offers a file or folder to every member, those that come later included. Reads all of it first.
+    /// Hashes a file or folder and offers it to every member, including those that join later.
     ///
-    /// Dropping the future offers nothing, or all.
+    /// Dropping the future never leaves a partial offer: it is made completely or not at all.
     ///
     /// # Errors
     /// [`OfferError`].
@@ -176,9 +177,9 @@ impl Contents {
         Ok(self.offer_source(Source::read(path).await?, None).await?)
     }
 
-    /// Brings a file or folder to one member alone, as soon as it takes files.
+    /// Offers a file or folder to one member only, retrying until that member accepts it.
     ///
-    /// Dropping the future offers nothing, or all.
+    /// Dropping the future never leaves a partial offer: it is made completely or not at all.
     ///
     /// # Errors
     /// [`OfferError`].
@@ -190,26 +191,27 @@ impl Contents {
         Ok(self.offer_source(Source::read(path).await?, Some(member)).await?)
     }
 
-    /// Offers what has been read already: to one member, or with `None` to all.
+    /// Offers an already hashed source to the member `to`, or to all members if `None`.
     ///
-    /// Dropping the future offers nothing, or all.
+    /// Dropping the future never leaves a partial offer: it is made completely or not at all.
     ///
     /// # Errors
-    /// [`Left`] if the mesh was left.
+    /// [`Left`] if this node has left the mesh.
     pub async fn offer_source(&self, source: Source, to: Option<NodeId>) -> Result<Info, Left> {
         let info = source.info().clone();
         self.orders.send(Order::Share { object: source.object, with: to }).await.map_err(|_| Left)?;
         Ok(info)
     }
 
-    /// The next event; `None` when the mesh was left. Read them: transfers of others go on without,
-    /// but new ones wait. Cancel safe.
+    /// Returns the next event, or `None` after this node has left the mesh. Cancel safe.
+    ///
+    /// Call this regularly: while too many events are unread, running transfers continue but new offers wait.
     pub async fn next(&mut self) -> Option<ContentEvent> {
         self.events.recv().await
     }
 }
 
-/// The README's program compiles.
+/// Compiles the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

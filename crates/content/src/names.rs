@@ -1,21 +1,22 @@
-//! File names that other members choose, made safe to create.
+//! Sanitizes file names chosen by other members.
 //!
-//! Every function returns one path component. Whether two names collide, by case or by Unicode
-//! normalization, is left to the file system: callers create files exclusively and try the next number.
+//! Every function returns one path component. Whether two names collide, by case or by Unicode normalization,
+//! is left to the file system: callers create files exclusively and try the next number.
 
-/// Longest name of an offer, in bytes. Version 0.1.0 cuts longer ones, with their extension.
+/// Maximum length of an offer's name in bytes. Version 0.1.0 truncates longer names and loses their
+/// extension.
 const OFFER_NAME_MAX: usize = 200;
 
-/// Longest name that common file systems take, in bytes.
+/// Maximum length of a name on common file systems, in bytes.
 const NAME_MAX: usize = 255;
 
-/// Longest suffix that counts as an extension, in bytes with its dot (a guess).
+/// Maximum length of an extension in bytes, including its dot (a guess).
 const EXTENSION_MAX: usize = 32;
 
-/// Longest extension before the last one that is kept with it, such as `.tar`.
+/// Maximum length of an inner extension, such as `.tar`, that is preserved along with the last one.
 const INNER_EXTENSION_MAX: usize = 5;
 
-/// What a file system allows in a name.
+/// The naming rules of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rules {
     Unix,
@@ -26,7 +27,8 @@ impl Rules {
     pub(crate) const NATIVE: Self = if cfg!(unix) { Self::Unix } else { Self::Windows };
 }
 
-/// The name of an offer: the last component of `path`, valid on every system, not hidden and not an option.
+/// Returns the last component of `path`, sanitized to be valid on every system and neither hidden nor
+/// mistaken for an option.
 pub(crate) fn offer_name(path: &str) -> String {
     let last = path.rsplit(['/', '\\']).next().unwrap_or_default();
     let plain = replace_characters(last, Rules::Windows);
@@ -34,12 +36,12 @@ pub(crate) fn offer_name(path: &str) -> String {
     windows_name(visible, OFFER_NAME_MAX)
 }
 
-/// Whether a name inside a folder could come from a directory listing.
+/// Returns whether `name` is a single path component that a directory listing could contain.
 pub(crate) fn is_component(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && !name.contains(['/', '\0'])
 }
 
-/// The name of a [component](is_component) inside a received folder, changed no more than `rules` require.
+/// Sanitizes a [component](is_component) inside a received folder, changing no more than `rules` require.
 pub(crate) fn entry_name(name: &str, rules: Rules) -> String {
     let plain = replace_characters(name, rules);
     match rules {
@@ -48,7 +50,7 @@ pub(crate) fn entry_name(name: &str, rules: Rules) -> String {
     }
 }
 
-/// `a.txt` for number 1, then `a (2).txt` and so on.
+/// Returns the numbered variant of a name: `a.txt` for number 1, then `a (2).txt` and so on.
 pub(crate) fn numbered(name: &str, number: usize) -> String {
     if number == 1 {
         return name.to_owned();
@@ -68,7 +70,8 @@ fn replace_characters(name: &str, rules: Rules) -> String {
     name.replace(is_replaced, "_")
 }
 
-/// Windows drops trailing dots and spaces, and opens a device for some names in any folder.
+/// Makes a name valid on Windows, which drops trailing dots and spaces and treats some names as devices in
+/// any folder.
 fn windows_name(name: &str, bytes_max: usize) -> String {
     let trim = |name: &str| name.trim_end_matches(|c: char| c == '.' || c.is_whitespace()).to_owned();
     let name = trim(&shorten(&trim(name), bytes_max));
@@ -83,7 +86,7 @@ fn windows_name(name: &str, bytes_max: usize) -> String {
     }
 }
 
-/// Cuts the stem, so that the extension stays.
+/// Truncates the stem of a name to fit `bytes_max`, preserving the extension.
 fn shorten(name: &str, bytes_max: usize) -> String {
     if name.len() <= bytes_max {
         return name.to_owned();

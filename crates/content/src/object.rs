@@ -1,4 +1,4 @@
-//! One object on this machine: its storage, the tree of its hashes, and which pieces are there.
+//! A local object: its storage, its hash tree, and the set of available pieces.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Write as _};
@@ -23,35 +23,35 @@ use crate::offer::Offer;
 use crate::partial::Partial;
 use crate::unpack::unpack;
 
-/// A piece in BLAKE3's chunks of 1 KiB.
+/// Number of 1 KiB BLAKE3 chunks in a piece.
 const PIECE_CHUNKS: u64 = PIECE / 1024;
 const BLOCK: BlockSize = BlockSize::from_chunk_log(PIECE_CHUNKS.ilog2() as u8);
 
-/// Of the first pieces that are missing one is chosen at random, so that those who fetch at the
-/// same time have something for each other (a guess).
+/// The next request is chosen at random from this many of the first missing pieces, so that concurrent
+/// receivers have pieces to exchange (a guess).
 const WINDOW: usize = 32;
 
-/// After so many faults in a row a file is taken for unreadable (a guess).
+/// Number of consecutive read errors after which a file is considered unreadable (a guess).
 const FAULTS_MAX: u8 = 8;
 
-/// An object, whole or in part. Its methods block: files are read and written.
+/// A complete or partial object. Its methods block on file I/O.
 #[derive(Debug)]
 pub(crate) struct Object {
     pub(crate) info: Info,
     pub(crate) attributes: Attributes,
-    // Held while a handle is in use, so that whoever renames or removes the file knows that it is closed.
-    // Taken before `tree`.
+    // Held while a file handle is in use, so that a rename or removal under the write lock finds the file
+    // closed. Lock order: before `tree`.
     storage: RwLock<Storage>,
     tree: Mutex<PreOrderMemOutboard>,
-    /// The pieces that are here.
+    /// The pieces that are available locally.
     pub(crate) here: watch::Sender<Bits>,
-    // Those that somebody was asked for.
+    // The pieces that have been requested from a source or are already available.
     asked: Mutex<Bits>,
-    // Where it was there already.
+    // The path of an object that already existed locally.
     path: PathBuf,
-    // Where it is being written otherwise.
+    // The temporary files of an object that is being downloaded.
     partial: Option<Partial>,
-    // Pieces in a row that could not be read; `FAULTS_MAX` if its file is not any more what it was.
+    // Number of consecutive failed reads, or `FAULTS_MAX` if the file has changed.
     faults: AtomicU8,
     uploaded: AtomicU64,
     index_memory: AtomicUsize,
@@ -61,7 +61,7 @@ pub(crate) struct Object {
 enum Storage {
     /// A download in progress, or a file that the application offers and may then rename or unlink.
     Open(RandomAccessFile),
-    /// A file that is opened for each piece: peers decide how many received ones there are.
+    /// A file that is reopened for each piece, because peers control the number of received files.
     Closed { path: PathBuf, modified: Option<SystemTime> },
     /// An offered or unpacked folder.
     Folder(Folder),
@@ -69,17 +69,17 @@ enum Storage {
     Gone,
 }
 
-/// What came is not what was asked for, or could not be written.
+/// Why a received piece was not stored.
 #[derive(Debug)]
 pub(crate) enum Rejected {
-    /// The sender's fault.
+    /// The piece failed verification.
     Forged,
-    /// This machine's.
+    /// A local write failed.
     Io(io::Error),
 }
 
 impl Object {
-    /// A file or folder of this machine: reads all of it for its hash.
+    /// Opens a local file or folder and hashes all of it.
     pub(crate) fn open(path: &Path) -> io::Result<(Self, Listing)> {
         let (storage, size, listing) = Storage::open(path)?;
         Ok((Self::hash(path, storage, size)?, listing))
@@ -118,10 +118,10 @@ impl Object {
         })
     }
 
-    /// The intact copy in the folder, or else a download into it.
+    /// Returns an intact copy from `folder` if there is one, or else a download into it.
     ///
     /// # Errors
-    /// `WouldBlock` while another receiver downloads it there.
+    /// `WouldBlock` while another receiver is downloading the same content there.
     pub(crate) fn prepare(offer: Offer, folder: &Path) -> io::Result<Self> {
         match Partial::claim(folder, &offer.info) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
@@ -130,8 +130,8 @@ impl Object {
         }
     }
 
-    /// An intact copy in the folder, under the offered name or a numbered variant before the first free one.
-    /// A symbolic link is never a copy.
+    /// Finds an intact copy in `folder`, under the offered name or a numbered variant before the first free
+    /// one. A symbolic link never counts as a copy.
     fn find(Offer { info, attributes, .. }: &Offer, folder: &Path) -> Option<Self> {
         let fits = |metadata: &fs::Metadata| match info.kind {
             Kind::File => {
@@ -150,7 +150,7 @@ impl Object {
         Some(Self { info: info.clone(), attributes: *attributes, ..found })
     }
 
-    /// An object to be fetched into a folder. Pieces of an earlier run are used if they are right.
+    /// Creates a download, reusing the valid pieces of an earlier run.
     fn receive(Offer { info, attributes, .. }: Offer, partial: Partial) -> io::Result<Self> {
         let file = disk::open_regular(&partial.file)?;
         file.set_len(info.size)?;
@@ -172,7 +172,7 @@ impl Object {
         Ok(object)
     }
 
-    /// Takes up what an earlier run left, each piece after a look at it.
+    /// Loads the resume state of an earlier run and verifies each piece that it lists.
     fn resume(&mut self) {
         let Some(notes) = self.partial.as_ref().and_then(|partial| fs::read(&partial.notes).ok()) else {
             return;
@@ -190,16 +190,17 @@ impl Object {
         right.into_iter().for_each(|index| _ = asked.insert(index));
     }
 
-    /// Notes for a later run what is here.
+    /// Saves the hash tree and the available pieces, so that a later run can resume.
     pub(crate) fn note(&self) -> io::Result<()> {
         let Some(partial) = &self.partial else { return Ok(()) };
-        // Held to the end, so that no notes appear after `finish` has removed them.
+        // Held until the write is done, so that the resume file is not recreated after `finish` has removed
+        // it.
         let storage = self.storage_mut();
         if matches!(*storage, Storage::Open(_)) { self.write_notes(partial) } else { Ok(()) }
     }
 
     fn write_notes(&self, partial: &Partial) -> io::Result<()> {
-        // Before the hashes: these may know more than the bits say, never less.
+        // Read the bitmap first: the saved hashes may cover more pieces than it lists, but never fewer.
         let bits = self.here.borrow().to_bytes();
         let mut notes = self.lock_tree().data.clone();
         notes.extend_from_slice(&bits);
@@ -209,7 +210,7 @@ impl Object {
         disk::rename(&new, &partial.notes)
     }
 
-    /// Whether it was in the folder before it was offered.
+    /// Returns whether the object already existed locally instead of being downloaded.
     pub(crate) const fn was_found(&self) -> bool {
         self.partial.is_none()
     }
@@ -218,7 +219,7 @@ impl Object {
         self.here.borrow().is_full()
     }
 
-    /// A piece with its proof, looked at once more: files change.
+    /// Reads a piece with its proof. The piece is verified again, because the file may have changed.
     pub(crate) fn read(&self, index: u64) -> Result<Vec<u8>, EncodeError> {
         if !self.here.borrow().contains(index) {
             return Err(io::Error::from(io::ErrorKind::NotFound).into());
@@ -229,7 +230,7 @@ impl Object {
                 self.uploaded.fetch_add(PIECE.min(self.info.size - index * PIECE), Ordering::Relaxed);
                 0
             }
-            // A network disk may be back in a moment.
+            // The error may be transient, as on a network disk.
             Err(EncodeError::Io(error)) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 self.faults.load(Ordering::Relaxed).saturating_add(1)
             }
@@ -239,22 +240,23 @@ impl Object {
         proven
     }
 
-    /// Whether its file has changed, or cannot be read any more.
+    /// Returns whether the file has changed or become unreadable.
     pub(crate) fn is_spoilt(&self) -> bool {
         self.faults.load(Ordering::Relaxed) >= FAULTS_MAX
     }
 
-    /// Bytes that were read for other members.
+    /// Returns the number of bytes read for other members.
     pub(crate) fn uploaded(&self) -> u64 {
         self.uploaded.load(Ordering::Relaxed)
     }
 
-    /// Bytes of memory that the index of a complete folder takes.
+    /// Returns the memory used by the index of a complete folder, in bytes.
     pub(crate) fn index_memory(&self) -> usize {
         self.index_memory.load(Ordering::Relaxed)
     }
 
-    /// Marks it as spoilt if it was moved, or if a closed file was modified.
+    /// Checks that the object is still in place. Marks it as invalid if it was moved, or if a closed file was
+    /// modified.
     pub(crate) fn check_present(&self) -> io::Result<()> {
         let is_present = match &*self.storage() {
             Storage::Open(_) => true,
@@ -280,7 +282,7 @@ impl Object {
         Ok(encoded)
     }
 
-    /// Checks a piece and writes it.
+    /// Verifies a piece and writes it.
     pub(crate) fn write(&self, index: u64, encoded: &[u8]) -> Result<(), Rejected> {
         let storage = self.storage();
         let Storage::Open(file) = &*storage else { return Err(Rejected::Io(io::ErrorKind::NotFound.into())) };
@@ -293,7 +295,7 @@ impl Object {
         Ok(())
     }
 
-    /// A piece that nobody was asked for, and that somebody with these has.
+    /// Picks a piece in `theirs` that has not been requested yet, and marks it as requested.
     pub(crate) fn ask(&self, theirs: &Bits) -> Option<u64> {
         let mut asked = self.lock_asked();
         let index = theirs.without(&asked).take(WINDOW).choose(&mut rand::rng())?;
@@ -301,16 +303,16 @@ impl Object {
         Some(index)
     }
 
-    /// Who was asked for a piece does not send it.
+    /// Releases a request that its source did not answer, so that another source can be asked.
     pub(crate) fn give_up(&self, index: u64) {
         if !self.here.borrow().contains(index) {
             self.lock_asked().remove(index);
-            // Others look for something to do.
+            // Wake the tasks of the other sources.
             self.here.send_modify(|_| ());
         }
     }
 
-    /// Leaves a failed download to the next attempt, or removes it if nothing came.
+    /// Releases a failed download for the next attempt, or removes it if no piece was received.
     pub(crate) fn discard(&self) {
         let Some(partial) = &self.partial else { return };
         if self.here.borrow().count() == 0 {
@@ -319,7 +321,7 @@ impl Object {
         partial.release();
     }
 
-    /// Closes a file that was there already.
+    /// Closes the handle of a local file, which is then reopened for each read.
     pub(crate) fn close(&self) {
         let mut storage = self.storage_mut();
         if matches!(*storage, Storage::Open(_)) {
@@ -327,7 +329,7 @@ impl Object {
         }
     }
 
-    /// Gives a complete object its name, or one like it that is free, and closes it.
+    /// Moves a complete object to its offered name or a free numbered variant, and closes it.
     ///
     /// # Errors
     /// A folder that is malformed or exceeds the limit is removed. Any other download can be resumed.
@@ -353,10 +355,11 @@ impl Object {
         Ok(path)
     }
 
-    /// Unpacks under a temporary name. Other members are served from the download meanwhile.
+    /// Unpacks a folder under a temporary name and moves it into place. Other members are served from the
+    /// download meanwhile.
     fn finish_folder(&self, partial: &Partial, size_max: u64) -> io::Result<PathBuf> {
         let staging = partial.file.with_extension("tree");
-        // A run that is interrupted from here on only unpacks again.
+        // After an interruption from here on, the next run only has to unpack again.
         let _ = self.note();
         let _ = fs::remove_dir_all(&staging);
         let stored = unpack(&partial.file, &staging, size_max).and_then(|folder| {
@@ -397,9 +400,9 @@ impl Object {
 }
 
 impl Storage {
-    /// Also returns the size of the object.
+    /// Opens a file or scans a folder. Returns the storage, the object's size and the listing.
     fn open(path: &Path) -> io::Result<(Self, u64, Listing)> {
-        // Before opening: a pipe would block.
+        // Check the type first, since opening a pipe would block.
         let metadata = fs::metadata(path)?;
         if metadata.is_dir() {
             let (folder, listing) = Folder::scan(path)?;
@@ -430,7 +433,7 @@ impl ReadAt for Storage {
     }
 }
 
-/// 64 bytes for each piece: 256 KiB for a gigabyte.
+/// Allocates a zeroed hash tree, which takes 64 bytes per piece: 256 KiB for a gigabyte.
 fn empty_tree(size: u64, root: ObjectId) -> PreOrderMemOutboard {
     let tree = BaoTree::new(size, BLOCK);
     let bytes = usize::try_from(tree.outboard_size()).unwrap_or(0);
@@ -476,7 +479,7 @@ mod tests {
         let copy = receive(&whole, inbox.path()).unwrap();
         copy.write(1, &whole.read(1).unwrap()).unwrap();
         copy.note().unwrap();
-        // As a crash during unpacking leaves it.
+        // Simulate the leftovers of a crash during unpacking.
         fs::create_dir_all(copy.partial.as_ref().unwrap().file.with_extension("tree").join("stale")).unwrap();
         drop(copy);
 

@@ -1,7 +1,8 @@
 //! The identity of an offer, and the receipts that refer to it.
 //!
 //! Pieces are addressed by content, but delivery is not: the same bytes may be sent under two names, or
-//! twice. Each call that offers a file therefore gets an id, which repeats and relays keep.
+//! twice. Each call that offers a file therefore gets an id, which is preserved when the offer is repeated or
+//! relayed.
 
 use bao_tree::blake3::Hasher;
 use peerchannel::NodeId;
@@ -12,7 +13,7 @@ use crate::info::Info;
 /// Identifies one call of `offer` or `offer_to`.
 pub(crate) type OfferId = u64;
 
-/// A member and the epoch of its join.
+/// The node id and epoch of a notice's publisher.
 pub(crate) type Author = (NodeId, u64);
 
 /// A request to store a file.
@@ -28,7 +29,7 @@ impl Offer {
         Self { id: rand::random(), info, attributes }
     }
 
-    /// An offer from version 0.1.0, which sends no id. All receivers derive the same one.
+    /// Creates an offer from version 0.1.0, which sends no id. All receivers derive the same id.
     pub(crate) fn legacy(info: Info, (member, epoch): Author) -> Self {
         let mut hasher = Hasher::new();
         hasher.update(member.as_bytes()).update(&epoch.to_be_bytes());
@@ -43,7 +44,8 @@ impl Offer {
 pub(crate) struct Receipt(pub(crate) Vec<OfferId>);
 
 impl Receipt {
-    /// Version 0.1.0 lists no offers, and means all with that content.
+    /// Returns whether the receipt applies to the offer `id`. Version 0.1.0 lists no offers, which means all
+    /// offers of that content.
     pub(crate) fn covers(&self, id: OfferId) -> bool {
         self.0.is_empty() || self.0.contains(&id)
     }

@@ -15,22 +15,24 @@ use crate::info::Info;
 pub(crate) struct Partial {
     pub(crate) folder: PathBuf,
     pub(crate) file: PathBuf,
-    /// What is known of it, for the next run.
+    /// The resume file, with the hash tree and the bitmap of received pieces.
     pub(crate) notes: PathBuf,
     lock: Mutex<Option<Lock>>,
 }
 
 impl Partial {
+    /// Locks the temporary files for downloading `info` into `folder`.
+    ///
     /// # Errors
     /// `WouldBlock` while another receiver downloads the same content into this folder.
     pub(crate) fn claim(folder: &Path, info: &Info) -> io::Result<Self> {
-        // All that tells it from others: whoever offers something like it gets files of its own.
+        // The name includes the size as well as the hash, so an offer with a wrong size gets separate files.
         let path = |extension| folder.join(format!(".{}-{}.{extension}", info.id, info.size));
         let lock = Mutex::new(Some(Lock::acquire(path("lock"))?));
         Ok(Self { folder: folder.to_owned(), file: path("part"), notes: path("notes"), lock })
     }
 
-    /// Leaves the files to the next receiver.
+    /// Unlocks the files and leaves them for the next receiver.
     pub(crate) fn release(&self) {
         drop(self.take_lock());
     }
@@ -68,7 +70,7 @@ impl Lock {
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(busy()),
-            // Some network file systems have no locks, which is no reason to refuse every file.
+            // Some network file systems do not support locks, so continue without one.
             Err(TryLockError::Error(error)) => tracing::debug!(%error, "the download is not locked"),
         }
         if file.metadata()?.len() > 0 { Err(busy()) } else { Ok(Self { path, file }) }
@@ -78,7 +80,7 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         if fs::remove_file(&self.path).is_ok() {
-            // Tells a receiver that has opened it already that locking it excludes nobody.
+            // A nonzero length marks the unlinked file as stale for a receiver that has already opened it.
             let _ = self.file.set_len(1);
         }
     }

@@ -5,11 +5,12 @@ use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
-/// Sixteen times the files that a member relays, so that an offer that is still being repeated is not
-/// evicted.
+/// Capacity: sixteen times the number of files that a member relays, so that an offer that is still being
+/// repeated is not evicted.
 const ITEMS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
-/// Peers choose the items, so the hasher is the standard library's, which resists hash flooding.
+/// An LRU set or map. Peers choose the keys, so it uses the standard library's hasher, which resists hash
+/// flooding.
 pub(crate) struct Recent<T, V = ()>(LruCache<T, V, RandomState>);
 
 impl<T: Hash + Eq, V> Default for Recent<T, V> {
@@ -33,12 +34,12 @@ impl<T: Hash + Eq> Recent<T> {
 }
 
 impl<T: Hash + Eq, V: Default> Recent<T, V> {
-    /// The value of an item, which is added if it is absent.
+    /// Returns the value of `item`, inserting a default if it is absent.
     pub(crate) fn entry(&mut self, item: T) -> &mut V {
         self.0.get_or_insert_mut(item, V::default)
     }
 
-    /// The value of an item, which is marked as used.
+    /// Returns the value of `item` and marks it as used.
     pub(crate) fn get(&mut self, item: &T) -> Option<&V> {
         self.0.get(item)
     }

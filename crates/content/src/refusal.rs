@@ -1,13 +1,13 @@
-//! Why a member does not store an offer.
+//! The reasons for declining an offer.
 //!
-//! Only a code travels: the text of a local error may contain paths, and that of a peer cannot be trusted.
+//! Only a code is sent: the text of a local error may contain paths, and text from a peer cannot be trusted.
 
 use std::io;
 
 use prost::Enumeration;
 use thiserror::Error;
 
-/// Unknown codes are read as the first.
+/// The reason for declining an offer. Unknown codes are read as `Unstorable`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Enumeration)]
 #[repr(i32)]
 pub(crate) enum Refusal {

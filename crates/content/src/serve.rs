@@ -1,4 +1,4 @@
-//! Giving an object to one member: pieces as it asks, and news of those that come.
+//! Serves an object to one member: sends the requested pieces and announces newly available ones.
 
 use std::io;
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use crate::object::Object;
 use crate::offer::Receipt;
 use crate::refusal::Refusal;
 
-/// How long the other side may ask for nothing, or take nothing: others wait for its place.
+/// Timeout for a peer that requests or reads nothing, since it occupies a slot that other members wait for.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Whether the other side has stored the file.
+/// The receiver's answer: a receipt if it stored the file, or its refusal.
 pub(crate) type Verdict = Result<Receipt, Refusal>;
 
-/// Serves until the other side ends. Returns its verdict, if it gave one.
+/// Serves `object` until the peer finishes. Returns the peer's verdict, if it sent one.
 pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Result<Option<Verdict>> {
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
     let mut told = here.borrow_and_update().clone();
     timeout(PATIENCE, frames::write(&mut writing, Say::Pieces(told.to_bytes()))).await??;
     let mut until = Instant::now() + PATIENCE;
-    // Frames are read by a future that lives on while news are told: half a frame is not lost.
+    // Reading a frame is not cancel safe, so the future is kept across `select!` iterations.
     let mut next = Box::pin(next(&mut reading));
     loop {
         tokio::select! {

@@ -12,22 +12,23 @@ use crate::info::{Info, Key};
 use crate::object::Object;
 use crate::offer::{OfferId, Receipt};
 
-/// Beyond this many shares, the oldest relayed one is dropped.
+/// Number of shares at which adding another evicts the oldest relayed one.
 const SHARES_MAX: usize = 1024;
 
-/// Memory for the indexes of relayed folders, in bytes: room for the largest. The oldest are dropped.
+/// Memory limit in bytes for the indexes of relayed folders, enough for the largest index. The oldest are
+/// evicted first.
 const INDEXES_MAX: usize = 128 << 20;
 
-/// An offer of this node is repeated after this long.
+/// Interval at which this node repeats its own offers.
 const REPEATED_AFTER: Duration = Duration::from_secs(5);
 
-/// Members remembered per share, to suppress duplicate events and receipts.
+/// Maximum number of members tracked per share, to suppress duplicate events and receipts.
 const MEMBERS_MAX: usize = 256;
 
-/// A received file is offered again if nobody has offered it for one to three times this long.
+/// A received file is offered again if no member has offered it for one to three times this long.
 const RELAYED_AFTER: Duration = Duration::from_secs(8);
 
-/// Oldest first.
+/// The objects that this node serves, oldest first.
 #[derive(Default)]
 pub(crate) struct Shares(Vec<Share>);
 
@@ -52,7 +53,7 @@ struct Share {
 }
 
 impl Shares {
-    /// Adds a share. One for all members replaces an earlier offer of the same file.
+    /// Adds a share. A published or relayed share replaces an earlier one of the same file and role.
     pub(crate) fn insert(&mut self, id: OfferId, object: Arc<Object>, role: Role, now: Instant) {
         self.0.retain(|old| {
             old.object.info != object.info
@@ -82,7 +83,7 @@ impl Shares {
         });
     }
 
-    /// The newest copy of some content that a member may fetch.
+    /// Returns the newest intact object with this key that the member `by` may fetch.
     pub(crate) fn source(&self, key: &Key, by: NodeId) -> Option<Arc<Object>> {
         let permitted =
             self.0.iter().filter(|share| !matches!(share.role, Role::Direct { member, .. } if member != by));
@@ -99,7 +100,8 @@ impl Shares {
         self.published(key, receipt).filter_map(new).collect()
     }
 
-    /// Returns the published offers that a member confirms for the first time, as far as is remembered.
+    /// Records a receipt and returns the published offers that `member` confirms for the first time. Members
+    /// beyond `MEMBERS_MAX` may be reported again.
     pub(crate) fn confirm_published(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
         let new = self.published(key, receipt).filter(|share| !share.confirmed.contains(&member));
         new.map(|share| {
@@ -122,8 +124,8 @@ impl Shares {
         self.0.extract_if(.., confirmed).map(|share| share.object.info.clone()).collect()
     }
 
-    /// Notes a repeated offer of a received file. Returns whether to repeat the receipt, which that
-    /// member may have missed.
+    /// Records that `member` repeated the offer of a received file. Returns whether to repeat the receipt,
+    /// which that member may have missed.
     pub(crate) fn repeated_by(&mut self, member: NodeId, info: &Info, now: Instant) -> bool {
         self.0.iter_mut().find(|share| share.is_relayed() && share.object.info == *info).is_some_and(
             |share| {
@@ -133,21 +135,22 @@ impl Shares {
         )
     }
 
-    /// Up to `limit` offers of this node to repeat, longest silent first.
+    /// Returns up to `limit` of this node's offers that are due to be repeated, least recently offered first.
     pub(crate) fn take_due(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
         self.take(limit, now, |share| {
             matches!(share.role, Role::Published) && now >= share.offered + REPEATED_AFTER
         })
     }
 
-    /// The same for received objects that nobody else offers any more.
+    /// Returns up to `limit` received objects that no other member has offered recently, for this node to
+    /// offer.
     pub(crate) fn take_due_relayed(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
         self.take(limit, now, |share| {
             share.is_relayed() && now > share.offered + RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0))
         })
     }
 
-    /// The offers of this node of which more was sent since the last call, with the total bytes.
+    /// Returns this node's offers whose upload has progressed since the last call, with the total bytes sent.
     pub(crate) fn take_uploads(&mut self) -> impl Iterator<Item = (Info, u64)> {
         self.0.iter_mut().filter(|share| !share.is_relayed()).filter_map(|share| {
             let bytes = share.object.uploaded();
@@ -192,7 +195,7 @@ impl Share {
     }
 }
 
-/// Returns whether the member is new and there was room for it.
+/// Inserts `member` unless the set is full, and returns whether it was inserted.
 fn remember(members: &mut BTreeSet<NodeId>, member: NodeId) -> bool {
     members.len() < MEMBERS_MAX && members.insert(member)
 }

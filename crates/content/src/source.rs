@@ -23,7 +23,7 @@ impl Source {
     /// Hashes a file, or a folder with everything in it. `path` may be a symbolic link; links and special
     /// files inside a folder are [skipped](Self::skipped).
     ///
-    /// Dropping the future does not stop the reading.
+    /// Dropping the future does not stop the hashing.
     ///
     /// # Errors
     /// [`OfferError::File`] if anything cannot be read, or exceeds a limit.
@@ -36,25 +36,25 @@ impl Source {
         Ok(Self { object: Arc::new(object), listing })
     }
 
-    /// Frees the descriptor of a file, for programs that offer many. The file must then stay where it is,
-    /// as the files of a folder always must. Otherwise it may be renamed or removed while on offer.
+    /// Closes the file's descriptor, for programs that offer many files. The file must then stay at its path,
+    /// as the files of a folder always must. While it is open, an offered file may be renamed or removed.
     pub fn close(&self) {
         self.object.close();
     }
 
-    /// What receivers will be told.
+    /// Returns the description that receivers will see.
     #[must_use]
     pub fn info(&self) -> &Info {
         &self.object.info
     }
 
-    /// The number of regular files.
+    /// Returns the number of regular files.
     #[must_use]
     pub const fn files(&self) -> usize {
         self.listing.files
     }
 
-    /// The symbolic links, sockets, pipes and devices in a folder. They are not sent.
+    /// Returns the symbolic links, sockets, pipes and devices found in a folder. They are not sent.
     #[must_use]
     pub fn skipped(&self) -> &[PathBuf] {
         &self.listing.skipped

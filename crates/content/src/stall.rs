@@ -1,4 +1,4 @@
-//! Notices transfers that make no progress, so that the application can say why.
+//! Detects stalled transfers and reports their cause to the application.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,22 +9,22 @@ use tokio::time::Instant;
 
 use crate::info::{Info, Key};
 
-/// A transfer is stalled after this long without progress. A piece takes less at 0.3 Mbit/s.
+/// Time without progress after which a transfer is stalled. A piece takes less than this at 0.3 Mbit/s.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(8);
 
-/// Members that are expected to fetch (a guess). Further ones are not watched.
+/// Maximum number of announced fetches that are monitored (a guess). Further ones are ignored.
 const EXPECTED_MAX: usize = 256;
 
-/// The cause while a dial is still waiting.
+/// Returns the cause of a stall for a dial that is still pending.
 pub(crate) fn no_answer(member: NodeId) -> String {
     format!("no answer from {}, directly or through a relay", member.short())
 }
 
-/// The progress of one download.
+/// The stall detector of one transfer.
 pub(crate) struct Stall {
     moved: Instant,
     is_reported: bool,
-    /// Why a source could not be reached last.
+    /// The most recent error in reaching a source.
     cause: watch::Sender<Option<String>>,
 }
 
@@ -33,7 +33,7 @@ impl Stall {
         Self { moved: now, is_reported: false, cause: watch::Sender::default() }
     }
 
-    /// Where the download notes its troubles.
+    /// Returns the sender through which the download records dial errors.
     pub(crate) fn cause(&self) -> watch::Sender<Option<String>> {
         self.cause.clone()
     }
@@ -43,7 +43,7 @@ impl Stall {
         self.cause.send_replace(None);
     }
 
-    /// The reason for a stall, once for each.
+    /// Returns the cause if the transfer has stalled, once per stall.
     pub(crate) fn check(&mut self, now: Instant) -> Option<String> {
         let is_news = now - self.moved >= STALLED_AFTER && !std::mem::replace(&mut self.is_reported, true);
         let silence = || "the members that have it are busy, very slow or gone".to_owned();
@@ -51,7 +51,7 @@ impl Stall {
     }
 }
 
-/// The members that said that they fetch what this node offers.
+/// The members that have announced that they are fetching an offer of this node.
 #[derive(Default)]
 pub(crate) struct Expected(BTreeMap<(Key, NodeId), (Info, Stall)>);
 
@@ -66,8 +66,8 @@ impl Expected {
         self.0.remove(&(key, member));
     }
 
-    /// Removes and returns those that have waited in vain. While this node serves an object, the others may
-    /// be fetching from its receivers.
+    /// Removes and returns the fetches that have stalled. An object that this node is serving never counts as
+    /// stalled, since other members may be fetching from its receivers.
     pub(crate) fn take_stalled(
         &mut self,
         now: Instant,

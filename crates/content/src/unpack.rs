@@ -16,13 +16,13 @@ use crate::frames::EntryFrame;
 use crate::info::Kind;
 use crate::names::{Rules, entry_name, is_component, numbered};
 
-/// Disk space that an entry is assumed to take, however small it is: one block.
+/// Minimum disk space assumed per entry: one block.
 const ENTRY_BYTES: u64 = 4096;
 
-/// Entries that any size limit allows, so that a small limit still admits a small folder.
+/// Number of entries allowed under any size limit, so that a small limit still admits a small folder.
 const ENTRIES_MIN: usize = 1024;
 
-/// Files that are synced at once. The file system commits concurrent syncs together.
+/// Number of files synced concurrently. The file system commits concurrent syncs together.
 const SYNCS_MAX: usize = 8;
 
 struct Entry {
@@ -55,7 +55,7 @@ pub(crate) fn unpack(object: &Path, root: &Path, size_max: u64) -> io::Result<Fo
         }
         folder.push(entry.parent, path.file_name().unwrap_or_default().to_owned(), entry.size);
     }
-    // After all writes, which would change the times of folders.
+    // Set the attributes after all writes, which would change the modification times of folders.
     let seal = |first: usize| {
         let mut share = entries.iter().enumerate().skip(first).step_by(SYNCS_MAX);
         share.try_for_each(|(position, entry)| entry.attributes.seal(&folder.path(position + 1), entry.kind))
@@ -82,7 +82,7 @@ fn read_head(object: &mut File, size: u64) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// `content` is the number of bytes after the index.
+/// Parses and validates an index. `content` is the number of bytes after the index.
 fn parse(mut index: &[u8], mut content: u64, size_max: u64) -> io::Result<Vec<Entry>> {
     let entries_max = ((size_max / ENTRY_BYTES).min(ENTRIES_MAX as u64) as usize).max(ENTRIES_MIN);
     let mut entries: Vec<Entry> = Vec::new();
@@ -125,11 +125,12 @@ fn parse(mut index: &[u8], mut content: u64, size_max: u64) -> io::Result<Vec<En
     if content > 0 { Err(malformed("its sizes do not add up")) } else { Ok(entries) }
 }
 
-/// Creates an entry, under a numbered name if this file system takes its name for that of an earlier one.
+/// Creates an entry, under a numbered name if its name collides with an earlier one on this file system.
 fn create(parent: &Path, entry: &Entry, position: usize) -> io::Result<PathBuf> {
     let create = |rules| {
         let name = entry_name(&entry.name, rules);
-        // Counting on from 10 would take quadratic time if all names collide.
+        // Jump to numbers based on the position: counting on from 10 would take quadratic time if all names
+        // collide.
         let numbers = (1..10).chain(position + 10..position + 20);
         disk::create_first(numbers.map(|number| parent.join(numbered(&name, number))), entry.kind)
     };

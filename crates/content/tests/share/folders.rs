@@ -1,4 +1,4 @@
-//! Folders, and offers from a mock sender that sends names as they are.
+//! Folder transfers, and offers from a mock sender that does not sanitize names.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -66,7 +66,7 @@ fn subfolder(parent: u32, name: &str) -> Entry {
     Entry { parent, name: name.into(), kind: 1, size: 0 }
 }
 
-/// A folder object in which the n-th file holds the byte n.
+/// Encodes a folder object in which the n-th file holds the byte n.
 fn pack(entries: &[Entry]) -> Vec<u8> {
     let index: Vec<u8> = entries.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
     let content = (0..entries.iter().filter(|entry| entry.kind == 0).count()).map(|n| n as u8);
@@ -124,7 +124,7 @@ impl Pair {
             let mut wanted = vec![0; stream.read_u32().await? as usize];
             stream.read_exact(&mut wanted).await?;
             stream.write_all(&piece).await?;
-            // The receipt, or the end of the stream.
+            // Wait for the receipt or the end of the stream.
             stream.read_u32().await
         };
         let outcome = self.receiver.wait("the outcome", |event| match event {

@@ -1,4 +1,4 @@
-//! Receipts from a mock receiver that names no offers, as version 0.1.0 does.
+//! Receipts from a mock receiver that lists no offer ids, like version 0.1.0.
 
 use peerchannel::Mesh;
 use peerchannel_content::{ContentEvent, ContentOptions};
@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::{Member, NOWHERE};
 
-/// Tag 3 is *has* in the channel, and the list of pieces on a stream.
+/// A 0.1.0 receipt. Tag 3 is `Has` in the channel, and the piece bitmap on a stream.
 #[derive(Clone, PartialEq, Message)]
 struct Receipt {
     #[prost(bytes = "vec", optional, tag = "3")]
@@ -31,7 +31,7 @@ async fn a_receipt_without_offers_confirms_one_name_of_its_content() {
                 let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
             }
         });
-        // Two are on offer before the receipt, the third only after it.
+        // Two files are offered before the receipt, and the third after it.
         let mut outcomes = Vec::new();
         for names in [&["a", "b"][..], &["c"]] {
             for name in names {

@@ -1,4 +1,4 @@
-//! Members that give each other files, over loopback.
+//! File sharing between members over loopback.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod folders;
@@ -14,7 +14,7 @@ use peerchannel_content::{ContentEvent, ContentOptions, Contents};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// Five times what any of this takes on a busy machine.
+/// Hang timeout: five times what any step takes on a busy machine.
 const HANG: Duration = Duration::from_secs(100);
 
 struct Member {
@@ -87,13 +87,13 @@ async fn a_file_reaches_everybody_and_those_who_come_when_its_sender_is_gone() {
         ann.wait("news of a member that has it", has).await;
     }
 
-    // Offered again, by another.
+    // Another member offers the same content.
     let (again, _) = bob.file("again.bin", 5_000_000);
     bob.contents.offer(again).await.unwrap();
     let has = |event| matches!(event, ContentEvent::Has { id, .. } if id == info.id).then_some(());
     bob.wait("news that others have it already", has).await;
 
-    // Dan comes when its first owner is gone, and hears of it by the next offer.
+    // Dan joins after the original sender has left, and learns of the file from a repeated offer.
     drop(ann.contents);
     ann.mesh.leave().await;
     let mut dan = Member::receiving("dan", &bob.at()).await;
@@ -145,7 +145,7 @@ async fn who_offers_a_file_that_changes_is_told() {
         } else {
             ann.contents.offer(path).await.unwrap();
         }
-        // At once, and at the end, of which nobody has anything yet.
+        // Change the end of the file immediately, before any receiver has fetched it.
         if truncated {
             file.set_len(SIZE - 1).unwrap();
         } else {
