@@ -1,5 +1,5 @@
-//! The task behind a [`WorkQueue`](crate::WorkQueue): it gives the ledger what is heard, and does what
-//! the ledger orders. It decides nothing about tasks.
+//! The task behind a [`WorkQueue`](crate::WorkQueue). It feeds notices and events to the ledger and executes
+//! the ledger's actions. All scheduling decisions are the ledger's.
 
 use std::collections::HashMap;
 use std::panic::resume_unwind;
@@ -20,22 +20,23 @@ use crate::ledger::{Ledger, Order, TASKS_MAX, Time};
 use crate::task::{Task, TaskId};
 use crate::{Outcome, WorkError, Worker};
 
-/// How long the last word may take.
+/// Timeout for publishing the final `Rest` notice on shutdown.
 const LAST_WORD: Duration = Duration::from_millis(500);
 
-/// Notices that wait to be said; beyond, nothing more is heard: the subscription has a limit.
+/// Maximum number of notices queued for publishing. At the limit the driver stops reading its subscription,
+/// which is itself bounded.
 const NEWS_MAX: usize = 2 * TASKS_MAX;
 
-/// What a handle wants.
+/// A request from a `WorkQueue` handle.
 pub(crate) enum Command {
     Submit { payload: Bytes, reply: oneshot::Sender<Result<Bytes, WorkError>> },
     Serve { places: usize, worker: Worker },
 }
 
-/// What a task of the driver's came to.
+/// The result of one of the driver's subtasks.
 enum Done {
     Ended(TaskId, Outcome),
-    /// These were not said: own tasks among them fail.
+    /// A batch of notices was published, except for the listed ones. Local tasks among those fail.
     Said(Vec<(News, PublishError)>),
     Renewed,
 }
@@ -49,12 +50,12 @@ pub(crate) struct Driver {
     began: Instant,
     worker: Option<Worker>,
     waiting: HashMap<TaskId, oneshot::Sender<Result<Bytes, WorkError>>>,
-    // In the order in which they are to be said; one task at a time says them.
+    // Notices to publish, in order. Only one subtask publishes at a time.
     news: Vec<News>,
     saying: bool,
     tasks: JoinSet<Done>,
     running: HashMap<TaskId, AbortHandle>,
-    // Which of them a panic ended.
+    // Maps tokio task ids to work task ids, to attribute a panic.
     names: HashMap<Id, TaskId>,
 }
 
@@ -82,7 +83,7 @@ impl Driver {
         }
     }
 
-    /// Runs until the mesh is left or nobody has a handle any more.
+    /// Runs until this node leaves the mesh or the last handle is dropped.
     pub(crate) async fn run(mut self) {
         loop {
             self.carry_out();
@@ -94,13 +95,13 @@ impl Driver {
                 },
                 incoming = self.inbox.next(), if self.news.len() < NEWS_MAX => match incoming {
                     Some(Incoming::Message(message)) if !message.own => {
-                        // What is no notice is of another application.
+                        // A payload that is not a notice belongs to another application.
                         if let Ok(Notice { news: Some(news) }) = Notice::decode(message.payload) {
                             let now = self.now();
                             self.ledger.heard(now, message.from, message.epoch, news);
                         }
                     }
-                    // Lost notices cost time, not tasks: leases end, and who submitted asks again.
+                    // Lost notices only delay tasks: leases expire, and the submitter republishes.
                     Some(_) => {}
                     None => break,
                 },
@@ -144,7 +145,7 @@ impl Driver {
     fn carry_out(&mut self) {
         while let Some(order) = self.ledger.orders.pop_front() {
             match order {
-                // Not after tasks and results, which may wait: the leases would end meanwhile.
+                // Renewals bypass the queue: leases could expire while tasks and results are blocked.
                 Order::Say(News::Renew(ids)) => {
                     self.tasks.spawn(renew(self.channel.clone(), ids));
                 }
@@ -155,7 +156,7 @@ impl Driver {
                     self.running.remove(&id).inspect(AbortHandle::abort);
                 }
                 Order::Tell(id, outcome) => {
-                    // Nobody may be waiting any more.
+                    // The submitter may have dropped its future.
                     let reply = self.waiting.remove(&id);
                     reply.map(|reply| reply.send(outcome.map_err(WorkError::Failed)));
                 }
@@ -190,7 +191,7 @@ impl Driver {
             Ok((_, Done::Renewed)) => {}
             Err(error) => match self.names.remove(&error.id()) {
                 Some(id) if error.is_panic() => self.ended(id, Err("the worker panicked".to_owned())),
-                // Another member has it, or the runtime ends.
+                // Aborted because another member has the task, or the runtime is shutting down.
                 Some(_) => {}
                 None if error.is_panic() => resume_unwind(error.into_panic()),
                 None => self.saying = false,
@@ -199,7 +200,7 @@ impl Driver {
     }
 
     fn ended(&mut self, id: TaskId, outcome: Result<Bytes, String>) {
-        // One that was to stop may have been ready a moment before.
+        // An aborted task may have completed just before the abort.
         if self.running.remove(&id).is_some() {
             self.ledger.ended(self.now(), id, outcome);
         }
@@ -207,7 +208,7 @@ impl Driver {
 
     fn not_said(&mut self, news: News, error: PublishError) {
         match news {
-            // What was said before may be done all the same.
+            // A failed repeat is ignored, since the earlier publish may still get the task executed.
             News::Task(frame) if !frame.again => {
                 let Some(id) = TaskId::from_slice(&frame.id) else { return };
                 if self.ledger.withdraw(id) {
@@ -215,7 +216,8 @@ impl Driver {
                     reply.map(|reply| reply.send(Err(WorkError::Publish(error))));
                 }
             }
-            // Of any other error the lease ends, and another member does the task.
+            // Report an oversized result as a failure. After any other error, the lease expires and another
+            // member runs the task.
             News::Outcome(mut frame)
                 if matches!(error, PublishError::Rejected(PublishRejection::TooLarge { .. }))
                     && frame.failure.is_empty() =>
@@ -228,7 +230,8 @@ impl Driver {
         }
     }
 
-    /// Others need not wait for the leases to end.
+    /// Aborts running tasks and releases their claims, so that other workers need not wait for the leases to
+    /// expire.
     async fn say_goodbye(&mut self) {
         self.tasks.abort_all();
         if self.worker.is_some() {
@@ -246,7 +249,7 @@ async fn say(channel: Channel, news: Vec<News>) -> Done {
     Done::Said(failed)
 }
 
-/// Worth something now, and said again soon.
+/// Publishes a lease renewal as a volatile message, since it is useful only now and is repeated soon.
 async fn renew(channel: Channel, ids: Bytes) -> Done {
     let key = ids.slice(..ids.len().min(TaskId::LENGTH));
     let payload = Notice { news: Some(News::Renew(ids)) }.encode_to_vec();
@@ -256,7 +259,7 @@ async fn renew(channel: Channel, ids: Bytes) -> Done {
     Done::Renewed
 }
 
-/// Makes a worker of an application's function.
+/// Wraps the application's function as a type-erased worker.
 pub(crate) fn worker<F>(work: impl Fn(Task) -> F + Send + Sync + 'static) -> Worker
 where
     F: Future<Output = Outcome> + Send + 'static,

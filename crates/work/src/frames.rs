@@ -1,11 +1,11 @@
-//! What members say of tasks, in the channel of the queue.
+//! The wire format of the notices published in a queue's channel.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
 use crate::task::TaskId;
 
-/// A message of the channel.
+/// A message published in the channel.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Notice {
     #[prost(oneof = "News", tags = "1, 2, 3, 4, 5, 6")]
@@ -14,22 +14,22 @@ pub(crate) struct Notice {
 
 #[derive(Clone, PartialEq, Oneof)]
 pub(crate) enum News {
-    /// Its author wants this done.
+    /// The publisher submits a task.
     #[prost(message, tag = "1")]
     Task(TaskFrame),
-    /// Its author does this from now on.
+    /// The publisher claims a task.
     #[prost(message, tag = "2")]
     Claim(ClaimFrame),
-    /// Its author still does all of these: their ids, one after the other.
+    /// The publisher renews its leases on the tasks with these concatenated ids.
     #[prost(bytes = "bytes", tag = "3")]
     Renew(Bytes),
-    /// This is done.
+    /// The result or failure of a task.
     #[prost(message, tag = "4")]
     Outcome(OutcomeFrame),
-    /// Its author takes tasks.
+    /// The publisher is a worker and accepts tasks.
     #[prost(message, tag = "5")]
     Ready(ReadyFrame),
-    /// Its author takes none any more, and gives back those it has.
+    /// The publisher stops being a worker and releases its claims.
     #[prost(message, tag = "6")]
     Rest(RestFrame),
 }
@@ -40,7 +40,8 @@ pub(crate) struct TaskFrame {
     pub(crate) id: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) payload: Bytes,
-    /// The outcome did not come: it is to be done again, whoever remembers having done it.
+    /// Whether the submitter never got the outcome, so that workers must rerun the task even if they remember
+    /// it as finished.
     #[prost(bool, tag = "3")]
     pub(crate) again: bool,
 }
@@ -59,14 +60,14 @@ pub(crate) struct OutcomeFrame {
     pub(crate) id: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) result: Bytes,
-    /// What went wrong; empty if nothing did.
+    /// The error message, or empty on success.
     #[prost(string, tag = "3")]
     pub(crate) failure: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReadyFrame {
-    /// Said to somebody who has just come, and wants no answer.
+    /// Whether this is a reply to a new worker's `Ready`, which must not be answered in turn.
     #[prost(bool, tag = "1")]
     pub(crate) answer: bool,
 }
@@ -74,15 +75,15 @@ pub(crate) struct ReadyFrame {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RestFrame {}
 
-/// Tasks of a renewal that fit into a datagram.
+/// Maximum number of task ids in one renewal, so that it fits in a datagram.
 pub(crate) const RENEWED_MAX: usize = 40;
 
-/// A renewal of these tasks.
+/// Encodes a renewal of the leases on `tasks`.
 pub(crate) fn renewal(tasks: &[TaskId]) -> News {
     News::Renew(tasks.iter().flat_map(|id| id.as_bytes().iter().copied()).collect())
 }
 
-/// The tasks of a renewal. What is no id is left out.
+/// Decodes the task ids of a renewal, skipping a truncated one.
 pub(crate) fn renewed(ids: &[u8]) -> impl Iterator<Item = TaskId> {
     ids.chunks(TaskId::LENGTH).take(RENEWED_MAX).filter_map(TaskId::from_slice)
 }

@@ -1,16 +1,16 @@
-//! Who does what: the state machine of one member, without clock and network.
+//! One member's view of which worker runs which task: a state machine without clock or I/O.
 //!
-//! Nobody hands out tasks. Each worker ranks itself among the workers it knows, by a hash of the
-//! task and their ids (rendezvous hashing, Thaler and Ravishankar 1998). The first takes the task
-//! at once; each further one waits a step longer, and takes it if nobody has by then. So a busy or a
-//! vanished worker is passed over without anybody having to agree that it is.
+//! There is no coordinator. Each worker ranks itself among the workers it knows, by a hash of the task and
+//! their ids (rendezvous hashing, Thaler and Ravishankar 1998). The first claims the task immediately; each
+//! further one waits one step longer, and claims it if it is still free. So a busy or failed worker is
+//! skipped without any agreement on its state.
 //!
 //! ```text
-//!            my turn, and a place is free
+//!            my turn, and a slot is free
 //!   free ──────────────────────────────────> claimed by me ──> outcome
-//!    ^ ^                                          │ a better or later claim of another
-//!    │ └────── lease over, worker gone ──── claimed by another ──> outcome
-//!    └── heard of for the first time
+//!    ^ ^                                          │ another worker's better or later claim
+//!    │ └──── lease expired, worker gone ─── claimed by another ──> outcome
+//!    └── task first received
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,65 +23,66 @@ use crate::frames::{ClaimFrame, News, OutcomeFrame, RENEWED_MAX, ReadyFrame, Tas
 use crate::task::{Task, TaskId};
 use crate::workers::{Workers, weight};
 
-/// Time since the queue began.
+/// Time since the queue was opened.
 pub(crate) type Time = Duration;
 
-/// How much longer each further worker waits before it takes a task: more than a message takes to
-/// reach all members, as a rule (a guess).
+/// Extra delay per rank before a worker claims a task. It usually exceeds the time for a message to reach all
+/// members (a guess).
 pub(crate) const STEP: Duration = Duration::from_millis(250);
 
-/// How long a claim holds without being renewed: a few times what a renewal may take, and about as
-/// long as a crash takes to be noticed.
+/// Lifetime of a claim that is not renewed: a few times the delay of a renewal, and about the time to detect
+/// a crash.
 pub(crate) const LEASE: Duration = Duration::from_secs(15);
 
-/// How often it is renewed: two renewals may get lost.
+/// Interval between lease renewals, which tolerates two lost renewals.
 const RENEWED_EVERY: Duration = Duration::from_secs(5);
 
-/// How long nobody may have a task while there are workers, before its submitter repeats it; doubled
-/// by each repetition.
+/// Time that a task may stay unclaimed while there are workers, before its submitter republishes it. It
+/// doubles with each repeat, up to the maximum below.
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
 const REPEATED_AFTER_MAX: Duration = Duration::from_secs(600);
 
-/// Tasks repeated for workers that have just come: more than they can begin with. The others follow
-/// as all that nobody has.
+/// Maximum number of tasks republished for new workers: more than they can start at once. The remaining ones
+/// are republished later, like any unclaimed task.
 const REPEATED_AT_ONCE: usize = 32;
 
-/// How often at most: a word of a member must not cost many messages of others.
+/// Minimum interval between republishing for new workers, so that one member's notice cannot trigger many
+/// messages from others.
 const NEWCOMERS_EVERY: Duration = Duration::from_secs(1);
 
-/// Open tasks a member knows, of all submitters, and bytes of their payloads. What others submit
-/// beyond is not remembered, and left to other workers.
+/// Maximum number of open tasks from all submitters, and of their total payload bytes. Further tasks from
+/// other members are ignored and left to other workers.
 pub(crate) const TASKS_MAX: usize = 16_384;
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
-/// Outcomes remembered, so that a task which arrives after its outcome is not begun.
+/// Number of finished task ids retained, so that a task that arrives after its outcome is not started.
 const FINISHED_MAX: usize = 65_536;
 
-/// What is to be done about it.
+/// An action for the driver to execute.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Order {
-    /// Say this to all.
+    /// Publish a notice to all members.
     Say(News),
-    /// Begin.
+    /// Start running a task.
     Run(Task),
-    /// Another does it: what was begun is void.
+    /// Abort a task that another worker has claimed or finished.
     Stop(TaskId),
-    /// An own task has an outcome.
+    /// Return the outcome of a locally submitted task.
     Tell(TaskId, Result<Bytes, String>),
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// Who submitted it, and what it is; not known yet if a claim came first.
+    /// The submitter and payload, or `None` if only a claim has arrived so far.
     task: Option<(NodeId, Bytes)>,
-    /// The latest attempt known; 0 is none.
+    /// The highest known attempt number, or 0 if the task was never claimed.
     attempt: u32,
     claim: Option<Claim>,
-    /// Since when nobody does it.
+    /// When the task last became unclaimed.
     free_since: Time,
-    /// How many workers come before this member.
+    /// Number of workers ranked before this member for the task.
     rank: u32,
-    /// Only of own tasks.
+    /// The current republish interval. Used only for locally submitted tasks.
     repeat: Duration,
 }
 
@@ -94,18 +95,19 @@ struct Claim {
 #[derive(Debug)]
 pub(crate) struct Ledger {
     me: NodeId,
-    /// Tasks done here at the same time; 0: none are taken.
+    /// Maximum number of tasks run concurrently. With 0, this member claims none.
     places: usize,
-    /// This member is among them once it takes tasks.
+    /// The known workers, including this member once it serves.
     workers: Workers,
     tasks: BTreeMap<TaskId, Entry>,
-    // Invariant: the payloads of all entries.
+    // Invariant: the total payload size of all entries.
     bytes: usize,
     running: BTreeSet<TaskId>,
     finished: BTreeSet<TaskId>,
     finished_in_order: VecDeque<TaskId>,
     renew_at: Time,
-    /// Workers have come since tasks were repeated for newcomers, which may be done again then.
+    /// Whether new workers have appeared since tasks were last republished for them. The next republish is
+    /// allowed at `newcomers_at`.
     newcomers: bool,
     newcomers_at: Time,
     pub(crate) orders: VecDeque<Order>,
@@ -129,7 +131,8 @@ impl Ledger {
         }
     }
 
-    /// From now on so many tasks are done here at the same time.
+    /// Sets the number of tasks that this member runs concurrently, and announces it as a worker when that
+    /// becomes nonzero.
     pub(crate) fn serve(&mut self, now: Time, places: usize) {
         if self.places == 0 && places > 0 {
             self.workers.join_in();
@@ -140,7 +143,7 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// An own task. `false`: there are too many.
+    /// Submits a local task. Returns `false` if too many tasks are open.
     pub(crate) fn submit(&mut self, now: Time, id: TaskId, payload: Bytes) -> bool {
         if !self.has_room(payload.len()) {
             return false;
@@ -151,8 +154,8 @@ impl Ledger {
         true
     }
 
-    /// An own task could not be said to the others. Tells whether it is given up: not if somebody
-    /// does it all the same.
+    /// Withdraws a local task that could not be published. Returns `false`, and keeps the task, if a worker
+    /// has already claimed it.
     pub(crate) fn withdraw(&mut self, id: TaskId) -> bool {
         let untouched = self.tasks.get(&id).is_some_and(|entry| entry.attempt == 0);
         if untouched {
@@ -161,7 +164,7 @@ impl Ledger {
         untouched
     }
 
-    /// What was begun here has ended.
+    /// Records and publishes the outcome of a task that ran locally.
     pub(crate) fn ended(&mut self, now: Time, id: TaskId, outcome: Result<Bytes, String>) {
         if !self.running.remove(&id) {
             return;
@@ -177,7 +180,7 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// Another member said something, in its join of this epoch.
+    /// Handles a notice that the member `from` published in `epoch`.
     pub(crate) fn heard(&mut self, now: Time, from: NodeId, epoch: Epoch, news: News) {
         match news {
             News::Task(TaskFrame { id, payload, again }) => {
@@ -222,7 +225,7 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// A worker is gone, or began a new join: with this epoch. What it had is free.
+    /// Frees the claims of a worker that is gone, or that rejoined with the epoch `joined`.
     pub(crate) fn gone(&mut self, now: Time, node: NodeId, joined: Option<Epoch>) {
         if node == self.me || joined.is_some_and(|joined| self.workers.is_known_since(node, joined)) {
             return;
@@ -234,7 +237,7 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// The time has come for something.
+    /// Handles due timers: expires leases, renews local ones, and republishes and claims tasks.
     pub(crate) fn timeout(&mut self, now: Time) {
         let lapsed = |(id, entry): (&TaskId, &Entry)| {
             let claim = entry.claim.filter(|claim| claim.until <= now && !self.running.contains(id))?;
@@ -242,11 +245,11 @@ impl Ledger {
         };
         let lapsed: Vec<(TaskId, NodeId)> = self.tasks.iter().filter_map(lapsed).collect();
         for (id, by) in lapsed {
-            // It says so if it is there after all.
+            // If the worker is still alive, its next claim adds it back.
             self.forget(by);
             match self.tasks.get_mut(&id) {
                 Some(entry) if entry.task.is_some() => (entry.claim, entry.free_since) = (None, now),
-                // Nobody said what it was.
+                // Only the claim was received, never the task.
                 _ => drop(self.close(id)),
             }
         }
@@ -260,7 +263,8 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// A member has left: nobody waits for its tasks any more. What is being done here goes on.
+    /// Drops the tasks submitted by a member that has left, except those running locally, and frees its
+    /// claims.
     pub(crate) fn left(&mut self, now: Time, node: NodeId) {
         let theirs = |entry: &Entry| entry.task.as_ref().is_some_and(|(from, _)| *from == node);
         let void = self.tasks.iter().filter(|(id, entry)| theirs(entry) && !self.running.contains(id));
@@ -271,7 +275,7 @@ impl Ledger {
         self.gone(now, node, None);
     }
 
-    /// When [`timeout`](Self::timeout) is due.
+    /// Returns when [`timeout`](Self::timeout) must next be called.
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let able = self.running.len() < self.places;
         let of_tasks = self.tasks.iter().filter_map(|(id, entry)| {
@@ -286,10 +290,9 @@ impl Ledger {
         of_tasks.chain(renew).chain(newcomers).min()
     }
 
-    // ---- whose turn it is ----------------------------------------------------
+    // ---- claims --------------------------------------------------------------
 
-    /// Takes free tasks while there are places: first those where the fewest are before this member,
-    /// of these the oldest.
+    /// Claims due tasks while slots are free: lowest rank first, then the longest unclaimed.
     fn assign(&mut self, now: Time) {
         while self.running.len() < self.places {
             let due = self.tasks.iter().filter(|(_, e)| turn(e).is_some_and(|turn| turn <= now));
@@ -313,7 +316,7 @@ impl Ledger {
         self.orders.push_back(Order::Run(Task { id, attempt, from, payload }));
     }
 
-    /// The workers are others than before.
+    /// Recomputes this member's rank for every task, after the set of workers has changed.
     fn rank_all(&mut self) {
         for (id, entry) in &mut self.tasks {
             entry.rank = self.workers.rank(*id);
@@ -326,8 +329,8 @@ impl Ledger {
         }
     }
 
-    /// Another has claimed a task. The later attempt counts; of two that are alike, which only
-    /// happens when two did not hear of each other, that of who comes first.
+    /// Handles another worker's claim. The higher attempt wins. Equal attempts occur only if two workers
+    /// missed each other's claims, and then the worker that ranks first wins.
     fn claimed(&mut self, now: Time, by: NodeId, id: TaskId, attempt: u32) {
         if self.finished.contains(&id) || (!self.tasks.contains_key(&id) && !self.has_room(0)) {
             return;
@@ -346,7 +349,7 @@ impl Ledger {
         }
     }
 
-    /// A worker is there. Tells whether that is news.
+    /// Records a worker and returns whether it, or its epoch, is new.
     fn meet(&mut self, node: NodeId, epoch: Epoch) -> bool {
         let new = self.workers.meet(node, epoch);
         if new {
@@ -390,10 +393,10 @@ impl Ledger {
         Some(entry)
     }
 
-    // ---- own tasks that nobody has ---------------------------------------------
+    // ---- republishing unclaimed local tasks ----------------------------------
 
-    /// When an own task is said again: nobody has it, though somebody had it or could. Notices get
-    /// lost where a member is slow.
+    /// Returns when to republish a local task that is unclaimed although it was claimed before or workers
+    /// exist. A slow member can lose notices.
     fn repeat_at(&self, entry: &Entry) -> Option<Time> {
         let own = entry.task.as_ref().is_some_and(|(from, _)| *from == self.me);
         let missed = entry.attempt > 0 || self.workers.others();
@@ -411,7 +414,7 @@ impl Ledger {
         }
     }
 
-    /// Workers that have just come know of no task.
+    /// Republishes unclaimed local tasks for new workers, which have not received them.
     fn repeat_for_newcomers(&mut self, now: Time) {
         if !self.newcomers || now < self.newcomers_at {
             return;
@@ -438,7 +441,7 @@ impl Entry {
     }
 }
 
-/// When this member may take a task; `None` while somebody has it, or it is not known.
+/// Returns when this member may claim a task, or `None` if it is claimed or its payload is unknown.
 fn turn(entry: &Entry) -> Option<Time> {
     let free = entry.claim.is_none() && entry.task.is_some();
     free.then(|| entry.free_since + STEP * entry.rank)

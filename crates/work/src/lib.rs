@@ -1,13 +1,13 @@
-//! Tasks for whoever has time: a work queue of a mesh, without a server.
+//! A distributed work queue for a mesh, without a server.
 //!
-//! # The idea
-//! Any member [submits](WorkQueue::submit) tasks, and any that [serves](WorkQueue::serve) does some of
-//! them. Nobody hands them out: by a hash of the task and their ids the workers know who comes first.
-//! If that one is busy or gone, the next takes the task a moment later. Whoever leaves or crashes is
-//! replaced, and with every worker that joins there is more power.
+//! # How it works
+//! Any member can [submit](WorkQueue::submit) tasks, and any member that [serves](WorkQueue::serve) runs some
+//! of them. There is no coordinator: workers rank themselves for each task by a hash of the task and their
+//! ids. If the first worker is busy or gone, the next claims the task a moment later. Workers that leave or
+//! crash are replaced, and each new worker adds capacity.
 //!
-//! This runs: two members in one process, which find each other by an address. Between machines of one
-//! network leave the `listen` and `resolver` options out.
+//! In this example, two members in one process find each other by address. Between machines on one LAN, omit
+//! the `listen` and `resolver` options.
 //!
 //! ```
 //! use peerchannel::Mesh;
@@ -15,10 +15,10 @@
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! // On each machine that is to help, four at a time:
+//! // On each worker machine, running four tasks at a time:
 //! let here = "127.0.0.1:0".parse()?;
 //! let ann = Mesh::join("studio").open().listen(here)
-//! #   .resolver("static:127.0.0.1:9") // Asks no network: nobody is there.
+//! #   .resolver("static:127.0.0.1:9") // Disables LAN discovery.
 //!     .await?;
 //! let helper = WorkQueue::new(&ann, "render");
 //! helper.serve(4, |task| async move { Ok(format!("{}, rendered", task.text()).into()) }).await?;
@@ -32,21 +32,21 @@
 //! # }
 //! ```
 //!
-//! # Promises
-//! - **At least once.** A task that was submitted is done, as long as its submitter lives and now
-//!   and then a worker is there. Its submitter gets one outcome: the first.
-//! - **Taken over.** When a worker leaves, others have its tasks at once; when it crashes or its
-//!   network is gone, after 15 s at most.
+//! # Guarantees
+//! - **At least once.** A submitted task is executed as long as its submitter is alive and a worker is
+//!   available from time to time. The submitter gets one outcome: the first.
+//! - **Takeover.** When a worker leaves, other workers take over its tasks immediately; when it crashes or
+//!   loses its network, after at most 15 s.
 //!
-//! # What is not promised
-//! - **Exactly once.** Two members may do one task at the same time: those that a broken network
-//!   keeps apart, for as long as that lasts, and now and then two that took it at the same moment; of
-//!   these one is stopped when it hears of the other. So a task should bear to be done twice, or
-//!   write with its [`attempt`](Task::attempt): a store that refuses an attempt older than the last
-//!   one it saw is safe from a worker that was given up and does not know it yet.
-//! - **Order.** Tasks begin in about the order in which they came.
-//! - **Secrecy.** Tasks and outcomes are messages to every member that has the queue open. What is
-//!   large is better sent as a file, and named in the task.
+//! # Not guaranteed
+//! - **Exactly once.** Two members may run one task at the same time: on different sides of a partition, for
+//!   as long as it lasts, and occasionally when both claim it at the same moment. One of them is stopped when
+//!   it receives the other's claim. So a task should be idempotent, or use its [`attempt`](Task::attempt) as
+//!   a fencing token: a store that rejects attempts older than the last one it saw is safe from a worker
+//!   whose lease has expired without its knowledge.
+//! - **Order.** Tasks start only roughly in the order of submission.
+//! - **Secrecy.** Tasks and outcomes are published to every member that has the queue open. Send large data
+//!   as a file, and name it in the task.
 
 mod driver;
 mod frames;
@@ -66,48 +66,49 @@ pub use crate::task::{Task, TaskId};
 
 use crate::driver::{Command, Driver};
 
-/// Orders of handles that wait for the queue; further ones wait for a place.
+/// Capacity of the command channel from the handles to the driver. Further calls wait.
 const COMMANDS_MAX: usize = 64;
 
-/// What a worker makes of a task: a result, or what went wrong. Both go to the submitter; a task that
-/// failed is not tried again.
+/// The result or error that a worker produces for a task. Either is returned to the submitter; a failed task
+/// is not retried.
 pub type Outcome = Result<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 type Worker = Arc<dyn Fn(Task) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
 
 /// A queue of tasks in a channel of a mesh. Cheap to clone.
 ///
-/// With the last handle this member gives back what it is doing. Until then it counts as a handle
-/// of the mesh.
+/// Dropping the last handle aborts this member's running tasks and releases them to other workers. Until
+/// then, the queue counts as a handle of the mesh.
 #[derive(Debug, Clone)]
 pub struct WorkQueue {
     commands: mpsc::Sender<Command>,
 }
 
-/// Why there is no result.
+/// The reason why a submitted task has no result.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum WorkError {
-    /// The worker says so.
+    /// The worker returned this error, or panicked.
     #[error("the task failed: {0}")]
     Failed(String),
-    /// 16 384 tasks are open, or 64 MiB of them.
+    /// The limit of 16 384 open tasks, or 64 MiB of their payloads, is reached.
     #[error("too many tasks are open: wait until some are done")]
     Full,
-    /// The task could not be published: nobody will do it.
+    /// The task could not be published, and no worker will run it.
     #[error(transparent)]
     Publish(PublishError),
-    /// The mesh was left. The task may be done all the same.
+    /// This node has left the mesh. The task may still be executed.
     #[error("left the mesh before the task was done")]
     Left,
 }
 
 impl WorkQueue {
-    /// Opens the queue of a channel, which is for nothing else: the same name at all members. Open it
-    /// once for each node and clone the handle: two queues of one node do not hear each other.
+    /// Opens the queue in `channel`, which must have the same name on all members and carry nothing else.
+    /// Open it once per node and clone the handle: two queues on one node do not receive each other's
+    /// notices.
     ///
-    /// It subscribes to the events of the mesh. An application that wants to hear of its own join
-    /// calls [`Mesh::events`] before. Must be called within a tokio runtime.
+    /// This subscribes to the mesh's events, so an application that wants the events of its own join must
+    /// call [`Mesh::events`] first. Must be called within a tokio runtime.
     #[must_use]
     pub fn new(mesh: &Mesh, channel: impl AsRef<str>) -> Self {
         let (commands, orders) = mpsc::channel(COMMANDS_MAX);
@@ -116,11 +117,11 @@ impl WorkQueue {
         Self { commands }
     }
 
-    /// Has a task done by any worker, this member included if it serves, and returns the result.
-    /// While there is no worker it waits for one.
+    /// Submits a task and returns its result. Any worker may run it, including this member if it serves.
+    /// Waits while there is no worker.
     ///
-    /// Payload and result are messages of the mesh, with its limits. Dropping the future does not
-    /// take the task back.
+    /// The payload and the result are subject to the mesh's message limits. Dropping the future does not
+    /// cancel the task.
     ///
     /// # Errors
     /// [`WorkError`].
@@ -131,11 +132,11 @@ impl WorkQueue {
         outcome.await.map_err(|_| WorkError::Left)?
     }
 
-    /// Does tasks from now on, up to `at_once` at the same time; a later call replaces both the number
-    /// and the function. With 0 it takes no more, and ends what it began.
+    /// Starts running tasks with `work`, up to `at_once` concurrently. A later call replaces both the limit
+    /// and the function. With 0, this member claims no more tasks and finishes the running ones.
     ///
-    /// The future of a task is dropped where another member turns out to do it, or has done it. A
-    /// panic is a failure of the task. Cancel safe: it is done or not begun.
+    /// A task's future is dropped if another member wins the claim or finishes the task first. A panic counts
+    /// as a failure of the task. Cancel safe: the call takes effect completely or not at all.
     ///
     /// # Errors
     /// [`Left`].

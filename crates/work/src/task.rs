@@ -1,4 +1,4 @@
-//! A task, and what is known of an attempt at it.
+//! Task ids, and a task as a worker receives it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use peerchannel::NodeId;
 
-/// A task's name: 16 random bytes, chosen by who submits it. Shown as 32 hexadecimal digits.
+/// The id of a task: 16 random bytes chosen by its submitter, displayed as 32 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskId([u8; Self::LENGTH]);
 
@@ -21,7 +21,7 @@ impl TaskId {
         bytes.try_into().ok().map(Self)
     }
 
-    /// Its bytes.
+    /// Returns the bytes of the id.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
@@ -48,20 +48,20 @@ impl fmt::Debug for TaskId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Task {
-    /// Its name.
+    /// The id of the task.
     pub id: TaskId,
-    /// Which attempt at it this is, from 1. Whoever takes a task over has a higher one, so `(id,
-    /// attempt)` is a fencing token: a store that the task writes to can refuse an older attempt.
-    /// Members that a broken network keeps apart may have the same.
+    /// The attempt number, starting at 1. Each takeover increments it, so `(id, attempt)` is a fencing token:
+    /// a store that the task writes to can reject an older attempt. Workers on different sides of a partition
+    /// may use the same number.
     pub attempt: u32,
-    /// Who submitted it.
+    /// The member that submitted the task.
     pub from: NodeId,
-    /// What is to be done.
+    /// The payload that was submitted.
     pub payload: Bytes,
 }
 
 impl Task {
-    /// What is to be done, as text; bytes that are not UTF-8 become `U+FFFD`.
+    /// Returns the payload as text. Invalid UTF-8 is replaced with `U+FFFD`.
     #[must_use]
     pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.payload)

@@ -1,4 +1,4 @@
-//! The workers that are known here, and who of them comes first for a task.
+//! The set of known workers, and their ranking for a task by rendezvous hashing.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use peerchannel::{Epoch, NodeId};
 
 use crate::task::TaskId;
 
-/// Workers known; further ones are not ranked.
+/// Maximum number of known workers. Further ones are not ranked.
 const WORKERS_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(crate) struct Workers {
     me: NodeId,
-    /// With the join in which they were heard; this member without.
+    /// The epoch in which each worker was last seen, or `None` for this member.
     known: BTreeMap<NodeId, Option<Epoch>>,
 }
 
@@ -21,12 +21,12 @@ impl Workers {
         Self { me, known: BTreeMap::new() }
     }
 
-    /// This member takes tasks from now on.
+    /// Adds this member as a worker.
     pub(crate) fn join_in(&mut self) {
         self.known.insert(self.me, None);
     }
 
-    /// A worker was heard in this join. Tells whether that is news.
+    /// Records a worker seen in `epoch`, and returns whether the worker or the epoch is new.
     pub(crate) fn meet(&mut self, worker: NodeId, epoch: Epoch) -> bool {
         if !self.known.contains_key(&worker) && self.known.len() >= WORKERS_MAX {
             return false;
@@ -34,22 +34,22 @@ impl Workers {
         self.known.insert(worker, Some(epoch)) != Some(Some(epoch))
     }
 
-    /// Whether another member takes tasks.
+    /// Returns whether any other member is a worker.
     pub(crate) fn others(&self) -> bool {
         self.known.keys().any(|worker| *worker != self.me)
     }
 
-    /// Tells whether it was known. This member is never forgotten.
+    /// Removes a worker and returns whether it was known. This member is never removed.
     pub(crate) fn forget(&mut self, worker: NodeId) -> bool {
         worker != self.me && self.known.remove(&worker).is_some()
     }
 
-    /// Whether a worker was heard in this join or a later one.
+    /// Returns whether `worker` was seen in the epoch `joined` or a later one.
     pub(crate) fn is_known_since(&self, worker: NodeId, joined: Epoch) -> bool {
         self.known.get(&worker).copied().flatten().is_some_and(|known| known >= joined)
     }
 
-    /// How many come before this member for a task.
+    /// Returns the number of workers ranked before this member for a task.
     pub(crate) fn rank(&self, id: TaskId) -> u32 {
         let own = weight(id, self.me);
         let before = self.known.keys().filter(|worker| weight(id, **worker) < own).count();
@@ -57,7 +57,8 @@ impl Workers {
     }
 }
 
-/// A number for a task and a worker: who has the least comes first. SplitMix64 over both ids.
+/// Returns the rendezvous hash of a task and a worker: SplitMix64 over both ids. The lowest weight ranks
+/// first.
 pub(crate) fn weight(id: TaskId, worker: NodeId) -> u64 {
     id.as_bytes().chunks(8).chain(worker.as_bytes().chunks(8)).fold(0, |state, chunk| {
         let word = chunk.iter().fold(0, |word: u64, byte| word << 8 | u64::from(*byte));

@@ -1,5 +1,5 @@
-//! Work queues of whole nodes on a simulated network, in virtual time.
-#![allow(clippy::unwrap_used, clippy::panic)] // Helpers of tests.
+//! Work queues on complete nodes, over a simulated network in virtual time.
+#![allow(clippy::unwrap_used, clippy::panic)] // Test helpers may panic.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long one task takes.
 const TASK: Duration = Duration::from_secs(10);
 
-/// Who did which task, and which attempt it was.
+/// A log of the worker, payload and attempt number of each task.
 type Notes = Arc<Mutex<Vec<(&'static str, String, u32)>>>;
 
 struct World {
@@ -31,7 +31,7 @@ impl World {
         Self { network, meshes: Vec::new(), begun: Notes::default(), done: Notes::default() }
     }
 
-    /// A member with the queue open, that knows the first one.
+    /// Starts a member that has the first one as its seed, and opens the queue.
     async fn join(&mut self) -> (Mesh, WorkQueue) {
         let address = |place| SocketAddr::from(([10, 0, 0, place], 4000));
         let place = u8::try_from(self.meshes.len() + 1).unwrap();
@@ -42,7 +42,7 @@ impl World {
         (mesh, queue)
     }
 
-    /// One that does a task at a time.
+    /// Starts a worker that runs one task at a time.
     async fn worker(&mut self, name: &'static str) -> (Mesh, WorkQueue) {
         let (mesh, queue) = self.join().await;
         let (begun, done) = (self.begun.clone(), self.done.clone());
@@ -92,7 +92,7 @@ async fn tasks_are_shared_by_all_workers_and_each_is_done_once() {
         results.spawn(async move { queue.submit(number.to_string()).await.unwrap() });
     }
     assert_eq!(within(results.join_all()).await.len(), 30);
-    // Thirty tasks of ten seconds, three at a time; nobody was idle for long.
+    // Thirty tasks of ten seconds on three workers: no worker was idle for long.
     assert!(began.elapsed() < TASK * 13, "{:?}", began.elapsed());
     let (mut tasks, mut of_workers) = (BTreeMap::new(), BTreeMap::new());
     for (worker, task, _) in world.done.lock().unwrap().clone() {
@@ -103,7 +103,8 @@ async fn tasks_are_shared_by_all_workers_and_each_is_done_once() {
     assert!(of_workers.len() == 3 && of_workers.values().all(|tasks| *tasks >= 5), "{of_workers:?}");
 }
 
-/// Cuts the mesh while a member works: it goes on, another does the same, and one result counts.
+/// A worker is partitioned during a task. It continues, another worker reruns the task, and only one result
+/// counts.
 #[tokio::test(start_paused = true)]
 async fn two_do_one_task_while_the_mesh_is_cut_and_one_result_counts() {
     let mut world = World::new();
@@ -121,7 +122,7 @@ async fn two_do_one_task_while_the_mesh_is_cut_and_one_result_counts() {
     let [(_, _, 1), (second, _, 2)] = world.begun()[..] else { panic!("{:?}", world.begun()) };
     assert_eq!(result, format!("render by {second}"));
     assert_ne!(first, second);
-    // What the first has done meanwhile comes too late, and disturbs nobody.
+    // The first worker's result arrives late and has no effect.
     world.network.restore(cut.local_address());
     sleep(Duration::from_secs(120)).await;
     assert_eq!(world.begun().len(), 2);

@@ -1,4 +1,4 @@
-//! Who does what, as one member sees it.
+//! Tests of one member's task assignment.
 
 use super::*;
 use crate::frames::RestFrame;
@@ -25,7 +25,7 @@ fn claim(number: u8, attempt: u32) -> News {
     News::Claim(ClaimFrame { id: id(number).to_bytes(), attempt })
 }
 
-/// Member 1, which takes one task at a time and knows worker 2.
+/// Returns the ledger of member 1, which has one slot and knows worker 2.
 fn worker() -> Ledger {
     let mut ledger = Ledger::new(node(1));
     ledger.serve(NOW, 1);
@@ -34,13 +34,13 @@ fn worker() -> Ledger {
     ledger
 }
 
-/// A task where member 1 or worker 2 comes first.
+/// Returns the number of a task for which node `first` (1 or 2) ranks first.
 fn task_of(first: u8) -> u8 {
     let own = |number: &u8| weight(id(*number), node(first)) < weight(id(*number), node(3 - first));
     (0..).find(own).unwrap()
 }
 
-/// Attempts that were begun since this was asked last.
+/// Drains the actions and returns the attempt numbers of the tasks that were started.
 fn begun(ledger: &mut Ledger) -> Vec<u32> {
     let orders = std::mem::take(&mut ledger.orders);
     orders.into_iter().filter_map(|o| if let Order::Run(t) = o { Some(t.attempt) } else { None }).collect()
