@@ -1,9 +1,9 @@
-//! The compatibility baseline: a protocol that is out there may grow, not change.
+//! The compatibility baseline: a released protocol may be extended but not changed.
 //!
-//! `proto/baseline.binpb` is the descriptor set of the protocol nodes already speak. What it
-//! holds must stay: a field keeps its number, name, type and oneof, an enum value its number.
-//! Additions pass. `cargo xtask codegen --accept-breaking` makes the present protocol the
-//! baseline: at a release (to take the additions in), or when a break is meant.
+//! `proto/baseline.binpb` is the descriptor set of the released protocol. A field in it must keep its number,
+//! name, type and oneof, and an enum value its number. Additions pass.
+//! `cargo xtask codegen --accept-breaking` makes the current protocol the baseline: at a release, to include
+//! the additions, or for an intended break.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use protox::prost_reflect::{Cardinality, DescriptorPool, FieldDescriptor, Kind};
 
-/// What must not change, by what identifies it on the wire:
-/// (message or enum, number) -> how the bytes there are read.
+/// The parts of a protocol that must not change: a map from (message or enum, number) to the definition of
+/// that field or value.
 type Shape = BTreeMap<(String, i64), String>;
 
-/// Fails if `proto/` no longer reads what the baseline's nodes write.
+/// Fails if `proto/` is incompatible with the baseline.
 pub(crate) fn check(proto: &Path, sources: &[PathBuf]) -> Result<(), String> {
     let path = path(proto);
     let bytes = fs::read(&path).map_err(|e| {
@@ -57,7 +57,7 @@ fn compile(proto: &Path, sources: &[PathBuf]) -> Result<DescriptorPool, String> 
     Ok(compiler.descriptor_pool())
 }
 
-/// Everything of the protocol that another node relies on.
+/// Collects every field and enum value that other nodes rely on.
 fn shape(pool: &DescriptorPool) -> Shape {
     let mut shape = Shape::new();
     for message in pool.all_messages() {
@@ -86,7 +86,7 @@ fn field_shape(field: &FieldDescriptor) -> String {
     format!("{list}{kind} {}{oneof}", field.name())
 }
 
-/// What the old protocol has and the new one has not, one sentence each.
+/// Describes each field or enum value of `old` that is missing or different in `new`.
 fn breaks(old: &Shape, new: &Shape) -> Vec<String> {
     let mut broken = Vec::new();
     for (key, was) in old {

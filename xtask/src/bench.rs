@@ -1,7 +1,7 @@
-//! Runs the benchmarks: this library beside other systems, the directory service, and the wire format.
+//! Runs the benchmarks: the comparison with other systems, the directory service, and the wire format.
 //!
-//! The comparison is a workspace of its own, so that no other command builds its several hundred
-//! dependencies. Each benchmark parses its own options, except `--record`.
+//! The comparison is a separate workspace, so that no other command builds its several hundred dependencies.
+//! Each benchmark parses its own options, except `--record`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -11,7 +11,7 @@ use std::process::Command;
 use crate::process::{self, cargo, cargo_here, target_dir};
 use crate::{performance, python, root};
 
-/// Systems that can be left out of the build, by the names of their features.
+/// The feature names of the compared systems that can be left out of the build.
 const OPTIONAL: [&str; 3] = ["iroh", "gossipsub", "zenoh"];
 
 /// Runs `cargo xtask bench ARGS`.
@@ -28,7 +28,8 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
         [name @ ("cursor" | "durable" | "python"), ..] if record => {
             return Err(format!("`bench {name}` prints its table: leave --record out"));
         }
-        // Ratios need no LTO, and the features of the workspace share dependencies with other release builds.
+        // The ratios need no LTO, and `--workspace` selects features that share dependencies with other
+        // release builds.
         ["cursor", rest @ ..] => {
             return process::run(
                 cargo(&["bench", "--locked", "--workspace", "--bench", "cursor", "--"]).args(rest),
@@ -53,14 +54,14 @@ pub(crate) fn run(typed: &[&str]) -> Result<(), String> {
     performance::record(section, &figures, &args)
 }
 
-/// The arguments of cargo that run one of our own benches.
+/// Returns the cargo arguments that run the bench `name`.
 const fn bench(name: &str) -> [&str; 8] {
     ["bench", "--locked", "--profile=dist", "--package", "peerchannel-benches", "--bench", name, "--"]
 }
 
 fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {
-    // In the caller's folder: paths among the arguments are relative to it.
-    // Not `--locked`: its lock file also names what our own crates need, which changes with them.
+    // Run in the caller's directory, since path arguments are relative to it. No `--locked`: the lock file
+    // also lists the dependencies of this workspace's crates, which change with them.
     let mut command = cargo_here(&["run", "--release", "--manifest-path"]);
     command.arg(root().join("benches/rivals/Cargo.toml")).arg("--target-dir").arg(target);
     if let Some(only) = args.iter().skip_while(|arg| **arg != "--only").nth(1) {
@@ -74,7 +75,7 @@ fn comparison(args: &[&str], target: &Path, figures: &Path) -> Command {
     command
 }
 
-/// Runs a benchmark that writes its figures to a file. Those of an earlier run are deleted first.
+/// Runs a benchmark that writes its results to the file `figures`, after deleting those of an earlier run.
 fn measure(command: &mut Command, figures: &Path) -> Result<(), String> {
     match fs::remove_file(figures) {
         Err(error) if error.kind() != ErrorKind::NotFound => {

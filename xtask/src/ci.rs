@@ -1,4 +1,4 @@
-//! Everything `.ci/run` checks, cheapest first, with the time of each step.
+//! Runs every check of `.ci/run`, cheapest first, and times each step.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::process::{self, cargo, is_there};
 use crate::{codegen, compat, cross, python, test, tidy, web};
 
-/// A step and how it is done.
+/// The name and function of a step.
 type Step = (&'static str, fn() -> Result<(), String>);
 
 const STEPS: &[Step] = &[
@@ -46,14 +46,14 @@ const STEPS: &[Step] = &[
     ("compat api", || unless(compat::missing().or_else(python::missing), || compat::run(&["api"]))),
 ];
 
-/// Runs a step unless this machine lacks something for it.
+/// Runs a step, or skips it if a prerequisite is `missing`.
 fn unless(missing: Option<String>, step: fn() -> Result<(), String>) -> Result<(), String> {
     let Some(reason) = missing else { return step() };
     eprintln!("skipped: {reason}");
     Ok(())
 }
 
-/// Runs every step even if one fails, so that one run tells everything.
+/// Runs every step even if one fails, so that one run reports all failures.
 fn run_all() -> Vec<(&'static str, Duration, Result<(), String>)> {
     STEPS
         .iter()
@@ -81,7 +81,8 @@ pub(crate) fn run() -> Result<(), String> {
     if failed.is_empty() { Ok(()) } else { Err(format!("ci: {} failed", failed.join(", "))) }
 }
 
-/// Licences, bans and sources; advisories only where asked for, since they need a network.
+/// Checks licences, bans and sources with `cargo-deny`. Advisories need the network, so they are checked only
+/// on request.
 fn deny() -> Result<(), String> {
     if !is_there("cargo-deny", "--version") {
         eprintln!(

@@ -1,8 +1,7 @@
 //! Compiles `proto/` into Rust with a pure-Rust protobuf compiler.
 //!
-//! The output is committed and private to the wire crate, so that nobody who builds
-//! this workspace needs `protoc` or runs a build script for it. Every run also compares
-//! the protocol with its baseline (`baseline.rs`).
+//! The output is committed and private to the wire crate, so building this workspace needs neither `protoc`
+//! nor a build script. Every run also compares the protocol with its baseline (`baseline.rs`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,7 +38,7 @@ pub(crate) fn run(mode: Mode) -> Result<(), String> {
                 println!("wrote {}", path.display());
             }
             Mode::Check => {
-                // A checkout with CRLF line ends is the same code.
+                // Ignore CRLF line endings from the checkout.
                 let committed = fs::read_to_string(&path).unwrap_or_default().replace("\r\n", "\n");
                 if committed != code {
                     return Err(format!("{} is stale: run `cargo xtask codegen`", path.display()));
@@ -50,7 +49,7 @@ pub(crate) fn run(mode: Mode) -> Result<(), String> {
     Ok(())
 }
 
-/// One (file name, code) per protobuf package.
+/// Returns the file name and generated code for each protobuf package.
 fn generate(proto: &Path, sources: &[PathBuf]) -> Result<Vec<(String, String)>, String> {
     let descriptors = protox::compile(sources, [proto]).map_err(|e| format!("proto: {e}"))?;
     let mut config = prost_build::Config::new();

@@ -15,10 +15,10 @@ use self::release::{PINS, Pin, Release};
 use crate::process::{self, at};
 use crate::python;
 
-/// Names a folder for what is built from the releases, instead of `target/compat`.
+/// Environment variable that sets the cache directory for release builds. The default is `target/compat`.
 const CACHE: &str = "PEERCHANNEL_COMPAT_CACHE";
 
-/// The tests that run an old binary.
+/// Filters for the tests that run an old binary.
 const MESH_TESTS: [&str; 2] = ["compat::mixed::", "upgrade::"];
 
 #[derive(Debug, PartialEq, Eq)]

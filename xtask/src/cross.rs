@@ -18,13 +18,13 @@ const TARGETS: [&str; 3] = [LINTED[0], LINTED[1], WASM];
 /// The crates without I/O, which must also compile where `usize` has 32 bits.
 const WASM_PACKAGES: [&str; 2] = ["peerchannel-wire", "peerchannel-mesh"];
 
-/// What an application can omit from the library (docs/single-crates.md).
+/// The parts of the library that an application can omit (docs/single-crates.md).
 const OPTIONAL_PARTS: [&str; 3] = ["network-events", "store", "websocket"];
 
-/// Names the folder of a toolchain to use instead of the active one.
+/// Environment variable with the directory of a toolchain to use instead of the active one.
 const TOOLCHAIN: &str = "PEERCHANNEL_CROSS_TOOLCHAIN";
 
-/// Set for build scripts, which then start this program in place of a C tool.
+/// Environment variable that is set when build scripts run this program in place of a C tool.
 pub(crate) const STAND_IN: &str = "PEERCHANNEL_CROSS_STAND_IN";
 
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -66,8 +66,8 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     process::run(&mut build)
 }
 
-/// Makes this program the C tools of a command's build scripts. Each suffix of the tools' variables selects a
-/// target, and an empty one all.
+/// Makes the build scripts of `command` use this program as their C tools. Each suffix of the tool variables
+/// selects one target; an empty suffix selects all.
 pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -> Result<(), String> {
     let this = env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     for suffix in suffixes {
@@ -111,9 +111,9 @@ fn advice(missing: &[&str]) -> String {
 }
 
 enum Toolchain {
-    /// The one that started this program.
+    /// The toolchain that started this program.
     Active,
-    /// The one whose programs are in this folder.
+    /// The toolchain whose programs are in this directory.
     In(PathBuf),
 }
 

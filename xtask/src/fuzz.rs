@@ -1,8 +1,8 @@
-//! Looks for inputs that break something, by coverage: libFuzzer around the targets of `crates/fuzz/`.
+//! Coverage-guided fuzzing of the targets in `crates/fuzz/` with libFuzzer.
 //!
-//! Stable Rust is enough. The instrumentation is LLVM's own and asked for by `-C` options, as
-//! `cargo fuzz run --sanitizer none` does; what a sanitizer adds is for `unsafe` code, and there is
-//! none. A C++ compiler is needed for libFuzzer.
+//! Stable Rust is enough: LLVM's instrumentation is enabled with `-C` options, as
+//! `cargo fuzz run --sanitizer none` does. A sanitizer would only help with `unsafe` code, and there is none.
+//! libFuzzer needs a C++ compiler.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,18 +11,18 @@ use std::process::{Command, Stdio};
 use crate::process::{self, cargo, is_there, target_dir};
 use crate::root;
 
-/// Edges, comparisons and their operands are what libFuzzer goes by.
+/// Compiler flags for the feedback that guides libFuzzer: edges, comparisons and their operands.
 const INSTRUMENTED: &str = "-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
     -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
     -Cllvm-args=-sanitizer-coverage-trace-compares";
 
-/// How long a target is fuzzed if nobody says.
+/// Default fuzzing time per target, in seconds.
 const SECONDS: u32 = 60;
 
-/// One input may take this long: the slowest wait for the ten seconds of an admission.
+/// Timeout for one input, in seconds. The slowest inputs wait for the ten-second admission timeout.
 const INPUT_SECONDS: u32 = 60;
 
-/// Memory of the process, in MB. A node, its neighbors and libFuzzer's tables take a fifth.
+/// Memory limit of the process, in MB. A node, its neighbors and libFuzzer's tables use a fifth of it.
 const MEMORY_MB: u32 = 2048;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     ))
 }
 
-/// Name and longest input of each target.
+/// Returns the name and maximum input length of each target.
 fn targets(inputs: &Path) -> Result<Vec<(String, String)>, String> {
     let output = Command::new(inputs).arg("list").stderr(Stdio::inherit()).output();
     let output = output.map_err(|e| format!("cannot start {}: {e}", inputs.display()))?;
@@ -116,8 +116,7 @@ fn targets(inputs: &Path) -> Result<Vec<(String, String)>, String> {
     Ok(text.lines().filter_map(row).collect())
 }
 
-/// Builds libFuzzer with the targets. With a target triple, so that build scripts and macros are
-/// not instrumented.
+/// Builds the libFuzzer binary. An explicit target triple keeps build scripts and macros uninstrumented.
 fn build(place: &Path) -> Result<PathBuf, String> {
     let rustc = Command::new("rustc").arg("-vV").output().map_err(|e| format!("cannot start rustc: {e}"))?;
     let about = String::from_utf8_lossy(&rustc.stdout);
@@ -133,7 +132,8 @@ fn build(place: &Path) -> Result<PathBuf, String> {
     Ok(place.join(host).join("release/peerchannel-fuzz-engine"))
 }
 
-/// Of all inputs found so far, those that reach what no smaller one does.
+/// Minimizes the corpus to the smallest inputs that preserve its coverage, and adds them to the committed
+/// corpus.
 fn keep(engine: &Path, inputs: &Path, name: &str, corpus: &Path) -> Result<(), String> {
     let few = corpus.with_file_name(format!("{name}-few"));
     let _ = fs::remove_dir_all(&few);

@@ -1,7 +1,7 @@
-//! `cargo xtask`: the developer's tool of this workspace.
+//! `cargo xtask`: the development tool of this workspace.
 //!
-//! Small and quick to compile on purpose: it starts other tools and reads files,
-//! and depends on nothing of the workspace. A file per command.
+//! It only runs other tools and reads files, and depends on no workspace crate, so that it compiles quickly.
+//! Each command has its own file.
 
 mod baseline;
 mod bench;
@@ -122,7 +122,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The root of the workspace: the folder above this crate's.
+/// Returns the workspace root, which is the parent of this crate's directory.
 fn root() -> std::path::PathBuf {
     let mut path = std::path::PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     path.pop();

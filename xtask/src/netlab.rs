@@ -6,7 +6,7 @@ use crate::process::{self, cargo, target_dir};
 
 /// Runs `cargo xtask netlab ARGS`. The lab parses its own options.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
-    // With the command's package selected too, the dependencies are those of `cargo build --release`.
+    // Selecting the CLI package too gives the same dependency features as `cargo build --release`.
     let packages = ["--package", "peerchannel-cli", "--package", "peerchannel-netlab"];
     process::run(cargo(&["build", "--release", "--locked", "--bin", "netlab"]).args(packages))?;
     process::run(Command::new(target_dir()?.join("release/netlab")).args(args))

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::process::{cargo, shown};
 
-/// What `cargo nextest list` found.
+/// The result of `cargo nextest list`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Listing {
     pub(crate) binaries: usize,
@@ -52,7 +52,7 @@ fn parse_listing(list: &Value, filters: &[&str]) -> Option<Listing> {
     Some(Listing { binaries: suites.len(), ignored })
 }
 
-/// The command whose output [`parse_status`] reads. Its options override the user's nextest settings.
+/// Builds the command whose output [`parse_status`] reads. Its options override the user's nextest settings.
 pub(crate) fn run_command(targets: &[&str]) -> Command {
     let mut command = cargo(&["nextest", "run", "--no-fail-fast", "--retries=0", "--color=never"]);
     // Each result is printed once. A filter may match doc tests only.

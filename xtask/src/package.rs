@@ -1,7 +1,7 @@
-//! Packs every crate that is meant to be published.
+//! Packages every crate that is to be published.
 //!
-//! The crates depend on each other and none is published yet, so cargo packs them in one go:
-//! it resolves the siblings from the packages it has just made.
+//! The crates depend on each other and none is published yet, so cargo packages them in one run and resolves
+//! each sibling from the package it has just built.
 
 mod install;
 
@@ -12,12 +12,12 @@ use serde_json::Value;
 use self::install::Packed;
 use crate::process::{self, at, cargo};
 
-/// How far to go.
+/// How thoroughly the packages are checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
-    /// Make the packages and resolve them.
+    /// Create the packages and resolve their dependencies.
     Pack,
-    /// Also build each from its package alone.
+    /// Also build each crate from its package alone.
     Build,
     /// Also install the command and run its demo.
     Install,
@@ -63,12 +63,12 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     install::check(&packed, &target_dir)
 }
 
-/// `publish = false` is an empty list of registries.
+/// Returns whether a package is published. In the metadata, `publish = false` is an empty list of registries.
 pub(crate) fn is_published(package: &Value) -> bool {
     package["publish"].as_array().is_none_or(|registries| !registries.is_empty())
 }
 
-/// What a registry's page would lack, one sentence each.
+/// Describes each manifest field that the package's registry page would lack.
 fn missing(package: &Value) -> Vec<String> {
     let name = package["name"].as_str().unwrap_or_default();
     ["description", "license", "readme", "documentation"]

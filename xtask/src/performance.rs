@@ -36,7 +36,7 @@ pub(crate) fn record(section: &str, figures: &Path, args: &[&str]) -> Result<(),
     Ok(())
 }
 
-/// One line per row and metric.
+/// Renders a Markdown table with one line per benchmark row and metric.
 fn table(run: &Value) -> String {
     let rows = array(&run["rows"]);
     let is_measured = |name: &str| rows.iter().any(|row| !medians(row, name).is_empty());
@@ -68,7 +68,7 @@ fn medians<'a>(row: &'a Value, system: &str) -> &'a [Value] {
         .map_or(&[], |found| array(&found["medians"]))
 }
 
-/// A figure, bold if it misses its target.
+/// Renders a table cell, in bold if the result misses its target.
 fn cell(median: Option<&Value>) -> String {
     match median {
         None => " |".to_owned(),

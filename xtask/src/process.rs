@@ -1,4 +1,4 @@
-//! Starting other tools, cargo above all.
+//! Helpers for running cargo and other tools.
 
 use std::ffi::OsString;
 use std::io;
@@ -9,21 +9,22 @@ use serde_json::Value;
 
 use crate::root;
 
-/// The cargo that started us, at the root of the workspace.
+/// Builds a command for the cargo that started this program, to run in the workspace root.
 pub(crate) fn cargo(args: &[&str]) -> Command {
     let mut command = cargo_here(args);
     command.current_dir(root());
     command
 }
 
-/// The cargo that started us, in the folder it was started in.
+/// Builds a command for the cargo that started this program, to run in the current directory.
 pub(crate) fn cargo_here(args: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
     command.args(args);
     command
 }
 
-/// Git for a scratch repository. A hook that started us exports the location of the real one.
+/// Builds a git command for a scratch repository. It clears the variables through which a calling git hook
+/// points to the real repository.
 pub(crate) fn git(args: &[&str]) -> Command {
     let mut command = Command::new("git");
     for variable in ["GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
@@ -33,7 +34,7 @@ pub(crate) fn git(args: &[&str]) -> Command {
     command
 }
 
-/// Runs a command with our own input and output.
+/// Runs a command with inherited stdio, and fails unless it succeeds.
 pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     let shown = shown(command);
     eprintln!("$ {shown}");
@@ -41,19 +42,19 @@ pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("`{shown}` ended with {status}")) }
 }
 
-/// What a person would type.
+/// Formats a command as it would be typed in a shell.
 pub(crate) fn shown(command: &Command) -> String {
     let program = PathBuf::from(command.get_program());
     let program = program.file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
     command.get_args().fold(program, |line, arg| format!("{line} {}", arg.to_string_lossy()))
 }
 
-/// `cargo metadata` of the workspace's own packages.
+/// Returns `cargo metadata` for this workspace's own packages.
 pub(crate) fn metadata() -> Result<Value, String> {
     metadata_of(&root())
 }
 
-/// `cargo metadata` of the packages of the workspace in a directory.
+/// Returns `cargo metadata` for the packages of the workspace at `workspace`.
 pub(crate) fn metadata_of(workspace: &Path) -> Result<Value, String> {
     let output = cargo_here(&["metadata", "--format-version", "1", "--no-deps"])
         .current_dir(workspace)
@@ -66,7 +67,7 @@ pub(crate) fn metadata_of(workspace: &Path) -> Result<Value, String> {
     serde_json::from_slice(&output.stdout).map_err(|e| format!("cargo metadata is not JSON: {e}"))
 }
 
-/// Where cargo puts what it builds, `CARGO_TARGET_DIR` respected.
+/// Returns cargo's target directory, respecting `CARGO_TARGET_DIR`.
 pub(crate) fn target_dir() -> Result<PathBuf, String> {
     let metadata = metadata()?;
     metadata["target_directory"]
@@ -75,18 +76,18 @@ pub(crate) fn target_dir() -> Result<PathBuf, String> {
         .ok_or("no target_directory in the metadata".into())
 }
 
-/// The debug build of the `peerchannel` command, which building the workspace's tests also produces.
+/// Returns the path of the debug `peerchannel` binary, which building the workspace's tests also produces.
 pub(crate) fn debug_command() -> Result<PathBuf, String> {
     Ok(target_dir()?.join(format!("debug/peerchannel{}", std::env::consts::EXE_SUFFIX)))
 }
 
-/// Builds that command as the tests do, and returns its path.
+/// Builds the `peerchannel` binary as the tests do, and returns its path.
 pub(crate) fn build_command() -> Result<PathBuf, String> {
     run(&mut cargo(&["test", "--no-run", "--locked", "--workspace", "--test", "processes"]))?;
     debug_command()
 }
 
-/// Whether a program can be started at all.
+/// Returns whether `program` runs successfully with `argument`.
 pub(crate) fn is_there(program: &str, argument: &str) -> bool {
     let quiet = Command::new(program).arg(argument).stdout(Stdio::null()).stderr(Stdio::null()).status();
     quiet.is_ok_and(|status| status.success())

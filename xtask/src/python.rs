@@ -18,8 +18,8 @@ const TOOLS: [&str; 4] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*", "gri
 const TEST_TOOLS: [&str; 2] = ["pytest==9.2.*", "pytest-timeout==2.4.*"];
 const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
 
-/// Maturin's options for a wheel of the crates that the tests compiled. It cannot use the profile `test`, with
-/// which `cargo rustc` builds a test harness, so that profile's settings are repeated.
+/// Maturin options for a wheel that reuses the crates compiled for the tests. Maturin cannot use the `test`
+/// profile, with which `cargo rustc` builds a test harness, so that profile's settings are repeated here.
 const TEST_BUILD: [&str; 5] = [
     "--compression-method=stored",
     "--profile=dev",
@@ -44,7 +44,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     }
 }
 
-/// What this machine lacks to build and test the package, if anything.
+/// Returns the reason why this machine cannot build and test the package, if any.
 pub(crate) fn missing() -> Option<String> {
     let check = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 11))";
     let is_usable = Command::new(PYTHON).args(["-c", check]).output().is_ok_and(|ran| ran.status.success());
@@ -77,7 +77,8 @@ pub(crate) fn lint() -> Result<(), String> {
     process::run(tools.module("mypy").arg("--strict").arg("--cache-dir").arg(tools.0.join("mypy-cache")))
 }
 
-/// Fails if the package breaks the API that it has in the workspace `release`, if it exists there.
+/// Fails if the package breaks the API of its version in the workspace `release`. Passes if that release has
+/// no Python package.
 pub(crate) fn check_api(release: &Path) -> Result<(), String> {
     let old = release.join("crates/python/python");
     if !old.exists() {
@@ -109,7 +110,7 @@ fn package() -> PathBuf {
     root().join("crates/python")
 }
 
-/// The environment with [`TOOLS`], which is made again when they or the interpreter change.
+/// Returns the virtual environment with [`TOOLS`], recreating it if they or the interpreter have changed.
 fn tools() -> Result<Environment, String> {
     require_python()?;
     let tools = Environment(target_dir()?.join("tools/python-package"));
@@ -156,7 +157,7 @@ impl Installed {
     }
 }
 
-/// A virtual environment, by its folder.
+/// The directory of a virtual environment.
 struct Environment(PathBuf);
 
 impl Environment {
@@ -172,7 +173,8 @@ impl Environment {
         self.program("python")
     }
 
-    /// Runs in the package's folder, where the tools find their configuration, and leaves no files there.
+    /// Builds a Python command that runs in the package's directory, where the tools find their
+    /// configuration, and writes no bytecode there.
     fn python(&self) -> Command {
         let mut command = Command::new(self.interpreter());
         command.current_dir(package()).env("PYTHONDONTWRITEBYTECODE", "1").env_remove("PYTHONPATH");

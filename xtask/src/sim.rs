@@ -1,6 +1,6 @@
-//! Runs the simulator: builds it with optimization and hands the command line on.
+//! Builds the simulator with optimizations and runs it with the given arguments.
 //!
-//! The simulator parses its own options, so that this tool needs to know none of them.
+//! The simulator parses its own options, so this tool need not know them.
 
 use std::process::{Command, ExitCode};
 
@@ -10,12 +10,12 @@ use crate::root;
 /// Runs `cargo xtask sim ARGS`; the exit status is the simulator's.
 pub(crate) fn run(args: &[&str]) -> Result<ExitCode, String> {
     let mut command = command(args);
-    // Large messages of a simulation are zeros, which take no memory as long as glibc maps them:
-    // ten thousand nodes that keep a few of 1 MiB would need more than any machine has.
+    // Large simulated messages are all zeros, and use no memory as long as glibc allocates them with `mmap`.
+    // Otherwise ten thousand nodes that each retain a few of 1 MiB would exhaust any machine.
     command.env("MALLOC_MMAP_THRESHOLD_", "524288");
-    // A mesh of thousands is gigabytes read in no order: with large pages a run takes a sixth less.
+    // A mesh of thousands of nodes accesses gigabytes at random, so huge pages cut the run time by a sixth.
     command.env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
-    // Where the suite keeps what it has run, whatever folder this is called from.
+    // The suite stores its results here, regardless of the current directory.
     command.env("PEERCHANNEL_SIM_STORE", target_dir()?.join("sim"));
     let status = command.status().map_err(|e| format!("cannot start `{}`: {e}", shown(&command)))?;
 
@@ -24,7 +24,7 @@ pub(crate) fn run(args: &[&str]) -> Result<ExitCode, String> {
 }
 
 fn command(args: &[&str]) -> Command {
-    // In the caller's folder: paths among the arguments are relative to it.
+    // Run in the caller's directory, since path arguments are relative to it.
     let mut command =
         cargo_here(&["run", "--locked", "--package", "peerchannel-sim", "--bin", "peerchannel-sim"]);
     command.arg("--manifest-path").arg(root().join("Cargo.toml"));

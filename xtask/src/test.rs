@@ -2,18 +2,17 @@
 //!
 //! Tests in a module named `full`, the large simulations and soak tests, run only with `--full`.
 //!
-//! A run without a filter includes the tests of the Python package and of the dashboard's page, or lists
-//! them as skipped if their tools are missing. These and the doc tests run beside the other Rust tests.
+//! A run without a filter includes the tests of the Python package and of the dashboard's page, or lists them
+//! as skipped if their tools are missing. These and the doc tests run in parallel with the other Rust tests.
 //!
 //! Uses cargo-nextest if it is installed and `cargo test` otherwise. Neither retries a test.
 //!
-//! A test that cannot run on this machine says so instead of passing silently: it appends a
-//! line `name: reason` to the file named by `PEERCHANNEL_SKIPS`. One that measures a time the
-//! documentation states appends `name<TAB>stated ms<TAB>measured ms` to the file named by
-//! `PEERCHANNEL_TIMINGS`. Both are collected here, after cargo's own lines.
+//! A test that cannot run on this machine reports that instead of passing silently: it appends a line
+//! `name: reason` to the file named by `PEERCHANNEL_SKIPS`. A test that measures a documented time appends
+//! `name<TAB>stated ms<TAB>measured ms` to the file named by `PEERCHANNEL_TIMINGS`. Both files are summarized
+//! after cargo's output.
 //!
-//! A full run leaves a report of each test's outcome, by which `tidy` judges the tests
-//! that documents name.
+//! A full run saves each test's outcome in a report, against which `tidy` checks the tests cited in the docs.
 
 mod background;
 
@@ -29,13 +28,15 @@ use self::background::Background;
 use crate::process::{self, cargo, debug_command, is_there, shown, target_dir};
 use crate::{nextest, python, tidy, web};
 
-/// Everything but doc tests, which only cargo can run, and benches, which clippy builds.
+/// Cargo arguments that select every target except doc tests, which only cargo can run, and benches, which
+/// clippy builds.
 const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
 
 /// Part of the name of every test that runs only with `--full`.
 const FULL_ONLY: &str = "::full::";
 
-/// Tests outside cargo: a name, the `xtask` command that runs them, and what this machine lacks for them.
+/// A test suite outside cargo: its name, the `xtask` command that runs it, and a check for missing
+/// prerequisites.
 type Suite = (&'static str, &'static str, fn() -> Option<String>);
 
 /// The name and process of a [`Suite`].
@@ -56,14 +57,14 @@ struct Totals {
     outcomes: String,
 }
 
-/// What is known of the last run of all tests.
+/// The saved report of the last full test run.
 pub(crate) struct LastReport {
     pub(crate) began: SystemTime,
     /// A line `outcome name` for each test.
     pub(crate) outcomes: String,
 }
 
-/// The report of the last run of all tests, if there was any.
+/// Returns the report of the last full test run, if there was one.
 pub(crate) fn last_report() -> Result<Option<LastReport>, String> {
     let file = report_file()?;
     let Ok(outcomes) = fs::read_to_string(&file) else { return Ok(None) };
@@ -173,13 +174,14 @@ fn start_other_suites(logs: &Path) -> Result<(Vec<RunningSuite>, String), String
     Ok((started, unavailable))
 }
 
-/// Tests at a time: many wait for real processes, so six more than there are processors.
+/// Returns the number of concurrent tests: six more than there are cores, because many tests wait for real
+/// processes.
 pub(crate) fn threads() -> usize {
     let said = std::env::var("RUST_TEST_THREADS").ok().and_then(|count| count.parse().ok());
     said.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get) + 6)
 }
 
-/// The outcomes, in which a test that said that it cannot run here is no longer `ok`.
+/// Returns `outcomes` with `ok` changed to `skipped` for each test listed in `skips`.
 fn with_skips(outcomes: &str, skips: &str) -> String {
     let skipped: BTreeSet<&str> = skips.lines().filter_map(|line| line.split(':').next()).collect();
     let outcome = |line: &str| match line.strip_prefix("ok ") {
@@ -189,7 +191,8 @@ fn with_skips(outcomes: &str, skips: &str) -> String {
     outcomes.lines().map(outcome).collect()
 }
 
-/// Dated by the begin of the run: what was changed meanwhile is not what ran.
+/// Saves the report with the run's start as its modification time, so that files edited during the run count
+/// as newer.
 fn keep_report(began: SystemTime, outcomes: &str) -> Result<(), String> {
     let file = report_file()?;
     let write = || {
@@ -199,14 +202,14 @@ fn keep_report(began: SystemTime, outcomes: &str) -> Result<(), String> {
     write().map_err(|e| format!("{}: {e}", file.display()))
 }
 
-/// The files tests write to.
+/// The files to which tests append their skips and timings.
 struct Notes {
     skips: PathBuf,
     timings: PathBuf,
 }
 
 impl Notes {
-    /// Empty files: what an earlier run wrote is gone.
+    /// Creates both files empty, discarding the contents from an earlier run.
     fn fresh(folder: &Path) -> Result<Self, String> {
         fs::create_dir_all(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
         let notes = Self { skips: folder.join("skips.txt"), timings: folder.join("timings.tsv") };
@@ -221,7 +224,7 @@ fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default()
 }
 
-/// The TLS library is C: say so before the build does, at length.
+/// Checks for the C compiler that the TLS library needs, to give a shorter error than the build would.
 fn c_compiler() -> Result<(), String> {
     let named = std::env::var("CC").ok();
     let candidates = named.as_deref().into_iter().chain(["cc", "gcc", "clang"]);
@@ -294,8 +297,9 @@ impl Totals {
         self.note(test.name, outcome);
     }
 
-    /// Counts `test result: ok. 12 passed; 0 failed; 1 ignored; …` and notes the names in
-    /// `test a::name ... FAILED`; other lines count nothing.
+    /// Parses a line of cargo's output. Adds the counts of
+    /// `test result: ok. 12 passed; 0 failed; 1 ignored; …`, records the outcome of
+    /// `test a::name ... FAILED`, and ignores other lines.
     fn add(&mut self, line: &str) {
         if let Some((name, outcome)) = line.strip_prefix("test ").and_then(|rest| rest.split_once(" ... ")) {
             self.note(name, outcome.split(',').next().unwrap_or_default());
@@ -332,8 +336,8 @@ fn skip_report(lines: &str) -> String {
     format!("skipped on this machine: {}\n{list}", skipped.len())
 }
 
-/// The table, and how many rows exceed what is stated. A line that is no row counts as one:
-/// a measurement that cannot be read must not look like a good one.
+/// Returns the timing table and the number of rows that exceed their stated time. A malformed line counts as
+/// exceeded, so that it cannot pass as a good measurement.
 fn timing_report(lines: &str) -> (String, usize) {
     let mut rows: Vec<(&str, f64, f64)> = Vec::new();
     let mut bad = String::new();

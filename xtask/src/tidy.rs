@@ -1,7 +1,7 @@
-//! The rules no compiler checks.
+//! Project rules that the compiler does not check.
 //!
-//! Each rule is a function from text to findings, so that its tests need no files. A finding
-//! says where, which rule, and what to do.
+//! Each rule is a function from text to findings, so its tests need no files. A finding gives the location,
+//! the rule and the remedy.
 
 mod api;
 mod edges;
@@ -22,12 +22,12 @@ use named_tests::Tests;
 
 use crate::{process, root, test};
 
-/// One breach of one rule.
+/// One violation of a rule.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// Relative to the root, with forward slashes.
+    /// The path relative to the workspace root, with forward slashes.
     file: String,
-    /// From 1; 0 = the file as a whole.
+    /// The line number from 1, or 0 for the whole file.
     line: usize,
     rule: &'static str,
     advice: String,
@@ -46,7 +46,7 @@ impl fmt::Display for Finding {
 
 /// A text file of the project.
 pub(crate) struct Source {
-    /// Relative to the root, with forward slashes.
+    /// The path relative to the workspace root, with forward slashes.
     name: String,
     text: String,
 }
@@ -71,13 +71,13 @@ pub(crate) fn run() -> Result<(), String> {
     report(&findings, files.len())
 }
 
-/// Only what documents say about tests: for the end of a complete run of them.
+/// Checks only the tests cited in the docs. Called after a full test run.
 pub(crate) fn run_named_tests() -> Result<(), String> {
     let files = read_all(&root())?;
     report(&named_tests(&files)?, files.len())
 }
 
-/// The tests that documents name are there, and passed when all of them ran last.
+/// Checks that the tests cited in the docs exist and passed in the last full run.
 fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
     let last = test::last_report()?;
     let is_newer = |name: &str| {
@@ -112,9 +112,9 @@ fn report(findings: &[Finding], files: usize) -> Result<(), String> {
     Err(format!("tidy: {} to fix", findings.len()))
 }
 
-/// Folders of the root that hold nothing of ours.
+/// Directories, relative to the root, that hold no project sources.
 const NOT_OURS: [&str; 3] = ["target", "benches/rivals/target", ".git"];
-/// Folders of installed packages, wherever they are.
+/// Names of directories of installed packages, which are skipped at any depth.
 const INSTALLED: [&str; 2] = ["node_modules", ".venv"];
 const TEXT: [&str; 7] = ["rs", "md", "toml", "proto", "yml", "yaml", "sh"];
 

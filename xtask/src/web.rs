@@ -20,14 +20,14 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     }
 }
 
-/// What this machine lacks to lint the page, if anything.
+/// Returns the reason why this machine cannot lint the page, if any.
 pub(crate) fn missing_for_lint() -> Option<String> {
     let check = "const [a, b] = process.versions.node.split('.'); process.exit(a * 100 + +b >= 2019 ? 0 : 1)";
     let has_node = Command::new("node").args(["-e", check]).output().is_ok_and(|ran| ran.status.success());
     (!(has_node && is_there(NPM, "--version"))).then(|| "needs Node.js 20.19 or later with npm".to_owned())
 }
 
-/// What this machine lacks to run the browser tests, if anything.
+/// Returns the reason why this machine cannot run the browser tests, if any.
 pub(crate) fn missing() -> Option<String> {
     let has_browser = env::var_os("CHROMIUM").is_some()
         || ["chromium", "chromium-browser", "google-chrome"].iter().any(|name| is_there(name, "--version"));
@@ -49,7 +49,7 @@ fn test(command: &Path) -> Result<(), String> {
     process::run(npm(&["test"]).env("PEERCHANNEL", path::absolute(command).map_err(at(command))?))
 }
 
-/// Installs the locked packages, unless they are there.
+/// Installs the locked npm packages, unless they are up to date.
 fn install() -> Result<(), String> {
     if let Some(what) = missing_for_lint() {
         return Err(format!("the dashboard's page {what}"));

@@ -41,7 +41,7 @@ pub(super) fn check(releases: &[Release], target_dir: &Path) -> Result<(), Strin
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n  ")) }
 }
 
-/// What this machine lacks for the check, if anything.
+/// Returns the reason why this machine cannot run the check, if any.
 pub(crate) fn missing() -> Option<String> {
     let is_installed = cargo(&["semver-checks", "--version"]).output().is_ok_and(|ran| ran.status.success());
     (!is_installed)
@@ -122,14 +122,14 @@ impl Workspace {
         for file in self.libraries.keys().map(|name| json_file(name)) {
             let built = target_dir.join("doc").join(&file);
             fs::copy(&built, folder.join(file)).map_err(at(&built))?;
-            // Otherwise the next side could pass this one's file for its own.
+            // Otherwise the next workspace could mistake this file for its own output.
             fs::remove_file(&built).map_err(at(&built))?;
         }
         Ok(())
     }
 }
 
-/// The toolchain version as a file name. The rustdoc JSON format depends on it.
+/// Returns the toolchain version, usable as a file name. The rustdoc JSON format depends on it.
 fn toolchain() -> Result<String, String> {
     let output = cargo(&["--version"]).output().map_err(|error| format!("cannot start cargo: {error}"))?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().replace(['(', ')'], "").replace(' ', "-"))
@@ -140,7 +140,7 @@ fn read_json(path: &Path) -> Result<Value, String> {
     serde_json::from_slice(&bytes).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// The paths of the public items and re-exports in a crate's public modules.
+/// Returns the paths of the public items and re-exports in a crate's public modules.
 fn exports(rustdoc: &Value) -> BTreeSet<String> {
     let item = |id: &Value| &rustdoc["index"][id.to_string()];
     let mut paths = BTreeSet::new();

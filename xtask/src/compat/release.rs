@@ -21,7 +21,8 @@ pub(super) const PINS: &[Pin] = &[
     },
 ];
 
-/// Packages that the releases optimize for the sake of simulations. Their binaries do not need that.
+/// Packages that the releases optimize in debug builds to speed up simulations. The old binaries do not need
+/// that.
 const UNOPTIMIZED: [&str; 8] = [
     "peerchannel-mesh",
     "peerchannel-transport",
@@ -37,7 +38,7 @@ const UNOPTIMIZED: [&str; 8] = [
 pub(super) struct Pin {
     pub(super) version: &'static str,
     commit: &'static str,
-    /// Modules of the mixed-version tests that are about other releases.
+    /// Modules of the mixed-version tests that apply only to other releases.
     tests_not_applicable: &'static [&'static str],
 }
 

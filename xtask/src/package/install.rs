@@ -75,7 +75,8 @@ fn unpack(packages: &[Packed<'_>], target_dir: &Path, into: &Path) -> Result<Pat
     Ok(cli)
 }
 
-/// The table that takes the command's sibling crates from their packages instead of the registry.
+/// Returns the `[patch]` table that takes the command's sibling crates from their packages instead of the
+/// registry.
 fn patches(packages: &[Packed<'_>], lock: &str) -> String {
     let mut table = String::from("\n[patch.crates-io]\n");
     for package in packages {
@@ -86,8 +87,8 @@ fn patches(packages: &[Packed<'_>], lock: &str) -> String {
     table
 }
 
-/// The workspace's `profile.dev` tables, which packages lack. Without them the two builds would
-/// share nothing, and the demo would wait for unoptimized cryptography.
+/// Returns the workspace's `profile.dev` tables, which packages lack. Without them the two builds would share
+/// nothing, and the demo would wait for unoptimized cryptography.
 fn dev_profile(manifest: &str) -> String {
     let mut tables = String::new();
     let mut inside = false;

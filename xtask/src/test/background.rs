@@ -1,4 +1,4 @@
-//! A test suite that runs beside the Rust tests, with its output in a log file.
+//! A test suite that runs in parallel with the Rust tests, with its output in a log file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -6,7 +6,8 @@ use std::process::{Child, Command, Stdio};
 
 use crate::process::{at, shown};
 
-/// A running suite. Dropping it waits for its end, so that it stops the processes that it started.
+/// A running suite. Dropping it waits for the suite to exit, so that the suite can stop its own child
+/// processes.
 pub(super) struct Background {
     command: String,
     child: Child,
@@ -23,7 +24,7 @@ impl Background {
         Ok(Self { command: name, child, log: log.to_owned() })
     }
 
-    /// Waits for the end. Returns the output, and an error unless the suite passed.
+    /// Waits for the suite to exit. Returns its output, and an error unless it passed.
     pub(super) fn finish(mut self) -> (String, Result<(), String>) {
         let name = &self.command;
         let result = match self.child.wait() {

@@ -1,8 +1,7 @@
-//! What the documentation of a public item must say beyond being there.
+//! Checks the content of the documentation of public items.
 //!
-//! A reader of a signature wants to know what a number counts, what holds if an option is not set,
-//! why a limit is where it is, and what becomes of a call whose future is dropped. That there is
-//! documentation, and that it lists errors, is the compiler's and clippy's to see.
+//! The docs must state a number's unit, an option's default, the source of a limit, and what happens when a
+//! future is dropped. The compiler and clippy already check that docs exist and list errors.
 
 use syn::spanned::Spanned;
 use syn::{
@@ -12,13 +11,14 @@ use syn::{
 
 use super::{Finding, Source};
 
-/// Crates whose methods that take and return `Self` compute values; elsewhere these set options.
+/// Crates in which methods that take and return `Self` compute values. Elsewhere such methods are builder
+/// options.
 const OF_VALUES: [&str; 2] = ["crates/wire/", "crates/mesh/"];
-/// Ends of the names of structs that hold options.
+/// Name suffixes of structs that hold options.
 const OPTIONS: [&str; 4] = ["Config", "Options", "Limits", "Settings"];
-/// Types that count something.
+/// The numeric types whose docs must state a unit.
 const NUMBERS: [&str; 9] = ["u8", "u16", "u32", "u64", "u128", "usize", "i64", "f32", "f64"];
-/// Numbers that count nothing, and units without a plural.
+/// Words that are accepted in place of a plural unit: dimensionless kinds of number, and unit symbols.
 const KINDS: [&str; 17] = [
     "bits",
     "code",
@@ -38,7 +38,7 @@ const KINDS: [&str; 17] = [
     "share",
     "version",
 ];
-/// Words that look like a plural and are none.
+/// Words that end in "s" but are not units.
 const NO_PLURALS: [&str; 12] = [
     "this", "does", "always", "goes", "says", "takes", "holds", "keeps", "gives", "adds", "others",
     "whatever",
@@ -122,7 +122,7 @@ impl Check<'_> {
 
     fn function(&mut self, signature: &Signature, attributes: &[Attribute]) {
         let (name, doc) = (&signature.ident, doc(attributes));
-        // Whoever follows the link finds it there.
+        // A doc that links to another item may leave the details to that item.
         let elsewhere = doc.contains("See [") || doc.contains("see [");
         if signature.asyncness.is_some()
             && !elsewhere
@@ -167,7 +167,7 @@ impl Check<'_> {
 
     fn structure(&mut self, item: &ItemStruct) {
         let (name, whole) = (item.ident.to_string(), doc(&item.attrs));
-        // The only field of a tuple has no other words.
+        // A tuple field has no doc of its own, so the struct's doc counts for it.
         self.fields(&item.fields, if matches!(item.fields, Fields::Unnamed(_)) { &whole } else { "" }, false);
         let has_options = !name.starts_with("Invalid") && OPTIONS.iter().any(|end| name.ends_with(end));
         for field in item.fields.iter().filter(|field| has_options && is_public(&field.vis, &field.attrs)) {
@@ -177,7 +177,8 @@ impl Check<'_> {
         }
     }
 
-    /// Fields of a variant are as public as their enum, and its own words may say what they count.
+    /// Checks that numeric fields state a unit, in their own doc or in the parent's doc `whole`. With `all`,
+    /// every field counts as public, as in an enum variant.
     fn fields(&mut self, fields: &Fields, whole: &str, all: bool) {
         for field in fields {
             let name = field.ident.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -196,7 +197,7 @@ fn is_public(visibility: &Visibility, attributes: &[Attribute]) -> bool {
     matches!(visibility, Visibility::Public(_)) && !is_hidden(attributes)
 }
 
-/// Whether something is for tests, or not for readers.
+/// Returns whether an item is `#[cfg(test)]` or `#[doc(hidden)]`.
 fn is_hidden(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| match &attribute.meta {
         Meta::List(list) => {
@@ -223,7 +224,7 @@ fn doc(attributes: &[Attribute]) -> String {
     doc
 }
 
-/// Whether a doc test in it is run, not just compiled.
+/// Returns whether `doc` has a doc test that is run, not just compiled.
 fn has_example(doc: &str) -> bool {
     doc.lines()
         .filter(|line| line.trim_start().starts_with("```"))
@@ -244,7 +245,7 @@ fn tells_default(doc: &str) -> bool {
     doc.contains("default") || doc.contains("without ")
 }
 
-/// What is counted is a plural: bytes, seconds, members.
+/// Returns whether `text` names a unit: a plural such as bytes, seconds or members, or a word in `KINDS`.
 fn says_what_is_counted(text: &str) -> bool {
     text.split(|c: char| !c.is_ascii_alphabetic()).map(str::to_lowercase).any(|word| {
         let is_plural =

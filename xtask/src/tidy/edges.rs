@@ -1,21 +1,21 @@
-//! Dependencies point one way: the table of docs/architecture.md, enforced.
+//! Enforces the table of allowed crate dependencies in docs/architecture.md.
 
 use serde_json::Value;
 
 use super::Finding;
 
-/// What a crate of the workspace may depend on.
+/// The allowed dependencies of one workspace crate.
 struct Allowed {
     package: &'static str,
-    /// Crates of the workspace, in shipped code.
+    /// Workspace crates allowed as normal dependencies.
     normal: &'static [&'static str],
-    /// Crates of the workspace, in tests and benches beyond those.
+    /// Further workspace crates allowed as dev-dependencies.
     dev: &'static [&'static str],
-    /// Foreign crates that must never appear, not even in tests.
+    /// Crates that are forbidden, even as dev-dependencies.
     never: &'static [&'static str],
 }
 
-/// What a crate without IO, clock and dice has no use for.
+/// Dependencies forbidden in crates that must have no I/O, clock or RNG.
 const EFFECTS: &[&str] =
     &["tokio", "tokio-util", "quinn", "quinn-proto", "rustls", "socket2", "rand", "dashmap"];
 
@@ -60,7 +60,7 @@ const TABLE: &[Allowed] = &[
     },
     Allowed {
         package: "peerchannel-resolver",
-        // The service client speaks QUIC.
+        // The service client uses QUIC.
         normal: &["peerchannel-nat", "peerchannel-transport", "peerchannel-security", "peerchannel-wire"],
         dev: &[],
         never: &[],
@@ -82,11 +82,11 @@ const TABLE: &[Allowed] = &[
             "peerchannel-transport",
             "peerchannel-wire",
         ],
-        // The whole stack is compared with the model.
+        // Tests compare the full stack with the simulator's model.
         dev: &["peerchannel-resolver-service", "peerchannel-sim", "peerchannel-simnet"],
         never: &[],
     },
-    // An application like others: what it needs, all of them get from the facade.
+    // It uses only the facade, like any application, so every application has what it needs.
     Allowed { package: "peerchannel-content", normal: &["peerchannel"], dev: &[], never: &["quinn"] },
     Allowed {
         package: "peerchannel-python",
@@ -95,7 +95,7 @@ const TABLE: &[Allowed] = &[
         dev: &[],
         never: &["quinn"],
     },
-    // Runs in build scripts: what it makes is text about the facade, tested in `classic-chat`.
+    // Runs in build scripts and only generates source code for the facade, which `classic-chat` tests.
     Allowed { package: "peerchannel-build", normal: &[], dev: &[], never: &["quinn"] },
     Allowed {
         package: "classic-chat",
@@ -129,8 +129,8 @@ const TABLE: &[Allowed] = &[
             "peerchannel-dashboard",
             "peerchannel-resolver-service",
         ],
-        // A raw client that misbehaves, or one of a directory alone, needs what an application has
-        // no use for.
+        // Tests with a misbehaving raw client or a bare directory client need crates that applications do
+        // not.
         dev: &[
             "peerchannel-netlab",
             "peerchannel-resolver",
@@ -143,14 +143,14 @@ const TABLE: &[Allowed] = &[
     Allowed {
         package: "peerchannel-sim",
         normal: &["peerchannel-mesh", "peerchannel-wire"],
-        // Its link model states numbers of the transport and of admission; a test compares them.
+        // The link model copies constants from transport and admission, and a test compares them.
         dev: &["peerchannel-security", "peerchannel-transport"],
         never: &["tokio", "quinn", "quinn-proto", "rustls", "socket2", "rand", "dashmap"],
     },
     Allowed {
         package: "peerchannel-benches",
         normal: &[],
-        // A directory with bare clients, and an archive whose store is filled directly.
+        // The benches run a directory with bare clients, and fill an archive's store directly.
         dev: &[
             "peerchannel",
             "peerchannel-resolver-service",

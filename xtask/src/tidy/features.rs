@@ -1,4 +1,4 @@
-//! `cargo peerchannel` and the Python test wheel use the dependencies that the tests compiled.
+//! Checks that `cargo peerchannel` and the Python test wheel reuse the dependencies compiled for the tests.
 //!
 //! Cargo compiles a crate once for each set of features, and with it everything that depends on it. Both
 //! builds therefore enable the features that the workspace's tests enable.
@@ -33,7 +33,7 @@ fn alias_features(aliases: &str) -> Option<&str> {
     alias.split_whitespace().skip_while(|word| *word != "--features").nth(1)
 }
 
-/// A line `name version|features` for each way in which a package is compiled.
+/// Returns a line `name version|features` for each feature set with which a package is compiled.
 fn tree(selection: &[&str]) -> Result<String, String> {
     let mut command = cargo(&["tree", "--locked", "--prefix=none", "--format={p}|{f}"]);
     let name = shown(command.args(selection));

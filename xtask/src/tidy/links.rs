@@ -1,8 +1,8 @@
-//! Links between Markdown files lead somewhere.
+//! Checks for dead links between Markdown files.
 
 use super::{Finding, Source};
 
-/// Checks the relative links of one file; `exists` is asked with paths relative to the root.
+/// Checks the relative links of one file. `exists` is called with paths relative to the root.
 pub(crate) fn check(file: &Source, exists: &dyn Fn(&str) -> bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut fenced = false;
@@ -34,7 +34,7 @@ pub(crate) fn check(file: &Source, exists: &dyn Fn(&str) -> bool) -> Vec<Finding
     findings
 }
 
-/// The targets of the inline links of one line that point into the project.
+/// Returns the targets of the relative inline links in `line`.
 fn targets(line: &str) -> Vec<&str> {
     let mut found = Vec::new();
     let mut rest = line;
@@ -50,7 +50,7 @@ fn targets(line: &str) -> Vec<&str> {
     found
 }
 
-/// A link of `file` as a path from the root.
+/// Resolves a link in `file` to a path relative to the root.
 fn resolve(file: &str, link: &str) -> String {
     let mut parts: Vec<&str> = file.split('/').collect();
     parts.pop();
@@ -66,7 +66,7 @@ fn resolve(file: &str, link: &str) -> String {
     parts.join("/")
 }
 
-/// Whether a heading of the text has this anchor, as the usual renderers make it.
+/// Returns whether `text` has a heading with this anchor, as common Markdown renderers derive it.
 fn has_heading(text: &str, anchor: &str) -> bool {
     text.lines().filter(|line| line.starts_with('#')).any(|line| {
         let title = line.trim_start_matches('#').trim().to_lowercase();

@@ -1,10 +1,10 @@
-//! The tests that documents name: declared, not ignored, and passed in the last complete run.
+//! Checks that a test cited in the docs is declared, is not ignored, and passed in the last full run.
 
 use std::collections::BTreeMap;
 
 use super::Source;
 
-/// The tests of the workspace by their names, and what became of them.
+/// The workspace's tests by name, with their last outcomes.
 pub(crate) struct Tests(BTreeMap<String, Test>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,20 +14,20 @@ struct Test {
     last: Last,
 }
 
-/// What the report of the last complete run says.
+/// A test's outcome in the report of the last full run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Last {
     /// There is no report, or the test's file changed since.
     Unknown,
     Missing,
-    /// It found that this machine lacks what it needs.
+    /// The test was skipped because this machine lacks a prerequisite.
     Skipped,
     Ended(String),
 }
 
 impl Tests {
-    /// The tests that are declared in `files`. `report` has a line `outcome name` for each that ran;
-    /// of those whose file `is_newer` it says nothing.
+    /// Collects the tests declared in `files`. `report` has a line `outcome name` for each test that ran, and
+    /// is ignored for files for which `is_newer` returns true.
     pub(crate) fn new(files: &[Source], report: Option<&str>, is_newer: &dyn Fn(&str) -> bool) -> Self {
         let outcomes: Option<BTreeMap<&str, &str>> =
             report.map(|text| text.lines().filter_map(|l| l.split_once(' ')).map(|(o, n)| (n, o)).collect());
@@ -48,7 +48,7 @@ impl Tests {
         Self(tests)
     }
 
-    /// What keeps a test from showing anything.
+    /// Returns why the test `name` cannot be cited as evidence, if it cannot.
     pub(crate) fn fault(&self, name: &str) -> Option<String> {
         let Some(test) = self.0.get(name) else { return Some(format!("there is no test `{name}`")) };
         match &test.last {
@@ -61,19 +61,19 @@ impl Tests {
         }
     }
 
-    /// Whether a test has shown nothing in the last run, because this machine lacks what it needs.
+    /// Returns whether a test was skipped in the last run because this machine lacks a prerequisite.
     pub(crate) fn was_skipped(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|test| test.last == Last::Skipped)
     }
 
-    /// Whether a test stands in a `tests` folder, where only the public API and the command can be
-    /// reached.
+    /// Returns whether a test is in a `tests` directory, where it can use only the public API and the
+    /// command.
     pub(crate) fn is_from_outside(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|test| test.file.contains("/tests/"))
     }
 }
 
-/// Names of test functions, and whether they are ignored.
+/// Returns the name of each test function in `text`, and whether it is ignored.
 fn declared(text: &str) -> Vec<(&str, bool)> {
     let (mut is_test, mut ignored, mut found) = (false, false, Vec::new());
     for line in text.lines().map(str::trim_start) {
@@ -93,7 +93,7 @@ fn declared(text: &str) -> Vec<(&str, bool)> {
     found
 }
 
-/// Tests of one file, for those who ask about them.
+/// Collects the tests of a single file, for the unit tests of other rules.
 #[cfg(test)]
 pub(super) fn of(name: &str, text: &str, report: Option<&str>) -> Tests {
     Tests::new(&[Source { name: name.into(), text: text.into() }], report, &|_| false)

@@ -1,18 +1,17 @@
-//! docs/parity.md is complete and true: no number is missing, no cell empty, and every test it
-//! names is there.
+//! Checks that docs/parity.md has no missing row or empty cell, and that every test it cites exists.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};
 
-/// What is numbered: how its numbers begin, and how many there are.
+/// The row number prefix and the row count of each table.
 const TABLES: [(&str, usize); 3] = [("", 123), ("W", 19), ("S", 17)];
 
-/// A row's cells: number, what it is, verdict, how it is done here, tests.
+/// Number of cells in a row: number, feature, verdict, implementation and tests.
 const CELLS: usize = 5;
 
 const DECLINED: &str = "deliberately not";
 
-/// Most rows that may be declined.
+/// Maximum number of declined rows.
 const DECLINED_MAX: usize = 25;
 
 pub(crate) fn check(parity: &Source, tests: &Tests) -> Vec<Finding> {
@@ -46,8 +45,8 @@ pub(crate) fn check(parity: &Source, tests: &Tests) -> Vec<Finding> {
     findings
 }
 
-/// The numbers of the rows that the last run did not show, since all their tests were skipped. That is
-/// no fault: a test is skipped only after it tried for what it needs, and this machine did not have it.
+/// Returns the numbers of the rows whose tests were all skipped in the last run. This is not an error: a test
+/// is skipped only if this machine lacks a prerequisite.
 pub(crate) fn not_shown<'a>(parity: &'a Source, tests: &Tests) -> Vec<&'a str> {
     let rows = parity.text.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
     rows.filter(|(number, _)| is_number(number))
@@ -59,7 +58,7 @@ pub(crate) fn not_shown<'a>(parity: &'a Source, tests: &Tests) -> Vec<&'a str> {
         .collect()
 }
 
-/// What stands in backticks.
+/// Returns the backticked words in a cell.
 fn names(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }

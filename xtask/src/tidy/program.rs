@@ -1,11 +1,11 @@
-//! The README shows the example that is compiled and tested, and it stays short.
+//! Checks that the README shows the compiled and tested example, and that the example stays short.
 
 use super::{Finding, Source};
 
-/// The promise of the front page.
+/// Maximum number of code lines in the example, as the README promises.
 const LINES_MAX: usize = 25;
 
-/// Checks the program on the front page against the example it claims to be.
+/// Checks that the program in the README matches the example file and the line limit.
 pub(crate) fn check(readme: &Source, example: &Source) -> Vec<Finding> {
     let code: Vec<&str> = example.text.lines().skip_while(|l| l.starts_with("//!") || l.is_empty()).collect();
     let finding = |file: &Source, advice: String| Finding {

@@ -1,12 +1,12 @@
-//! Every promise on the pages of guarantees names a test that fails when it is broken.
+//! Checks that every guarantee in the docs cites a test that would fail if it were broken.
 
 use super::named_tests::Tests;
 use super::{Finding, Source};
 
-/// The underscores from which on a word in backticks is the name of a test: they are sentences.
+/// Minimum number of underscores for a backticked word to count as a test name.
 const SENTENCE: usize = 4;
 
-/// Checks the rows that begin with a promise in bold.
+/// Checks the table rows that begin with a guarantee in bold.
 pub(crate) fn check(guarantees: &Source, tests: &Tests) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in guarantees.text.lines().enumerate().filter(|(_, line)| line.starts_with("| **")) {

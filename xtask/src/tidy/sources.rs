@@ -1,15 +1,15 @@
-//! Rules about single files: how they begin, how long they are, which words they avoid.
+//! Per-file rules: the module doc, the length limit, and forbidden words.
 
 use syn::{Item, ItemMod, Meta};
 
 use super::{Finding, Source};
 
-/// Most lines of a file before its trailing test module. Files in `tests/` and generated code are
-/// exempt. A guess that holds up: beyond it a file is about two things.
+/// Maximum number of lines before a file's trailing test module. Files in `tests/` and generated code are
+/// exempt. A guess that has held up: a longer file usually covers two concepts.
 const LINES_MAX: usize = 600;
 
-/// Words that must not appear in one kind of file. Written in two pieces where this file
-/// would otherwise find itself.
+/// Words that are forbidden in one kind of file. They are split with `concat!` where this file would
+/// otherwise match its own rule.
 struct Words {
     rule: &'static str,
     advice: &'static str,
@@ -33,7 +33,7 @@ const WORDS: &[Words] = &[
     Words {
         rule: "unbounded queue",
         advice: "use a bounded queue whose capacity is a named constant with its reason",
-        // A test's own harness may gather without a limit.
+        // A test harness may collect output without a limit.
         applies: |name| name.ends_with(".rs") && !name.contains("/tests/"),
         words: &[
             concat!("unbounded_", "channel"),
@@ -81,7 +81,7 @@ pub(crate) fn check(file: &Source) -> Vec<Finding> {
     let finding = |line, rule, advice: String| Finding { file: name.to_owned(), line, rule, advice };
     let mut findings = Vec::new();
     let rust = name.ends_with(".rs");
-    // An example is a page for readers who look for code: its story is in the README.
+    // Examples start with code; the README explains them.
     if rust && !name.contains("/examples/") && !file.text.starts_with("//!") {
         findings.push(finding(1, "file head", "begin with `//!`: what this file is, in one sentence".into()));
     }
@@ -97,7 +97,7 @@ pub(crate) fn check(file: &Source) -> Vec<Finding> {
     }
     for rule in WORDS.iter().filter(|rule| (rule.applies)(name)) {
         for (number, line) in file.text.lines().enumerate() {
-            // Telling people what not to use is not using it.
+            // A comment may mention what the code must not use.
             let code = if rule.rule == "effect in the core" { without_comment(line) } else { line };
             if let Some(word) = rule.words.iter().find(|word| contains_word(code, word)) {
                 findings.push(finding(number + 1, rule.rule, format!("`{word}`: {}", rule.advice)));
@@ -107,7 +107,7 @@ pub(crate) fn check(file: &Source) -> Vec<Finding> {
     findings
 }
 
-/// The number of lines before the trailing test module, if it exceeds [`LINES_MAX`].
+/// Returns the number of lines before the trailing test module, if it exceeds [`LINES_MAX`].
 fn excessive_length(text: &str) -> Option<usize> {
     let total = Some(text.lines().count()).filter(|lines| *lines > LINES_MAX)?;
     let lines = match syn::parse_file(text).ok().and_then(|mut file| file.items.pop()) {
@@ -117,7 +117,7 @@ fn excessive_length(text: &str) -> Option<usize> {
     (lines > LINES_MAX).then_some(lines)
 }
 
-/// Whether this is `#[cfg(test)] mod tests`.
+/// Returns whether `module` is `#[cfg(test)] mod tests`.
 pub(super) fn is_test_module(module: &ItemMod) -> bool {
     let is_cfg_test = |meta: &Meta| match meta {
         Meta::List(list) => list.path.is_ident("cfg") && list.tokens.to_string() == "test",
@@ -130,7 +130,7 @@ fn without_comment(line: &str) -> &str {
     line.find("//").map_or(line, |at| &line[..at])
 }
 
-/// Whether `word` stands in `text` by itself, not inside a longer word.
+/// Returns whether `text` contains `word` as a whole word.
 fn contains_word(text: &str, word: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
     text.match_indices(word).any(|(at, _)| {
