@@ -38,7 +38,7 @@ fn epochs_continue_in_every_mesh() {
 }
 
 #[test]
-fn anchors_lead_to_every_former_neighbor() {
+fn anchors_reconnect_every_former_neighbor() {
     let fixtures = Fixtures::copy("0.1.0");
     let node = |name: &str| {
         fixtures.start(&format!("node m --password-file password --identity {name}.key"), "none")
@@ -173,7 +173,7 @@ async fn check_directory(fixtures: &Fixtures, store: &str) {
 }
 
 #[test]
-fn partial_download_resumes_without_fetching_its_pieces_again() {
+fn partial_download_resumes_without_refetching() {
     let fixtures = Fixtures::copy("0.1.0");
     let content = file_content(263_144);
     fs::write(fixtures.path("file.bin"), &content).unwrap();

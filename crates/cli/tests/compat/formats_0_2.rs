@@ -108,7 +108,7 @@ fn ticket_keeps_its_relays_directory_and_grant() {
 /// Unix only: the hash covers modification times, and only Unix can set a folder's through `File`.
 #[cfg(unix)]
 #[test]
-fn partial_folder_download_resumes_without_fetching_its_pieces_again() {
+fn partial_folder_download_resumes_without_refetching() {
     use std::fs::{self, File};
     use std::time::{Duration, UNIX_EPOCH};
 

@@ -33,7 +33,7 @@ fn mesh_and_member_names_are_checked() {
 /// A full disk or a closed pipe loses the error message but must not change the exit status.
 #[cfg(target_os = "linux")]
 #[test]
-fn stderr_that_cannot_be_written_changes_no_exit_status() {
+fn unwritable_stderr_does_not_change_exit_status() {
     use std::process::Stdio;
     let full = || Stdio::from(std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap());
     let check = |args: &[&str], status: i32| {
@@ -58,7 +58,7 @@ fn stderr_that_cannot_be_written_changes_no_exit_status() {
 
 /// Otherwise a mistyped option would cause a join and a leave that every member sees.
 #[test]
-fn a_channel_is_checked_before_the_mesh_is_joined() {
+fn channel_name_is_validated_before_join() {
     let place = Place::new();
     // A join would create this file.
     let identity = place.path("identity");
@@ -75,7 +75,7 @@ fn a_channel_is_checked_before_the_mesh_is_joined() {
 }
 
 #[test]
-fn credentials_are_checked_and_the_way_out_is_named() {
+fn credential_errors_name_a_remedy() {
     let place = Place::new();
     check(
         &["m"],
@@ -101,7 +101,7 @@ fn credentials_are_checked_and_the_way_out_is_named() {
 }
 
 #[test]
-fn a_password_is_not_taken_on_the_command_line_and_not_repeated() {
+fn password_argument_is_rejected_and_not_echoed() {
     for (args, status) in
         [("--password hunter2", 2), ("--password=hunter2 --log info", 2), ("--password-env hunter2", 1)]
     {
@@ -114,7 +114,7 @@ fn a_password_is_not_taken_on_the_command_line_and_not_repeated() {
 
 #[cfg(unix)]
 #[test]
-fn an_identity_others_can_read_is_refused() {
+fn world_readable_identity_is_refused() {
     use std::os::unix::fs::PermissionsExt as _;
     let place = Place::new();
     let key = place.path("node.key");
@@ -131,7 +131,7 @@ fn an_identity_others_can_read_is_refused() {
 }
 
 #[test]
-fn a_file_that_is_no_identity_is_named() {
+fn invalid_identity_file_error_names_the_file() {
     let place = Place::new();
     let other = place.secret("notes.txt", "milk\neggs\n");
     check(
@@ -142,7 +142,7 @@ fn a_file_that_is_no_identity_is_named() {
 }
 
 #[test]
-fn a_weak_password_can_be_allowed() {
+fn weak_password_can_be_allowed() {
     let place = Place::new();
     let weak = place.secret("weak", "kitchen1");
     let mut command =
@@ -191,7 +191,7 @@ fn resolvers_and_tickets_are_checked() {
 }
 
 #[test]
-fn settings_elsewhere_are_checked_and_named() {
+fn bad_config_or_env_error_names_its_source() {
     let place = Place::new();
     let with = |content: &str, parts: &[&str]| {
         let path = place.secret("settings.toml", content);
@@ -213,7 +213,7 @@ fn settings_elsewhere_are_checked_and_named() {
 }
 
 #[test]
-fn options_win_over_variables_and_variables_over_the_file() {
+fn flags_override_env_and_env_overrides_config() {
     let place = Place::new();
     let settings = place.secret(
         "settings.toml",
@@ -234,7 +234,7 @@ fn options_win_over_variables_and_variables_over_the_file() {
 
 /// The config file holds no secret, only the path of the password or certificate.
 #[test]
-fn a_file_names_the_credential() {
+fn config_file_can_set_credential_paths() {
     let place = Place::new();
     let password = place.path("password");
     let common = "listen = '127.0.0.1:0'\nresolver = ['static:127.0.0.1:9']\n";
@@ -253,7 +253,7 @@ fn a_file_names_the_credential() {
 }
 
 #[test]
-fn malformed_commands_are_answered_and_disturb_nothing() {
+fn malformed_commands_get_errors_and_node_survives() {
     let place = Place::new();
     let mut node = place.node("node", &[]);
     node.wait("listening", ONLINE);
@@ -297,7 +297,7 @@ fn malformed_commands_are_answered_and_disturb_nothing() {
 }
 
 #[test]
-fn an_unreachable_directory_is_told_and_does_not_stop_the_join() {
+fn unreachable_directory_is_reported_but_not_fatal() {
     let place = Place::new();
     // A bound socket that never answers.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -59,7 +59,7 @@ fn reason(process: &mut Proc) -> (Value, String) {
 }
 
 #[test]
-fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked() {
+fn cert_mesh_admits_valid_and_expels_revoked_members() {
     let place = Place::new();
     let (ca, foreign) = (path(&place, "ca"), path(&place, "foreign"));
     cert(&["ca", &ca]);
@@ -171,7 +171,7 @@ fn a_mesh_made_with_the_cert_commands_admits_its_members_and_expels_the_revoked(
 }
 
 #[test]
-fn a_password_and_a_certificate_are_both_needed() {
+fn combined_admission_needs_password_and_certificate() {
     let place = Place::new();
     let (ca, dir) = (path(&place, "ca"), place.path("ca"));
     cert(&["ca", &ca]);
@@ -199,7 +199,7 @@ fn a_password_and_a_certificate_are_both_needed() {
 }
 
 #[test]
-fn keys_are_for_their_owner_and_nothing_is_overwritten() {
+fn keys_are_owner_only_and_not_overwritten() {
     let place = Place::new();
     let ca = path(&place, "ca");
     cert(&["ca", &ca]);
@@ -235,7 +235,7 @@ fn keys_are_for_their_owner_and_nothing_is_overwritten() {
 }
 
 #[test]
-fn what_is_issued_at_the_same_time_can_all_be_revoked() {
+fn concurrently_issued_certificates_are_revocable() {
     let place = Place::new();
     let ca = path(&place, "ca");
     cert(&["ca", &ca]);
@@ -251,7 +251,7 @@ fn what_is_issued_at_the_same_time_can_all_be_revoked() {
 }
 
 #[test]
-fn revoking_keeps_earlier_revocations_and_needs_the_key_of_the_ca() {
+fn revoke_preserves_crl_entries_and_needs_ca_key() {
     let place = Place::new();
     let ca = path(&place, "ca");
     cert(&["ca", &ca]);

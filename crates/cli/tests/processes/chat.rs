@@ -22,7 +22,7 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
 }
 
 #[test]
-fn a_file_is_offered_in_the_chat_and_its_progress_told() {
+fn send_offers_file_and_reports_progress() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -54,7 +54,7 @@ fn a_file_is_offered_in_the_chat_and_its_progress_told() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_as_it_was() {
+fn full_screen_shows_history_and_restores_terminal() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     // A message published without neighbors is held for the first one, and would not count as history.
@@ -77,7 +77,7 @@ fn a_chat_on_the_whole_screen_begins_with_what_was_said_and_leaves_the_terminal_
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_paste_is_sent_whole_and_runs_no_command() {
+fn paste_is_sent_verbatim_and_runs_no_command() {
     for mode in ["--name=bob", "--plain"] {
         let place = Place::open();
         let ann = place.node("ann", &[]);
@@ -97,7 +97,7 @@ fn a_paste_is_sent_whole_and_runs_no_command() {
 }
 
 #[test]
-fn two_members_with_one_name_are_told_apart() {
+fn duplicate_names_get_node_id_suffix() {
     let place = Place::open();
     let mut first = place.node("ann", &[]);
     let mut chat = Proc::start_unread("bob", at(&place, &first.addr(), &["chat", "m", "--name", "bob"]));

@@ -22,14 +22,14 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
 }
 
 /// Returns a separate test environment whose password file holds a wrong password.
-fn place_of_strangers() -> Place {
+fn place_with_wrong_password() -> Place {
     let place = Place::new();
     place.secret("password", "copper lantern misty walnut fable drum");
     place
 }
 
 #[test]
-fn publish_ends_well_when_everything_is_acknowledged() {
+fn publish_succeeds_when_all_are_acknowledged() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let publish = at(&place, &ann.addr(), &["publish", "m", "--channel", "c"]);
@@ -59,7 +59,7 @@ fn publish_ends_well_when_everything_is_acknowledged() {
 }
 
 #[test]
-fn a_publisher_is_told_how_many_members_have_its_messages() {
+fn publisher_reports_number_of_members_reached() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let bob = place.node("bob", &[&ann.addr()]);
@@ -75,7 +75,7 @@ fn a_publisher_is_told_how_many_members_have_its_messages() {
 }
 
 #[test]
-fn publish_names_what_nobody_took() {
+fn publish_lists_undelivered_messages() {
     let place = Place::open();
     let alone = at(&place, "127.0.0.1:9", &["publish", "m", "--channel", "c", "--timeout", "2s"]);
     let ran = run(alone, "one\ntwo\n", ONLINE);
@@ -98,7 +98,7 @@ fn publish_names_what_nobody_took() {
 }
 
 #[test]
-fn subscribe_prints_and_counts() {
+fn subscribe_prints_until_count_or_timeout() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -125,7 +125,7 @@ fn subscribe_prints_and_counts() {
 /// Unlike a closed pipe, a full disk is an error.
 #[cfg(target_os = "linux")]
 #[test]
-fn what_cannot_be_written_is_a_failure() {
+fn unwritable_stdout_or_cursor_fails_subscribe() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for payload in ["one", "two"] {
@@ -151,7 +151,7 @@ fn what_cannot_be_written_is_a_failure() {
 /// `receive-files --count 1 && use-the-file` must not continue without the file.
 #[cfg(unix)]
 #[test]
-fn who_is_interrupted_before_all_came_fails() {
+fn sigterm_before_count_is_reached_exits_1() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     for (args, left) in [
@@ -171,7 +171,7 @@ fn who_is_interrupted_before_all_came_fails() {
 }
 
 #[test]
-fn members_status_and_invite_look_into_a_mesh() {
+fn members_status_and_invite_query_a_running_mesh() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -204,7 +204,7 @@ fn members_status_and_invite_look_into_a_mesh() {
 }
 
 #[test]
-fn a_piped_chat_talks_and_waits_until_it_was_heard() {
+fn piped_chat_delivers_input_before_exit() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -241,18 +241,18 @@ fn doctor_examines_the_machine_and_a_mesh() {
     }
     assert!(!well.stdout.contains("FAIL"), "{well:?}");
 
-    let elsewhere = place_of_strangers();
+    let elsewhere = place_with_wrong_password();
     let refused = run(at(&elsewhere, &ann.addr(), &["doctor", "m"]), "", ONLINE);
     refused.expect(1, &["1 check failed"]);
     assert!(refused.stdout.contains("FAIL") && refused.stdout.contains("bad credential"), "{refused:?}");
 }
 
 #[test]
-fn a_wrong_password_ends_a_command_at_once() {
+fn wrong_password_fails_immediately() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let address = ann.addr();
-    let elsewhere = place_of_strangers();
+    let elsewhere = place_with_wrong_password();
     for args in [
         &["members", "m", "--timeout", "60s"][..],
         &["publish", "m", "--channel", "c", "--timeout", "60s"],
@@ -264,7 +264,7 @@ fn a_wrong_password_ends_a_command_at_once() {
 }
 
 #[test]
-fn subscribe_ends_with_its_reader() {
+fn subscribe_exits_when_stdout_closes() {
     let place = Place::open();
     let mut subscribe =
         Proc::start_unread("quiet", at(&place, "127.0.0.1:9", &["subscribe", "m", "--channel", "c"]));
@@ -273,7 +273,7 @@ fn subscribe_ends_with_its_reader() {
 }
 
 #[test]
-fn the_demo_checks_itself() {
+fn demo_verifies_its_deliveries() {
     const DEMO: Duration = Duration::from_secs(30);
     let ran = run(peerchannel(["demo", "--nodes", "4", "--messages", "50"]), "", DEMO);
     ran.expect(0, &[]);

@@ -24,7 +24,7 @@ fn line_of(shown: &str, key: &str) -> String {
 }
 
 #[test]
-fn options_win_over_variables_and_variables_over_the_file_for_every_kind_of_key() {
+fn flag_env_file_precedence_holds_for_all_key_types() {
     const FILE: &str = "name = 'file'\nresolver = ['dht']\n[tuning]\nmax_message = 1000\nslow_after = '5s'";
     const VARIABLES: &[(&str, &str)] = &[
         ("PEERCHANNEL_NAME", "variable"),
@@ -85,13 +85,13 @@ fn every_line_of_the_default_file_can_be_set() {
 }
 
 #[test]
-fn what_the_file_turns_on_a_variable_turns_off() {
+fn env_var_disables_flag_enabled_in_file() {
     let shown = shown("echo = true\n", &[("PEERCHANNEL_ECHO", "0")], &[]);
     assert_eq!(line_of(&shown, "echo"), "false # variable", "{shown}");
 }
 
 #[test]
-fn what_is_shown_is_a_file_that_means_the_same() {
+fn show_output_round_trips_as_config_file() {
     let options =
         ["--open", "--name=ann", "--max-neighbors=20", "--features=trees", "--tuning=retention_bytes=1MB"];
     let first = shown("", &[], &options);

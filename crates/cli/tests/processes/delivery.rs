@@ -26,7 +26,7 @@ fn stalled_subscriber(lines: usize, options: &[&str]) -> Proc {
 }
 
 #[test]
-fn a_stalled_reader_gets_every_line() {
+fn stalled_reader_gets_every_line() {
     // 1000 lines exceed the pipe but not the output queue; 5000 exceed the subscription's queue too.
     for lines in [1000, 5000] {
         let mut subscriber = stalled_subscriber(lines, &["--count", &lines.to_string(), "--timeout", "60s"]);
@@ -40,7 +40,7 @@ fn a_stalled_reader_gets_every_line() {
 
 #[cfg(unix)]
 #[test]
-fn a_signal_before_the_lines_are_written_is_a_failure() {
+fn sigterm_with_unwritten_output_exits_1() {
     let mut subscriber = stalled_subscriber(5000, &[]);
     subscriber.terminate();
     assert_eq!(subscriber.wait_end(ONLINE).0.code(), Some(1));
@@ -63,7 +63,7 @@ fn loss_is_reported_on_stderr_and_in_the_exit_status() {
 }
 
 #[test]
-fn a_lossless_node_writes_its_backlog_before_it_leaves() {
+fn lossless_node_flushes_backlog_before_leaving() {
     let mut hub = Proc::start("hub", command("node", "none", &[]));
     hub.send(&serde_json::json!({ "cmd": "subscribe", "channel": "other" }));
     let at = format!("static:{}", hub.addr());

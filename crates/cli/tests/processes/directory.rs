@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
 /// Time limit for a directory to start serving.
-const SERVES: Duration = Duration::from_secs(2);
+const STARTUP_LIMIT: Duration = Duration::from_secs(2);
 
 /// Starts a directory with its store and key in the test's folder.
 fn directory(place: &Place, listen: &str) -> Proc {
@@ -22,11 +22,11 @@ fn directory_with(place: &Place, listen: &str, more: &[&str]) -> Proc {
 }
 
 fn resolver(directory: &Proc) -> String {
-    directory.wait("listening", SERVES).event["resolver"].as_str().unwrap().to_owned()
+    directory.wait("listening", STARTUP_LIMIT).event["resolver"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
+fn directory_crash_preserves_registrations_and_links() {
     let place = Place::open();
     let address = place.reserve_address();
     let service = directory_with(&place, &address, &["--report", "100ms"]);
@@ -46,8 +46,8 @@ fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
 
     let restarted = Instant::now();
     let service = directory(&place, &address);
-    let ready = service.wait("listening", SERVES);
-    timing("directory serves again", SERVES, ready.at - restarted);
+    let ready = service.wait("listening", STARTUP_LIMIT);
+    timing("directory serves again", STARTUP_LIMIT, ready.at - restarted);
     assert_eq!(ready.event["resolver"], json!(uri), "the same directory at the same place");
     assert_eq!(ready.event["registrations"], 2, "both registrations survived the crash");
 
@@ -70,17 +70,17 @@ fn a_crashed_directory_remembers_and_the_mesh_does_not_notice() {
 }
 
 #[test]
-fn a_directory_says_its_uri_and_ends_when_told() {
+fn directory_prints_uri_and_exits_on_sigterm() {
     let place = Place::open();
     let mut command = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store", "memory"]);
     command.current_dir(place.path(""));
     let mut service = Proc::start_unread("directory", command);
     service.read();
-    let said = service.wait("NOT JSON", SERVES).event["line"].as_str().unwrap().to_owned();
+    let said = service.wait("NOT JSON", STARTUP_LIMIT).event["line"].as_str().unwrap().to_owned();
     assert!(said.starts_with("service:") && said.contains("@127.0.0.1:"), "{said}");
     let mut ran = peerchannel(["resolver", "serve", "--listen", said.split_once('@').unwrap().1]);
     ran.args(["--store", "memory"]);
-    run(ran, "", SERVES).expect(1, &["is in use", "another port"]);
+    run(ran, "", STARTUP_LIMIT).expect(1, &["is in use", "another port"]);
     service.expect_text();
     #[cfg(unix)]
     {
@@ -91,7 +91,7 @@ fn a_directory_says_its_uri_and_ends_when_told() {
 }
 
 #[test]
-fn a_store_in_use_and_a_place_that_is_none_are_named() {
+fn locked_store_and_missing_path_are_reported() {
     let place = Place::open();
     let _service = {
         let service = directory(&place, "127.0.0.1:0");
@@ -100,20 +100,20 @@ fn a_store_in_use_and_a_place_that_is_none_are_named() {
     };
     let mut second = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store"]);
     second.arg(place.path("directory.db"));
-    run(second, "", SERVES).expect(1, &["directory.db", "in use"]);
+    run(second, "", STARTUP_LIMIT).expect(1, &["directory.db", "in use"]);
     let mut nowhere = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store"]);
     nowhere.arg(place.path("absent/directory.db")).arg("--identity").arg(place.path("other.key"));
-    run(nowhere, "", SERVES).expect(1, &["absent"]);
+    run(nowhere, "", STARTUP_LIMIT).expect(1, &["absent"]);
 }
 
 /// Lifetime of a registration that is not refreshed.
 const LEASE: Duration = Duration::from_secs(3);
 
 /// Interval at which a directory removes expired registrations.
-const SWEPT: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time limit for a leaving node to unregister.
-const TAKEN_BACK: Duration = Duration::from_millis(500);
+const UNREGISTER_LIMIT: Duration = Duration::from_millis(500);
 
 /// Waits until the directory reports `count` registrations, and returns the time of the report.
 fn wait_registrations(service: &Proc, mark: usize, count: u64, promised: Duration) -> Instant {
@@ -128,7 +128,7 @@ fn wait_stored(service: &Proc, count: u64) {
 }
 
 #[test]
-fn registrations_end_with_a_leave_with_the_lease_and_begin_again_after_a_sleep() {
+fn registrations_track_leave_crash_and_resume() {
     let place = Place::open();
     let lease = format!("{}s", LEASE.as_secs());
     let service = directory_with(&place, "127.0.0.1:0", &["--refresh", &lease, "--report", "100ms"]);
@@ -140,19 +140,19 @@ fn registrations_end_with_a_leave_with_the_lease_and_begin_again_after_a_sleep()
     let (mark, left) = (service.mark(), Instant::now());
     leaves.send(&json!({ "cmd": "leave" }));
     leaves.wait("left", ONLINE);
-    let gone = wait_registrations(&service, mark, 2, TAKEN_BACK);
-    timing("a registration is gone after a leave", TAKEN_BACK, gone - left);
+    let gone = wait_registrations(&service, mark, 2, UNREGISTER_LIMIT);
+    timing("a registration is gone after a leave", UNREGISTER_LIMIT, gone - left);
 
     let (mark, crashed) = (service.mark(), Instant::now());
     crashes.crash();
-    let gone = wait_registrations(&service, mark, 1, LEASE + SWEPT);
-    timing("a registration is gone after a crash", LEASE + SWEPT, gone - crashed);
+    let gone = wait_registrations(&service, mark, 1, LEASE + SWEEP_INTERVAL);
+    timing("a registration is gone after a crash", LEASE + SWEEP_INTERVAL, gone - crashed);
 
     #[cfg(unix)]
     {
         let mark = service.mark();
         sleeps.signal("STOP");
-        wait_registrations(&service, mark, 0, LEASE + SWEPT);
+        wait_registrations(&service, mark, 0, LEASE + SWEEP_INTERVAL);
         let (mark, woken) = (service.mark(), Instant::now());
         sleeps.signal("CONT");
         let back = wait_registrations(&service, mark, 1, ONLINE);
@@ -162,7 +162,7 @@ fn registrations_end_with_a_leave_with_the_lease_and_begin_again_after_a_sleep()
 }
 
 #[test]
-fn a_directory_for_one_mesh_refuses_the_others() {
+fn single_mesh_directory_refuses_other_meshes() {
     let place = Place::open();
     let service = directory_with(&place, "127.0.0.1:0", &["--mesh", "m"]);
     let uri = resolver(&service);
@@ -177,7 +177,7 @@ fn a_directory_for_one_mesh_refuses_the_others() {
 }
 
 #[test]
-fn a_directory_makes_a_line_of_those_who_ask_it() {
+fn line_shape_directory_builds_line_topology() {
     let place = Place::open();
     let service = directory_with(&place, "127.0.0.1:0", &["--control-shape", "line", "--report", "100ms"]);
     let uri = resolver(&service);
@@ -202,7 +202,7 @@ fn a_directory_makes_a_line_of_those_who_ask_it() {
 
 /// A restarted directory restores all stored registrations for one lease, including those of dead nodes.
 #[test]
-fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
+fn stale_registrations_do_not_block_join() {
     let place = Place::open();
     let address = place.reserve_address();
     let service = directory_with(&place, &address, &["--report", "100ms"]);
@@ -215,7 +215,7 @@ fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
     nodes.into_iter().for_each(Proc::crash);
     service.crash();
     let service = directory(&place, &address);
-    let ready = service.wait("listening", SERVES);
+    let ready = service.wait("listening", STARTUP_LIMIT);
     assert_eq!(ready.event["registrations"], 8, "seven of them are of the dead");
 
     let late = place.node_at("late", &["--resolver", &uri]);
@@ -227,7 +227,7 @@ fn the_dead_that_a_restarted_directory_names_keep_nobody_from_the_living() {
 
 /// No key is distributed: a member verifies the directory's name with the CA certificate.
 #[test]
-fn members_with_certificates_know_a_directory_by_its_name() {
+fn members_verify_directory_by_certificate_name() {
     let place = Place::open();
     let ca = place.path("ca");
     let cert = |args: &[&str]| run(peerchannel([&["cert"], args].concat()), "", ONLINE).expect(0, &[]);
@@ -239,7 +239,7 @@ fn members_with_certificates_know_a_directory_by_its_name() {
     let file = |name: &str| ca.join(name).to_str().unwrap().to_owned();
     let shown = [file("directory.plant.pem"), file("directory.plant.key")];
     let service = directory_with(&place, "127.0.0.1:0", &["--cert", &shown[0], "--key", &shown[1]]);
-    let ready = service.wait("listening", SERVES);
+    let ready = service.wait("listening", STARTUP_LIMIT);
     let named = ready.event["named"].as_str().unwrap().to_owned();
     assert!(named.starts_with("service:directory.plant@127.0.0.1:"), "{named}");
 

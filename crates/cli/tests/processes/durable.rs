@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::common::{ONLINE, Place, Proc, Ran, peerchannel, run, run_to_timeout};
 
-pub(crate) const NOBODY: &str = "127.0.0.1:9";
+pub(crate) const NO_SEED: &str = "127.0.0.1:9";
 const HANG: Duration = Duration::from_secs(100);
 
 fn command(place: &Place, at: &str, arguments: &[&str]) -> Command {
@@ -40,9 +40,9 @@ pub(crate) fn succeeds(ran: Ran) -> String {
 }
 
 #[test]
-fn after_all_members_were_killed_a_newcomer_gets_history_values_and_what_its_cursor_missed() {
+fn killed_archive_serves_history_latest_and_cursor() {
     let place = Place::open();
-    let (first, at) = archive(&place, NOBODY, "archive");
+    let (first, at) = archive(&place, NO_SEED, "archive");
     let publish = |at: &str, more: &str, lines| {
         succeeds(ran(&place, at, &format!("publish m --stored 1 --name ann {more}"), lines))
     };
@@ -58,7 +58,7 @@ fn after_all_members_were_killed_a_newcomer_gets_history_values_and_what_its_cur
     publish(&at, "--channel other", "5\n");
     first.crash();
 
-    let (_second, at) = archive(&place, NOBODY, "archive");
+    let (_second, at) = archive(&place, NO_SEED, "archive");
     let missed = "[s/a k] ann: 2\n[s/b gone] ann: 3\n[s/b gone] ann: \n[s/c k] ann: 4\n";
     assert_eq!(subscribe(&at, "--history 100 --count 5"), format!("[s/a k] ann: 1\n{missed}"));
     assert_eq!(subscribe(&at, "--latest --count 2"), "[s/a k] ann: 2\n[s/c k] ann: 4\n");
@@ -72,10 +72,10 @@ fn after_all_members_were_killed_a_newcomer_gets_history_values_and_what_its_cur
 }
 
 #[test]
-fn what_was_published_offline_survives_a_kill_and_is_sent_once() {
+fn outbox_survives_kill_and_is_sent_once() {
     let place = Place::open();
     let kept =
-        succeeds(ran(&place, NOBODY, "publish m --channel c --store outbox --timeout 100ms", "1\n2\n"));
+        succeeds(ran(&place, NO_SEED, "publish m --channel c --store outbox --timeout 100ms", "1\n2\n"));
     assert_eq!(kept, "accepted 2 messages; the outbox holds 2, which the next run with this --store sends\n");
     let folder = place.path("outbox");
     let mut sensor = place.node_with("sensor", &[], &["--transient", "--store", folder.to_str().unwrap()]);
@@ -95,9 +95,9 @@ fn what_was_published_offline_survives_a_kill_and_is_sent_once() {
 }
 
 #[test]
-fn mistakes_with_stores_and_patterns_are_explained() {
+fn store_and_pattern_errors_are_explained() {
     let place = Place::open();
-    let (_archive, at) = archive(&place, NOBODY, "busy");
+    let (_archive, at) = archive(&place, NO_SEED, "busy");
     let check = |arguments, code, text| ran(&place, &at, arguments, "x\n").expect(code, &[text]);
     check("archive m --store busy", 1, "in use by another process");
     check("archive m", 2, "give --store DIR");
@@ -122,7 +122,7 @@ fn join(at: &str) -> Join {
 
 /// Returns the message numbers in a store, reading up to the largest number in `end`.
 async fn numbers_in(folder: &Path, end: &BTreeSet<u64>) -> BTreeSet<u64> {
-    let alone = join(NOBODY).store(folder).await.unwrap();
+    let alone = join(NO_SEED).store(folder).await.unwrap();
     let reader = join(&alone.local_address().to_string()).await.unwrap();
     let mut history = reader.channel("c").subscribe().history(History::Last(u32::MAX)).await.unwrap();
     let mut found = BTreeSet::new();
@@ -139,13 +139,13 @@ async fn numbers_in(folder: &Path, end: &BTreeSet<u64>) -> BTreeSet<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_of_archives_under_load_lose_nothing_that_was_confirmed() {
+async fn confirmed_messages_survive_archive_kills() {
     kill_archives_under_load(16).await;
 }
 
 mod full {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn two_hundred_kills_of_archives_under_load_lose_nothing_that_was_confirmed() {
+    async fn confirmed_messages_survive_200_archive_kills() {
         super::kill_archives_under_load(200).await;
     }
 }
@@ -157,7 +157,7 @@ async fn kill_archives_under_load(kills: u64) {
     let lane = async |place: Arc<Place>, lane: u64, rounds: u64| {
         let (folder, confirmed) = (format!("archive-{lane}"), Arc::new(Mutex::new(BTreeSet::new())));
         for round in 0..rounds {
-            let (archive, at) = tokio::task::block_in_place(|| archive(&place, NOBODY, &folder));
+            let (archive, at) = tokio::task::block_in_place(|| archive(&place, NO_SEED, &folder));
             let publisher = join(&at).role(Role::Transient).await.unwrap();
             let (channel, mut load) = (publisher.channel("c"), tokio::task::JoinSet::new());
             let (sender, mut published) = tokio::sync::mpsc::channel(64);

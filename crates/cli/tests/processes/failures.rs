@@ -10,10 +10,10 @@ use crate::common;
 use crate::common::{ONLINE, Place, Proc, complete, timing};
 
 /// Time limit for detecting a dead neighbor.
-const NOTICED: Duration = Duration::from_secs(10);
+const DETECTION_LIMIT: Duration = Duration::from_secs(10);
 
 /// Time limit for a restarted node to rejoin.
-const BACK: Duration = Duration::from_secs(5);
+const REJOIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Time limit for delivery between healthy neighbors on a busy machine.
 const DELIVERED: Duration = Duration::from_secs(2);
@@ -62,11 +62,11 @@ impl Five {
     }
 
     /// Publishes from the last node, waits until the others have the message, and returns its epoch.
-    fn speak(&mut self, text: &str) -> u64 {
+    fn publish_from_last(&mut self, text: &str) -> u64 {
         self.nodes[4].send(&json!({ "cmd": "publish", "channel": "c", "payload": text }));
         let mut epochs = BTreeSet::new();
         for node in &self.nodes[..4] {
-            let seen = node.wait_from(0, "message", BACK, |event| event["payload"] == json!(text));
+            let seen = node.wait_from(0, "message", REJOIN_LIMIT, |event| event["payload"] == json!(text));
             epochs.insert(seen.event["epoch"].as_u64().unwrap());
         }
         assert_eq!(epochs.len(), 1, "{epochs:?}");
@@ -91,18 +91,19 @@ impl Five {
 }
 
 #[test]
-fn a_crashed_node_is_noticed_and_comes_back_at_its_port_and_at_a_new_one() {
+fn crashed_node_rejoins_on_same_and_new_port() {
     let mut five = Five::start();
     let id = five.nodes[4].id();
-    let first_epoch = five.speak("before the crash");
+    let first_epoch = five.publish_from_last("before the crash");
 
     let marks: Vec<usize> = five.nodes.iter().map(Proc::mark).collect();
     let crashed = Instant::now();
     five.nodes.pop().unwrap().crash();
     five.traffic("right after the crash");
     for (node, mark) in five.nodes.iter().zip(&marks) {
-        let down = node.wait_from(*mark, "neighbor_down", NOTICED, |event| event["node"] == json!(id));
-        timing("crash noticed by a neighbor", NOTICED, down.at - crashed);
+        let down =
+            node.wait_from(*mark, "neighbor_down", DETECTION_LIMIT, |event| event["node"] == json!(id));
+        timing("crash noticed by a neighbor", DETECTION_LIMIT, down.at - crashed);
     }
     five.traffic("without the fifth");
 
@@ -110,16 +111,16 @@ fn a_crashed_node_is_noticed_and_comes_back_at_its_port_and_at_a_new_one() {
     let marks: Vec<usize> = five.nodes.iter().map(Proc::mark).collect();
     let port = five.addresses[4].clone();
     five.restart(&port);
-    back(&five, &id, &marks, "back at the same port");
-    let second_epoch = five.speak("after the first restart");
+    wait_rejoined(&five, &id, &marks, "back at the same port");
+    let second_epoch = five.publish_from_last("after the first restart");
     assert!(second_epoch > first_epoch, "{second_epoch} after {first_epoch}");
 
     // Restart again, on a new port and before the crash is detected.
     let marks: Vec<usize> = five.nodes.iter().map(Proc::mark).collect();
     five.nodes.pop().unwrap().crash();
     five.restart("127.0.0.1:0");
-    back(&five, &id, &marks, "back at a new port");
-    let third_epoch = five.speak("after the second restart");
+    wait_rejoined(&five, &id, &marks, "back at a new port");
+    let third_epoch = five.publish_from_last("after the second restart");
     assert!(third_epoch > second_epoch, "{third_epoch} after {second_epoch}");
 
     five.traffic("with all five again");
@@ -131,27 +132,27 @@ fn a_crashed_node_is_noticed_and_comes_back_at_its_port_and_at_a_new_one() {
 }
 
 /// Waits until the restarted node is online and all others know its new epoch.
-fn back(five: &Five, id: &str, marks: &[usize], name: &str) {
+fn wait_rejoined(five: &Five, id: &str, marks: &[usize], name: &str) {
     let node = &five.nodes[4];
     assert_eq!(node.id(), id, "the identity is that of the file");
     let epoch = node.wait("listening", ONLINE).event["epoch"].clone();
-    let online = node.wait("online", BACK);
+    let online = node.wait("online", REJOIN_LIMIT);
     let mut latest = online.at;
     for (other, mark) in five.nodes.iter().zip(marks).take(4) {
-        let up = other.wait_from(*mark, "member_up", BACK, |event| {
+        let up = other.wait_from(*mark, "member_up", REJOIN_LIMIT, |event| {
             event["node"] == json!(id) && event["epoch"] == epoch
         });
         latest = latest.max(up.at);
     }
-    timing(name, BACK, latest - node.started);
+    timing(name, REJOIN_LIMIT, latest - node.started);
 }
 
 #[cfg(unix)]
 #[test]
-fn sigterm_in_the_middle_of_traffic_says_goodbye_within_two_seconds() {
+fn sigterm_under_load_leaves_within_two_seconds() {
     use std::io::Write as _;
 
-    const GOODBYE: Duration = Duration::from_secs(2);
+    const LEAVE_LIMIT: Duration = Duration::from_secs(2);
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut bob = place.node("bob", &[&ann.addr()]);
@@ -170,11 +171,11 @@ fn sigterm_in_the_middle_of_traffic_says_goodbye_within_two_seconds() {
     ann.wait_from(0, "message", ONLINE, |event| event["seq"] == 100);
 
     bob.terminate();
-    let (status, took) = bob.wait_end(GOODBYE);
-    timing("SIGTERM in traffic", GOODBYE, took);
+    let (status, took) = bob.wait_end(LEAVE_LIMIT);
+    timing("SIGTERM in traffic", LEAVE_LIMIT, took);
     assert_eq!(status.code(), Some(0), "{}", bob.stderr());
     writer.join().unwrap();
-    let down = ann.wait_from(0, "member_down", GOODBYE, |event| event["node"] == json!(id));
+    let down = ann.wait_from(0, "member_down", LEAVE_LIMIT, |event| event["node"] == json!(id));
     assert_eq!(down.event["reason"], "left");
     let sequences: Vec<u64> =
         ann.all("message").iter().map(|message| message["seq"].as_u64().unwrap()).collect();
@@ -183,7 +184,7 @@ fn sigterm_in_the_middle_of_traffic_says_goodbye_within_two_seconds() {
 
 #[cfg(unix)]
 #[test]
-fn sigterm_ends_a_node_whose_output_nobody_reads() {
+fn sigterm_stops_node_with_blocked_stdout() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let mut command = common::peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--resolver"]);

@@ -26,7 +26,7 @@ const MEMORY_MAX: u64 = 20 << 20;
 const PIECE: usize = 256 << 10;
 
 /// Time limit for a transfer between debug builds on a busy machine.
-const GIVEN: Duration = Duration::from_secs(20);
+const TRANSFER_LIMIT: Duration = Duration::from_secs(20);
 
 fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     let mut command = peerchannel(args);
@@ -38,7 +38,7 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
 /// Starts the first node of an open mesh. Stretching a password would take more memory than a transfer does.
 ///
 /// Discovery is disabled, because it would find another test's node on this machine, and that test's file.
-fn first_of_open() -> Proc {
+fn open_seed() -> Proc {
     let node =
         ["node", "m", "--json", "--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"];
     Proc::start("first", peerchannel(node))
@@ -65,7 +65,7 @@ fn take(address: &str, name: &str, dir: &str) -> Proc {
 }
 
 /// Starts a process that offers `file` until `count` members have it.
-fn give(address: &str, file: &Path, count: &str) -> Proc {
+fn start_sender(address: &str, file: &Path, count: &str) -> Proc {
     at_open("sender", address, &["send-file", "m", file.to_str().unwrap(), "--count", count])
 }
 
@@ -81,7 +81,7 @@ fn film(place: &Place, size: usize) -> (PathBuf, Vec<u8>) {
 fn wait_until(what: &str, there: impl Fn() -> bool) {
     let begun = Instant::now();
     while !there() {
-        assert!(begun.elapsed() < GIVEN * 5, "waited in vain for {what}");
+        assert!(begun.elapsed() < TRANSFER_LIMIT * 5, "waited in vain for {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
@@ -106,14 +106,14 @@ fn pieces(path: &Path, size: usize) -> usize {
 }
 
 #[test]
-fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
+fn download_resumes_after_receiver_is_killed() {
     let place = Place::open();
-    let first = first_of_open();
+    let first = open_seed();
     let address = first.addr();
     let (file, content) = film(&place, FILE_MIB << 20);
     let there = folder(&place, "there");
     let bob = take(&address, "bob", &there);
-    let sender = give(&address, &file, "1");
+    let sender = start_sender(&address, &file, "1");
     // Kill the sender after part of the file has arrived, and bob after he has saved his progress.
     wait_until("the file's beginning", || part(&there).is_some());
     let part = part(&there).unwrap();
@@ -131,8 +131,8 @@ fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
     let (here, missing): (Vec<usize>, Vec<usize>) =
         (0..content.len()).step_by(PIECE).partition(|at| kept[*at] != 0);
     assert!(!here.is_empty() && !missing.is_empty());
-    let mut sender = give(&address, &file, "1");
-    sender.wait_stderr("offering film.bin", GIVEN);
+    let mut sender = start_sender(&address, &file, "1");
+    sender.wait_stderr("offering film.bin", TRANSFER_LIMIT);
     // Corrupt the sender's copy of the pieces that bob has, so he succeeds only if he requests just the
     // missing ones.
     let damaged = File::options().write(true).open(&file).unwrap();
@@ -141,13 +141,13 @@ fn a_file_whose_receiver_is_killed_goes_on_where_it_stopped() {
         (&damaged).write_all(&[0; PIECE]).unwrap();
     }
     let mut bob = take(&address, "bob", &there);
-    assert!(bob.wait_end(GIVEN).0.success(), "{}", bob.stderr());
+    assert!(bob.wait_end(TRANSFER_LIMIT).0.success(), "{}", bob.stderr());
     assert!(fs::read(Path::new(&there).join("film.bin")).unwrap() == content);
-    assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+    assert!(sender.wait_end(TRANSFER_LIMIT).0.success(), "{}", sender.stderr());
 }
 
 #[test]
-fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
+fn direct_send_works_and_bad_arguments_fail() {
     let place = Place::open();
     let first = place.node("first", &[]);
     let address = first.addr();
@@ -156,8 +156,8 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
     let dir = folder(&place, "bob");
     let args = ["receive-files", "m", "--dir", &dir, "--count", "1", "--name", "bob"];
     let take = at(&place, &address, &args);
-    let taking = std::thread::spawn(move || run(take, "", GIVEN));
-    run(at(&place, &address, &["send-file", "m", letter, "--to", "bob"]), "", GIVEN)
+    let taking = std::thread::spawn(move || run(take, "", TRANSFER_LIMIT));
+    run(at(&place, &address, &["send-file", "m", letter, "--to", "bob"]), "", TRANSFER_LIMIT)
         .expect(0, &["bob has it"]);
     let taken = taking.join().unwrap();
     taken.expect(0, &["letter.txt (12 B)"]);
@@ -177,17 +177,17 @@ fn a_file_for_one_member_and_what_cannot_be_given_or_taken() {
 
 #[cfg(unix)]
 #[test]
-fn a_receiver_that_could_not_store_a_file_fails() {
+fn receiver_exits_1_after_storage_error() {
     let place = Place::open();
-    let first = first_of_open();
+    let first = open_seed();
     let dir = folder(&place, "inbox");
     let mut bob = at_open("bob", &first.addr(), &["receive-files", "m", "--dir", &dir]);
     first.wait("online", ONLINE);
     fs::remove_dir(&dir).unwrap();
-    let _sender = give(&first.addr(), &film(&place, 10).0, "1");
-    bob.wait_stderr("film.bin is declined", GIVEN);
+    let _sender = start_sender(&first.addr(), &film(&place, 10).0, "1");
+    bob.wait_stderr("film.bin is declined", TRANSFER_LIMIT);
     bob.signal("TERM");
-    assert_eq!(bob.wait_end(GIVEN).0.code(), Some(1), "{}", bob.stderr());
+    assert_eq!(bob.wait_end(TRANSFER_LIMIT).0.code(), Some(1), "{}", bob.stderr());
 }
 
 mod full {
@@ -195,16 +195,16 @@ mod full {
 
     /// `PEERCHANNEL_FILE_MIB=1024` gives the file size cited in docs/feature-guarantees.md.
     #[test]
-    fn a_file_reaches_all_who_take_files_and_memory_does_not_grow_with_it() {
+    fn memory_does_not_grow_with_file_size() {
         let size = std::env::var("PEERCHANNEL_FILE_MIB").map_or(FILE_MIB, |text| text.parse().unwrap());
         let place = Place::open();
-        let first = first_of_open();
+        let first = open_seed();
         let address = first.addr();
         let (file, content) = film(&place, size << 20);
         let folders = [folder(&place, "here"), folder(&place, "there")];
         let mut takers = [take(&address, "ann", &folders[0]), take(&address, "bob", &folders[1])];
-        let mut sender = give(&address, &file, "2");
-        let promised = GIVEN * u32::try_from(size.div_ceil(FILE_MIB)).unwrap();
+        let mut sender = start_sender(&address, &file, "2");
+        let promised = TRANSFER_LIMIT * u32::try_from(size.div_ceil(FILE_MIB)).unwrap();
         let mut memory = [0; 3];
         // Sample while the processes run: the kernel keeps no memory figures after exit.
         while let Some(now) = sender.data_memory() {
@@ -216,12 +216,12 @@ mod full {
             std::thread::sleep(Duration::from_millis(20));
         }
         let took = sender.started.elapsed();
-        assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+        assert!(sender.wait_end(TRANSFER_LIMIT).0.success(), "{}", sender.stderr());
         for said in ["offering film.bin", "ann has it", "bob has it"] {
-            sender.wait_stderr(said, GIVEN);
+            sender.wait_stderr(said, TRANSFER_LIMIT);
         }
         for (taker, folder) in takers.iter_mut().zip(&folders) {
-            assert!(taker.wait_end(GIVEN).0.success(), "{}", taker.stderr());
+            assert!(taker.wait_end(TRANSFER_LIMIT).0.success(), "{}", taker.stderr());
             assert!(fs::read(Path::new(folder).join("film.bin")).unwrap() == content);
         }
         timing(&format!("{size} MiB to two processes"), promised, took);

@@ -20,15 +20,15 @@ use crate::common;
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, timing};
 
 /// Time limit from starting six nodes until each has a message from every other.
-const HEARD: Duration = Duration::from_secs(10);
+const EXCHANGE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Time limit for six nodes to exchange messages when they meet through a DHT, where each step takes seconds.
-const HEARD_BY_DHT: Duration = Duration::from_secs(30);
+const DHT_EXCHANGE_LIMIT: Duration = Duration::from_secs(30);
 
 const NODES: usize = 6;
 
 /// The output of `doctor` for a resolver that answers with no nodes.
-const KNOWS_NOBODY: &[&str] = &["answers, but knows no other node of this mesh"];
+const NO_NODES_FOUND: &[&str] = &["answers, but knows no other node of this mesh"];
 
 /// The test case for one discovery method.
 struct Row {
@@ -41,17 +41,17 @@ struct Row {
     /// Starts the nodes, or returns why this machine cannot.
     start: fn(&Place) -> Result<Six, String>,
     /// The expected output of `doctor` for a mesh without members.
-    nobody: &'static [&'static str],
+    empty_mesh_output: &'static [&'static str],
 }
 
 /// Builds a command from arguments, to run on the nodes' network.
-type CommandThere = Box<dyn Fn(&[&str]) -> Command>;
+type CommandBuilder = Box<dyn Fn(&[&str]) -> Command>;
 
 /// Six running nodes and their infrastructure.
 struct Six {
     nodes: Vec<Proc>,
     /// Builds the command of a late joiner.
-    command: CommandThere,
+    command: CommandBuilder,
     /// The resolver URIs for a late joiner.
     resolvers: Vec<String>,
     /// Servers and sockets that must stay alive during the test.
@@ -59,87 +59,114 @@ struct Six {
 }
 
 #[test]
-fn six_that_know_a_list_become_one_mesh() {
-    let nobody = &["returned 1 candidate", "check the mesh name"];
-    check(&Row { by: "a list", heard: HEARD, place: Place::open, start: by_list, nobody }).unwrap();
+fn mesh_forms_via_static_list() {
+    let empty_mesh_output = &["returned 1 candidate", "check the mesh name"];
+    check(&Row {
+        by: "a list",
+        heard: EXCHANGE_LIMIT,
+        place: Place::open,
+        start: by_list,
+        empty_mesh_output,
+    })
+    .unwrap();
 }
 
 #[test]
-fn six_that_have_a_ticket_become_one_mesh() {
-    let nobody = &["the ticket is for the mesh \"m\", not \"nobodys\""];
-    check(&Row { by: "a ticket", heard: HEARD, place: Place::new, start: by_ticket, nobody }).unwrap();
+fn mesh_forms_via_ticket() {
+    let empty_mesh_output = &["the ticket is for the mesh \"m\", not \"nobodys\""];
+    check(&Row {
+        by: "a ticket",
+        heard: EXCHANGE_LIMIT,
+        place: Place::new,
+        start: by_ticket,
+        empty_mesh_output,
+    })
+    .unwrap();
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn six_on_one_lan_become_one_mesh() {
-    let row = Row { by: "LAN", heard: HEARD, place: Place::open, start: by_lan, nobody: KNOWS_NOBODY };
+fn mesh_forms_via_lan_discovery() {
+    let row = Row {
+        by: "LAN",
+        heard: EXCHANGE_LIMIT,
+        place: Place::open,
+        start: by_lan,
+        empty_mesh_output: NO_NODES_FOUND,
+    };
     if let Err(why) = check(&row) {
-        common::skip("six_on_one_lan_become_one_mesh", &why);
+        common::skip("mesh_forms_via_lan_discovery", &why);
     }
 }
 
 #[test]
-fn six_that_know_a_name_of_the_dns_become_one_mesh() {
-    let nobody = &["returned 6 candidates", "check the mesh name"];
-    check(&Row { by: "DNS", heard: HEARD, place: Place::open, start: by_dns, nobody }).unwrap();
-}
-
-#[test]
-fn six_that_know_a_dht_become_one_mesh() {
-    check(&Row { by: "DHT", heard: HEARD_BY_DHT, place: Place::new, start: by_dht, nobody: KNOWS_NOBODY })
+fn mesh_forms_via_dns() {
+    let empty_mesh_output = &["returned 6 candidates", "check the mesh name"];
+    check(&Row { by: "DNS", heard: EXCHANGE_LIMIT, place: Place::open, start: by_dns, empty_mesh_output })
         .unwrap();
 }
 
 #[test]
-fn six_that_know_a_directory_become_one_mesh() {
+fn mesh_forms_via_dht() {
+    check(&Row {
+        by: "DHT",
+        heard: DHT_EXCHANGE_LIMIT,
+        place: Place::new,
+        start: by_dht,
+        empty_mesh_output: NO_NODES_FOUND,
+    })
+    .unwrap();
+}
+
+#[test]
+fn mesh_forms_via_file_backed_directory() {
     let row = Row {
         by: "a directory with a file",
-        heard: HEARD,
+        heard: EXCHANGE_LIMIT,
         place: Place::new,
         start: by_file,
-        nobody: KNOWS_NOBODY,
+        empty_mesh_output: NO_NODES_FOUND,
     };
     check(&row).unwrap();
 }
 
 #[test]
-fn six_that_know_a_directory_without_a_file_become_one_mesh() {
+fn mesh_forms_via_in_memory_directory() {
     let row = Row {
         by: "a directory in memory",
-        heard: HEARD,
+        heard: EXCHANGE_LIMIT,
         place: Place::open,
         start: by_memory,
-        nobody: KNOWS_NOBODY,
+        empty_mesh_output: NO_NODES_FOUND,
     };
     check(&row).unwrap();
 }
 
 #[cfg(unix)]
 #[test]
-fn six_that_know_two_directories_of_one_database_become_one_mesh() {
+fn mesh_forms_via_directories_sharing_a_database() {
     let row = Row {
         by: "directories with a database",
-        heard: HEARD,
+        heard: EXCHANGE_LIMIT,
         place: Place::open,
         start: by_database,
-        nobody: KNOWS_NOBODY,
+        empty_mesh_output: NO_NODES_FOUND,
     };
     if let Err(why) = check(&row) {
-        common::skip("six_that_know_two_directories_of_one_database_become_one_mesh", &why);
+        common::skip("mesh_forms_via_directories_sharing_a_database", &why);
     }
 }
 
 #[test]
-fn a_dead_resolver_does_not_keep_six_from_finding_each_other_by_a_live_one() {
-    let nobody =
+fn mesh_forms_despite_dead_resolvers() {
+    let empty_mesh_output =
         &["directory at 127.0.0.1", "DHT entered by", "returned 6 candidates", "check the mesh name"];
     check(&Row {
         by: "DNS beside two that are dead",
-        heard: HEARD,
+        heard: EXCHANGE_LIMIT,
         place: Place::open,
         start: by_one_of_three,
-        nobody,
+        empty_mesh_output,
     })
     .unwrap();
 }
@@ -149,7 +176,7 @@ fn a_dead_resolver_does_not_keep_six_from_finding_each_other_by_a_live_one() {
 fn check(row: &Row) -> Result<(), String> {
     let place = (row.place)();
     let mut six = (row.start)(&place)?;
-    talk(row, &mut six.nodes);
+    exchange_messages(row, &mut six.nodes);
 
     let mut options = vec![place.credential().to_str().unwrap()];
     options.extend(six.resolvers.iter().flat_map(|resolver| ["--resolver", resolver]));
@@ -165,7 +192,7 @@ fn check(row: &Row) -> Result<(), String> {
     assert!(ran.stdout.contains(" candidate") && ran.stdout.contains("admitted this node"), "{}", ran.stdout);
     let ran = doctor("nobodys");
     let said = ran.stdout + &ran.stderr;
-    for part in row.nobody {
+    for part in row.empty_mesh_output {
         assert!(said.contains(part), "{part:?} is missing in:\n{said}");
     }
     assert!(!ran.status.success(), "{said}");
@@ -173,7 +200,7 @@ fn check(row: &Row) -> Result<(), String> {
     Ok(())
 }
 
-fn talk(row: &Row, nodes: &mut [Proc]) {
+fn exchange_messages(row: &Row, nodes: &mut [Proc]) {
     let others = NODES as u64 - 1;
     for node in &mut *nodes {
         node.wait_neighbors(others, row.heard);
@@ -192,7 +219,7 @@ fn talk(row: &Row, nodes: &mut [Proc]) {
 }
 
 /// Starts `count` identically configured nodes on loopback.
-fn alike(place: &Place, count: usize, resolvers: &[String]) -> Vec<Proc> {
+fn start_nodes(place: &Place, count: usize, resolvers: &[String]) -> Vec<Proc> {
     let options: Vec<&str> = resolvers.iter().flat_map(|resolver| ["--resolver", resolver]).collect();
     (0..count).map(|index| place.node_at(&format!("n{index}"), &options)).collect()
 }
@@ -207,7 +234,7 @@ fn by_list(place: &Place) -> Result<Six, String> {
     let first = place.node("first", &[]);
     let resolvers = vec![format!("static:{}", first.addr())];
     let mut nodes = vec![first];
-    nodes.extend(alike(place, NODES - 1, &resolvers));
+    nodes.extend(start_nodes(place, NODES - 1, &resolvers));
     six(nodes, resolvers, ())
 }
 
@@ -220,7 +247,7 @@ fn by_ticket(place: &Place) -> Result<Six, String> {
     ran.expect(0, &[]);
     let resolvers = vec![format!("ticket:{}", ran.stdout.trim())];
     let mut nodes = vec![first];
-    nodes.extend(alike(place, NODES - 1, &resolvers));
+    nodes.extend(start_nodes(place, NODES - 1, &resolvers));
     six(nodes, resolvers, ())
 }
 
@@ -241,7 +268,7 @@ fn by_dns(place: &Place) -> Result<Six, String> {
 fn by_dns_beside(place: &Place, dead: &[String]) -> Result<Six, String> {
     let server = DnsServer::start();
     let resolvers = [dead, &[format!("dns:mesh.test@{}", server.address)]].concat();
-    let nodes = alike(place, NODES, &resolvers);
+    let nodes = start_nodes(place, NODES, &resolvers);
     let port = |node: &Proc| node.addr().rsplit_once(':').unwrap().1.parse().unwrap();
     let listed = nodes.iter().map(|node| srv("_peerchannel._udp.mesh.test.", 1, 0, port(node), "host.test."));
     server.serve(listed.chain([a("host.test.", 1, 1)]));
@@ -252,7 +279,7 @@ fn by_dns_beside(place: &Place, dead: &[String]) -> Result<Six, String> {
 fn by_dht(place: &Place) -> Result<Six, String> {
     let testnet = Testnet::builder(20).bind_address(Ipv4Addr::LOCALHOST).build().unwrap();
     let resolvers = vec![format!("dht:{},{}", testnet.bootstrap[0], testnet.bootstrap[1])];
-    six(alike(place, NODES, &resolvers), resolvers, testnet)
+    six(start_nodes(place, NODES, &resolvers), resolvers, testnet)
 }
 
 fn by_file(place: &Place) -> Result<Six, String> {
@@ -269,7 +296,7 @@ fn by_directory(place: &Place, store: &str, count: usize) -> Result<Six, String>
     serve.arg(place.path("directory.key"));
     let service = Proc::start("directory", serve);
     let resolvers = vec![service.wait("listening", ONLINE).event["resolver"].as_str().unwrap().to_owned()];
-    six(alike(place, count, &resolvers), resolvers, service)
+    six(start_nodes(place, count, &resolvers), resolvers, service)
 }
 
 /// Starts two directories that share a database, with half of the nodes on each.

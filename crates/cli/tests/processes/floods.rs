@@ -35,7 +35,7 @@ const MEMORY_MAX: u64 = 128 << 20;
 const HALF_OPEN: usize = 10_000;
 
 /// Maximum amplification factor toward an unvalidated address (RFC 9000 section 8.1).
-const AMPLIFIED: f64 = 3.0;
+const AMPLIFICATION_MAX: f64 = 3.0;
 
 /// Number of concurrent attacker tasks.
 const WORKERS: usize = 8;
@@ -51,12 +51,12 @@ fn cpu(process: &Proc) -> Duration {
 
 /// An unauthenticated QUIC client that ignores the mesh protocol.
 #[derive(Clone)]
-struct Stranger {
+struct RawClient {
     endpoint: Endpoint,
     victim: SocketAddr,
 }
 
-impl Stranger {
+impl RawClient {
     fn new(victim: SocketAddr, transport: TransportConfig) -> Self {
         let (tls, _) = Tls::new(&Identity::generate(), ALPN).unwrap().client(None).unwrap();
         let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
@@ -72,7 +72,7 @@ impl Stranger {
     }
 
     /// Connects, opens a control stream and sends `bytes` on it.
-    async fn say(&self, bytes: &[u8]) -> Option<(Connection, SendStream, quinn::RecvStream)> {
+    async fn send_control(&self, bytes: &[u8]) -> Option<(Connection, SendStream, quinn::RecvStream)> {
         let connection = self.connect().await?;
         let (mut send, recv) = connection.open_bi().await.ok()?;
         send.write_all(bytes).await.ok()?;
@@ -81,7 +81,7 @@ impl Stranger {
 }
 
 /// Runs `act` repeatedly on `WORKERS` concurrent tasks for `lasts`, and returns the number of runs.
-async fn again<F: Future<Output = ()> + Send + 'static>(lasts: Duration, act: impl Fn() -> F) -> usize {
+async fn repeat_for<F: Future<Output = ()> + Send + 'static>(lasts: Duration, act: impl Fn() -> F) -> usize {
     let (until, mut working, mut count) = (Instant::now() + lasts, JoinSet::new(), 0);
     while Instant::now() < until {
         while working.len() < WORKERS {
@@ -94,10 +94,10 @@ async fn again<F: Future<Output = ()> + Send + 'static>(lasts: Duration, act: im
 }
 
 /// Number of datagrams in a ClientHello with a post-quantum key share.
-const HELLO: u8 = 2;
+const HELLO_DATAGRAMS: u8 = 2;
 
 /// Returns the Destination Connection ID of a long header packet (RFC 9000 section 17.2).
-fn connection_of(packet: &[u8]) -> Option<&[u8]> {
+fn destination_cid(packet: &[u8]) -> Option<&[u8]> {
     let length = usize::from(*packet.get(5)?);
     packet.get(6..6 + length)
 }
@@ -106,7 +106,7 @@ fn connection_of(packet: &[u8]) -> Option<&[u8]> {
 /// close, and all replies except Retry.
 async fn half_open(victim: SocketAddr) -> usize {
     let relay = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let stranger = Stranger::new(relay.local_addr().unwrap(), TransportConfig::default());
+    let stranger = RawClient::new(relay.local_addr().unwrap(), TransportConfig::default());
     let (there, back) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let (to_victim, from_victim) = (there.clone(), back.clone());
     let relaying = tokio::spawn(async move {
@@ -117,10 +117,10 @@ async fn half_open(victim: SocketAddr) -> usize {
                 client.filter(|_| is_retry)
             } else {
                 client = Some(from);
-                let connection = connection_of(&packet[..length]).unwrap_or_default().to_vec();
+                let connection = destination_cid(&packet[..length]).unwrap_or_default().to_vec();
                 let said = said.entry(connection).or_default();
                 *said = said.saturating_add(1);
-                Some(victim).filter(|_| *said <= HELLO)
+                Some(victim).filter(|_| *said <= HELLO_DATAGRAMS)
             };
             if from == victim {
                 from_victim.fetch_add(length, Ordering::Relaxed);
@@ -149,13 +149,13 @@ async fn half_open(victim: SocketAddr) -> usize {
     let (there, back) = (there.load(Ordering::Relaxed), back.load(Ordering::Relaxed));
     let factor = back as f64 / there as f64;
     println!("  {there} bytes of strangers caused {back}: {factor:.2}");
-    assert!(factor <= AMPLIFIED, "{factor:.2} bytes for each of a stranger's");
+    assert!(factor <= AMPLIFICATION_MAX, "{factor:.2} bytes for each of a stranger's");
     HALF_OPEN
 }
 
 /// Opens control streams that start a frame and never finish it, on every connection that the victim accepts.
 async fn slow_loris(victim: SocketAddr, lasts: Duration) -> usize {
-    let stranger = Stranger::new(victim, TransportConfig::default());
+    let stranger = RawClient::new(victim, TransportConfig::default());
     let (until, mut held) = (Instant::now() + lasts, Vec::new());
     for _ in 0..64 {
         let Some(connection) = stranger.connect().await else { continue };
@@ -184,20 +184,20 @@ fn attack(name: &str, victim: SocketAddr, lasts: Duration) -> usize {
             "half-open handshakes" => half_open(victim).await,
             "streams that say a byte" => slow_loris(victim, lasts).await,
             "connections" => {
-                let stranger = Stranger::new(victim, TransportConfig::default());
-                again(lasts, || {
+                let stranger = RawClient::new(victim, TransportConfig::default());
+                repeat_for(lasts, || {
                     let stranger = stranger.clone();
                     async move { drop(stranger.connect().await) }
                 })
                 .await
             }
             "frames without admission" => {
-                let stranger = Stranger::new(victim, TransportConfig::default());
-                again(lasts, || {
+                let stranger = RawClient::new(victim, TransportConfig::default());
+                repeat_for(lasts, || {
                     let stranger = stranger.clone();
                     async move {
                         let pings = [0x03, 0x2a, 0x01, 0x08].repeat(16_000);
-                        if let Some((_connection, _send, mut recv)) = stranger.say(&pings).await {
+                        if let Some((_connection, _send, mut recv)) = stranger.send_control(&pings).await {
                             let _ = recv.read_to_end(4096).await;
                         }
                     }
@@ -205,9 +205,9 @@ fn attack(name: &str, victim: SocketAddr, lasts: Duration) -> usize {
                 .await
             }
             "streams of unknown kinds" => {
-                let stranger = Stranger::new(victim, TransportConfig::default());
+                let stranger = RawClient::new(victim, TransportConfig::default());
                 let connection = stranger.connect().await.unwrap();
-                again(lasts, || {
+                repeat_for(lasts, || {
                     let connection = connection.clone();
                     async move {
                         let Ok(mut stream) = connection.open_uni().await else { return };
@@ -218,10 +218,10 @@ fn attack(name: &str, victim: SocketAddr, lasts: Duration) -> usize {
                 .await
             }
             "peers that take no answer" => {
-                let stranger = Stranger::new(victim, deaf());
+                let stranger = RawClient::new(victim, deaf());
                 let mut held = Vec::new();
                 for _ in 0..200 {
-                    held.extend(stranger.say(b"\x05hello").await);
+                    held.extend(stranger.send_control(b"\x05hello").await);
                 }
                 tokio::time::sleep(lasts / 2).await;
                 held.len()
@@ -261,7 +261,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn a_flood_of_strangers_costs_little_beside_a_thousand_messages_a_second() {
+    fn unauthenticated_flood_has_bounded_cpu_and_memory() {
         let place = Place::new();
         let mut ann = place.node("ann", &[]);
         let bob = place.node("bob", &[&ann.addr()]);

@@ -18,7 +18,7 @@ const KNOWN_FAILED: Duration = Duration::from_secs(15);
 
 /// Time limit for a suspended process to rejoin after it resumes.
 #[cfg(unix)]
-const BACK: Duration = Duration::from_secs(5);
+const REJOIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Time limit for reporting gaps for messages that were evicted or will never be retransmitted.
 const RECOVERED: Duration = Duration::from_secs(35);
@@ -179,7 +179,7 @@ fn processes_merge_after_a_partition_and_report_every_message() {
 
 #[cfg(unix)]
 #[test]
-fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
+fn a_process_resumed_after_sigstop_catches_up() {
     let place = Place::open();
     let (mut nodes, mut addresses) = (Vec::<Proc>::new(), Vec::<String>::new());
     for index in 0..5 {
@@ -225,22 +225,22 @@ fn a_process_that_was_stopped_until_it_was_reported_failed_catches_up() {
     let marks: Vec<usize> = nodes.iter().map(Proc::mark).collect();
     nodes[sleeper].signal("CONT");
     let woken = Instant::now();
-    let paused = nodes[sleeper].wait_from(mark, "paused", BACK, |_| true).event;
+    let paused = nodes[sleeper].wait_from(mark, "paused", REJOIN_LIMIT, |_| true).event;
     let lasted = Duration::from_millis(paused["lasted_ms"].as_u64().unwrap());
     assert!(lasted > away * 2 / 3, "{paused} after {away:?}");
     for (index, node) in nodes.iter().enumerate().filter(|(index, _)| *index != sleeper) {
-        node.wait_from(marks[index], "member_up", BACK, |event| event["node"] == json!(ids[sleeper]));
+        node.wait_from(marks[index], "member_up", REJOIN_LIMIT, |event| event["node"] == json!(ids[sleeper]));
     }
     publish(&mut nodes[sleeper], "awake");
     publish(&mut nodes[0], "awake");
     let through = number(&nodes[0], "awake");
-    let mut back = wait_through(&nodes[sleeper], &ids[0], through, BACK);
-    back = back.max(wait_through(&nodes[sleeper], &ids[4], 20, BACK));
+    let mut back = wait_through(&nodes[sleeper], &ids[0], through, REJOIN_LIMIT);
+    back = back.max(wait_through(&nodes[sleeper], &ids[4], 20, REJOIN_LIMIT));
     for (_, node) in nodes.iter().enumerate().filter(|(index, _)| *index != sleeper) {
-        back = back.max(wait_through(node, &ids[sleeper], 2, BACK));
+        back = back.max(wait_through(node, &ids[sleeper], 2, REJOIN_LIMIT));
     }
-    timing("a stopped node is back", BACK, back - woken);
-    wait_alive(&mut nodes, &everybody, BACK, "all know that it is back");
+    timing("a stopped node is back", REJOIN_LIMIT, back - woken);
+    wait_alive(&mut nodes, &everybody, REJOIN_LIMIT, "all know that it is back");
     for node in &nodes {
         streams(node);
         let texts: Vec<serde_json::Value> = node.all("gap");

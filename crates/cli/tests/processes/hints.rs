@@ -10,7 +10,7 @@ fn suggestion(message: &str) -> &str {
 }
 
 #[test]
-fn neighbor_limits_are_named_by_their_flags_with_a_set_that_works() {
+fn neighbor_limit_error_suggests_working_flags() {
     for flags in ["--max-neighbors 4", "--min-neighbors 30", "--ideal-neighbors 0", "--max-neighbors 99"] {
         let ran = run(peerchannel(format!("node m --open --resolver none {flags}").split(' ')), "", ONLINE);
         ran.expect(2, &[flags]);
@@ -20,7 +20,7 @@ fn neighbor_limits_are_named_by_their_flags_with_a_set_that_works() {
 }
 
 #[test]
-fn errors_of_a_join_name_their_flag() {
+fn join_errors_name_their_flag() {
     let place = Place::open();
     let file = place.secret("text", "text").display().to_string();
     for (flag, value) in [
@@ -50,7 +50,7 @@ fn errors_of_a_join_name_their_flag() {
 }
 
 #[test]
-fn the_suggested_doctor_reaches_the_mesh_from_a_shell() {
+fn suggested_doctor_command_works_in_a_shell() {
     let (place, mesh) = (Place::new(), "ann's $HOME");
     let (password, address) = (place.secret("my password", crate::common::PASSWORD), place.reserve_address());
     let command = |args: &[&str]| {

@@ -37,7 +37,7 @@ fn messages(node: &Proc, mark: usize, count: usize) -> Vec<(String, bool)> {
 }
 
 #[test]
-fn subscribe_begins_with_the_last_messages() {
+fn subscribe_history_replays_last_messages() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -63,7 +63,7 @@ fn subscribe_begins_with_the_last_messages() {
 }
 
 #[test]
-fn subscribe_goes_on_where_the_last_run_ended() {
+fn subscribe_resumes_from_cursor() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -113,7 +113,7 @@ fn subscribe_goes_on_where_the_last_run_ended() {
 
 /// Models `subscribe --cursor FILE | handle-orders` with a consumer that is slower than the publisher.
 #[test]
-fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
+fn slow_reader_with_cursor_misses_nothing() {
     const COUNT: u32 = 700;
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
@@ -141,7 +141,7 @@ fn who_has_a_cursor_and_reads_slowly_misses_nothing() {
 }
 
 #[test]
-fn a_cursor_is_kept_without_history() {
+fn cursor_is_saved_without_history() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -159,7 +159,7 @@ fn a_cursor_is_kept_without_history() {
 }
 
 #[test]
-fn subscribe_begins_with_the_latest_value_of_each_key() {
+fn subscribe_latest_replays_one_value_per_key() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();
@@ -188,7 +188,7 @@ fn subscribe_begins_with_the_latest_value_of_each_key() {
 }
 
 #[test]
-fn subscribe_tells_a_mesh_that_was_not_found_from_a_silent_one() {
+fn subscribe_fails_if_no_member_is_found() {
     let mut alone = peerchannel(["subscribe", "m", "--channel", "c", "--latest", "--timeout", "1s"]);
     alone.args(["--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"]);
     run(alone, "", ONLINE).expect(1, &["no member of the mesh \"m\" was found within 1s"]);
@@ -198,7 +198,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn a_history_of_more_messages_than_a_subscription_usually_holds_comes_whole() {
+    fn history_larger_than_default_queue_is_complete() {
         let place = Place::open();
         let mut ann = place.node("ann", &[]);
         let address = ann.addr();

@@ -18,10 +18,10 @@ const FOUND: Duration = Duration::from_secs(10);
 const SENT: Duration = Duration::from_secs(10);
 
 #[test]
-fn a_name_and_a_password_are_enough_on_one_network() {
+fn lan_join_needs_only_name_and_password() {
     let cable = match Cable::new() {
         Ok(cable) => cable,
-        Err(why) => return skip("a_name_and_a_password_are_enough_on_one_network", &why),
+        Err(why) => return skip("lan_join_needs_only_name_and_password", &why),
     };
     let place = Place::new();
     let mut ann = cable.node(0, "ann", &place, &[]);
@@ -36,11 +36,11 @@ fn a_name_and_a_password_are_enough_on_one_network() {
 
 /// Both members are behind a kernel NAT without port forwarding, and both can reach a public node.
 #[test]
-fn members_in_two_homes_reach_each_other_through_their_routers() {
+fn direct_message_crosses_two_home_nats() {
     let homes = match Cable::homes() {
         Ok(homes) => homes,
         Err(why) => {
-            return skip("members_in_two_homes_reach_each_other_through_their_routers", &why);
+            return skip("direct_message_crosses_two_home_nats", &why);
         }
     };
     let place = Place::open();
@@ -60,8 +60,8 @@ fn members_in_two_homes_reach_each_other_through_their_routers() {
 /// Without a router or configured addresses, each interface has only an IPv6 link-local address. The middle
 /// node finds one neighbor on each of its two links.
 #[test]
-fn cables_without_a_router_join_three_machines_that_two_networks_keep_apart() {
-    const TEST: &str = "cables_without_a_router_join_three_machines_that_two_networks_keep_apart";
+fn link_local_mesh_spans_two_networks() {
+    const TEST: &str = "link_local_mesh_spans_two_networks";
     if !std::path::Path::new("/proc/net/if_inet6").exists() {
         return skip(TEST, "no IPv6 here");
     }
@@ -86,10 +86,10 @@ fn cables_without_a_router_join_three_machines_that_two_networks_keep_apart() {
 }
 
 #[test]
-fn two_clones_alone_on_a_network_both_report_the_conflict() {
+fn cloned_identities_on_lan_both_report_conflict() {
     let cable = match Cable::new() {
         Ok(cable) => cable,
-        Err(why) => return skip("two_clones_alone_on_a_network_both_report_the_conflict", &why),
+        Err(why) => return skip("cloned_identities_on_lan_both_report_conflict", &why),
     };
     let place = Place::open();
     let [original, copy] = ["original", "copy"].map(|name| place.path(name).display().to_string());

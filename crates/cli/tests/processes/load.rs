@@ -26,7 +26,7 @@ const MESSAGES: u64 = 1_000;
 const PER_THOUSAND: Duration = Duration::from_secs(30);
 
 /// Subscription limits that hold a full-size run, like those of `subscribe --history`.
-const ROOM_FOR_HISTORY: [&str; 2] =
+const HISTORY_TUNING: [&str; 2] =
     ["--tuning=subscription_bytes=268435456", "--tuning=subscription_items=1048576"];
 
 /// The fields that the test reads from a JSON event. Two million complete events would take gigabytes.
@@ -51,7 +51,7 @@ type Stream = (String, u64);
 
 /// The sequence range that a process reported for a stream, and how many of those messages it missed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Told {
+struct Received {
     first: u64,
     last: u64,
     missed: u64,
@@ -61,19 +61,19 @@ struct Told {
 #[derive(Debug, Default)]
 struct Account {
     links: usize,
-    streams: BTreeMap<Stream, Told>,
+    streams: BTreeMap<Stream, Received>,
 }
 
 #[derive(Default)]
 struct Ledger {
-    told: Mutex<Account>,
+    reported: Mutex<Account>,
     more: Condvar,
 }
 
 impl Ledger {
     /// Records an event. Panics on reordering, a duplicate or an unreported gap.
     fn note(&self, line: Line) {
-        let mut told = self.told.lock().unwrap();
+        let mut reported = self.reported.lock().unwrap();
         let (first, last, missed) = match line.event.as_str() {
             "message" => {
                 let number = line.payload.split(' ').next().unwrap().parse();
@@ -86,15 +86,18 @@ impl Ledger {
             }
             "lagged" => panic!("{} dropped though they were read at once", line.missed),
             // The reply to `subscribe`: the channel restarts with its history.
-            "ok" => return told.streams.clear(),
+            "ok" => return reported.streams.clear(),
             "neighbor_up" => {
-                told.links += 1;
+                reported.links += 1;
                 return self.more.notify_all();
             }
             _ => return,
         };
-        let stream =
-            told.streams.entry((line.from, line.epoch)).or_insert(Told { first, last: first - 1, missed: 0 });
+        let stream = reported.streams.entry((line.from, line.epoch)).or_insert(Received {
+            first,
+            last: first - 1,
+            missed: 0,
+        });
         assert_eq!(first, stream.last + 1, "twice, out of order, or after a loss without a word");
         stream.last = last;
         stream.missed += missed;
@@ -106,22 +109,22 @@ impl Ledger {
         &self,
         what: &str,
         deadline: Instant,
-        enough: impl Fn(usize, &BTreeMap<Stream, Told>) -> Option<T>,
+        enough: impl Fn(usize, &BTreeMap<Stream, Received>) -> Option<T>,
     ) -> T {
-        let mut told = self.told.lock().unwrap();
+        let mut reported = self.reported.lock().unwrap();
         loop {
-            if let Some(found) = enough(told.links, &told.streams) {
+            if let Some(found) = enough(reported.links, &reported.streams) {
                 return found;
             }
             let now = Instant::now();
-            assert!(now < deadline, "waited in vain for {what}; {told:?}");
-            told = self.more.wait_timeout(told, deadline - now).unwrap().0;
+            assert!(now < deadline, "waited in vain for {what}; {reported:?}");
+            reported = self.more.wait_timeout(reported, deadline - now).unwrap().0;
         }
     }
 
     /// Waits until `stream` has been reported up to sequence number `last`.
-    fn wait_for(&self, stream: &Stream, last: u64, deadline: Instant) -> Told {
-        let enough = |told: &Told| told.last >= last;
+    fn wait_for(&self, stream: &Stream, last: u64, deadline: Instant) -> Received {
+        let enough = |reported: &Received| reported.last >= last;
         let what = format!("message {last} of {stream:?}");
         self.wait(&what, deadline, |_, streams| streams.get(stream).copied().filter(enough))
     }
@@ -176,7 +179,7 @@ fn listen(place: &Place, known: &[String]) -> Command {
 }
 
 /// Runs the subscriber until each of `streams` reaches `last`, then kills it and returns what it reported.
-fn hear(listen: Command, streams: &[Stream], last: u64, deadline: Instant) -> Account {
+fn run_subscriber(listen: Command, streams: &[Stream], last: u64, deadline: Instant) -> Account {
     let mut process = Proc::start_unread("listener", listen);
     let (lines, ledger) = (BufReader::new(process.take_stdout()), Arc::<Ledger>::default());
     let reader = spawn({
@@ -188,7 +191,7 @@ fn hear(listen: Command, streams: &[Stream], last: u64, deadline: Instant) -> Ac
     }
     process.crash();
     reader.join().unwrap();
-    std::mem::take(&mut *ledger.told.lock().unwrap())
+    std::mem::take(&mut *ledger.reported.lock().unwrap())
 }
 
 fn read(lines: BufReader<ChildStdout>, ledger: &Ledger) {
@@ -225,7 +228,7 @@ mod full {
 
     /// `PEERCHANNEL_MESSAGES=20000` runs twenty times the default load (docs/testing.md).
     #[test]
-    fn ten_processes_have_every_message_of_those_that_stayed_while_three_are_killed() {
+    fn survivors_lose_nothing_when_3_of_10_are_killed() {
         let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());
         let promised = PER_THOUSAND * u32::try_from(count.div_ceil(1000)).unwrap();
         let place = Place::open();
@@ -250,9 +253,9 @@ mod full {
             let streams: Vec<Stream> = staying.iter().map(|member| member.stream.clone()).collect();
             let witness = staying[0].ledger.clone();
             move || {
-                let before = hear(before, &streams, count / 2, deadline);
+                let before = run_subscriber(before, &streams, count / 2, deadline);
                 witness.wait_for(&streams[1], count / 4 * 3, deadline);
-                (before, hear(after, &streams, count, deadline))
+                (before, run_subscriber(after, &streams, count, deadline))
             }
         });
         let linked = |links, _: &_| (links >= STAYING).then_some(());
@@ -273,7 +276,7 @@ mod full {
         let (mut crashed, mut returned) = (Vec::new(), Vec::new());
         for (index, witness) in staying.iter().take(KILLED).enumerate() {
             for comes_back in [false, true] {
-                let mut member = Member::start(&place, &format!("killed-{index}"), &known, &ROOM_FOR_HISTORY);
+                let mut member = Member::start(&place, &format!("killed-{index}"), &known, &HISTORY_TUNING);
                 if comes_back {
                     let everything =
                         json!({ "cmd": "subscribe", "channel": "c", "history": u32::MAX, "ref": 0 });
@@ -307,8 +310,8 @@ mod full {
             .collect();
         for member in &staying {
             for stream in complete.iter().filter(|stream| **stream != member.stream) {
-                let told = member.ledger.wait_for(stream, count, deadline);
-                assert_eq!(told, Told { first: 1, last: count, missed: 0 }, "{stream:?}");
+                let reported = member.ledger.wait_for(stream, count, deadline);
+                assert_eq!(reported, Received { first: 1, last: count, missed: 0 }, "{stream:?}");
             }
         }
         timing("ten nodes have all messages while three are killed", promised, started.elapsed());
@@ -316,21 +319,21 @@ mod full {
             // If one survivor has a message of a crashed node, all survivors get it.
             let had = staying
                 .iter()
-                .filter_map(|member| member.ledger.told.lock().unwrap().streams.get(stream).copied());
-            let last = had.map(|told| told.last).max().unwrap();
+                .filter_map(|member| member.ledger.reported.lock().unwrap().streams.get(stream).copied());
+            let last = had.map(|reported| reported.last).max().unwrap();
             for member in &staying {
                 assert_eq!(
                     member.ledger.wait_for(stream, last, deadline),
-                    Told { first: 1, last, missed: 0 }
+                    Received { first: 1, last, missed: 0 }
                 );
             }
         }
         for (member, _) in &returned {
             for other in &staying {
-                let told = member.ledger.wait_for(&other.stream, count, deadline);
+                let reported = member.ledger.wait_for(&other.stream, count, deadline);
                 assert_eq!(
-                    told,
-                    Told { first: 1, last: count, missed: 0 },
+                    reported,
+                    Received { first: 1, last: count, missed: 0 },
                     "recovered of {:?}",
                     other.stream
                 );

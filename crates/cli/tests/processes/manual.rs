@@ -16,20 +16,20 @@ use crate::common::{ONLINE, PASSWORD, skip};
 const BLOCK: Duration = Duration::from_secs(30);
 
 #[test]
-fn the_examples_of_the_readme_work() {
-    check("the_examples_of_the_readme_work", include_str!("../../../../README.md"));
+fn readme_examples_work() {
+    check("readme_examples_work", include_str!("../../../../README.md"));
 }
 
 #[test]
-fn the_examples_of_getting_started_work() {
-    check("the_examples_of_getting_started_work", include_str!("../../../../docs/getting-started.md"));
+fn getting_started_examples_work() {
+    check("getting_started_examples_work", include_str!("../../../../docs/getting-started.md"));
 }
 
 #[test]
-fn a_broken_example_is_noticed() {
+fn broken_example_is_detected() {
     let machines = match Machines::new() {
         Ok(machines) => machines,
-        Err(why) => return skip("a_broken_example_is_noticed", &why),
+        Err(why) => return skip("broken_example_is_detected", &why),
     };
     let failure = |page: &str| run(&machines, page, Duration::ZERO).unwrap_err();
     for block in [

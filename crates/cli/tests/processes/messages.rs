@@ -23,7 +23,7 @@ fn payload(author: &str, number: usize) -> String {
 }
 
 #[test]
-fn five_processes_deliver_every_message_of_the_others_once_and_in_order() {
+fn five_publishers_deliver_once_and_in_order() {
     let place = Place::open();
     let mut nodes: Vec<Proc> = Vec::new();
     let mut addresses: Vec<String> = Vec::new();

@@ -59,29 +59,29 @@ fn linked(cable: &Cable, place: &Place) -> [Proc; 3] {
 }
 
 #[test]
-fn an_address_that_comes_back_soon_costs_no_link_and_is_told_to_nobody() {
+fn brief_address_loss_keeps_links_and_is_not_reported() {
     let cable = match Cable::new() {
         Ok(cable) => cable,
         Err(why) => {
-            return skip("an_address_that_comes_back_soon_costs_no_link_and_is_told_to_nobody", &why);
+            return skip("brief_address_loss_keeps_links_and_is_not_reported", &why);
         }
     };
     let place = Place::open();
     let mut nodes = linked(&cable, &place);
     let marks = nodes.each_ref().map(Proc::mark);
     let id = nodes[1].id();
-    let told_at = |node: &mut Proc| {
+    let assert_no_loopback_address = |node: &mut Proc| {
         let member = node.members().into_iter().find(|member| member["node"] == json!(id)).unwrap();
         assert!(!member["addrs"].to_string().contains("127.0.0.1"), "{member}");
     };
     cable.ip(1, &["address", "del", "10.77.0.2/24", "dev", "cable"]);
     std::thread::sleep(BLIP);
-    told_at(&mut nodes[0]);
+    assert_no_loopback_address(&mut nodes[0]);
     cable.ip(1, &["address", "add", "10.77.0.2/24", "dev", "cable"]);
     cable.ip(1, &["route", "replace", "default", "dev", "cable"]);
     let until = std::time::Instant::now() + MOVED;
     while std::time::Instant::now() < until {
-        told_at(&mut nodes[0]);
+        assert_no_loopback_address(&mut nodes[0]);
         std::thread::sleep(Duration::from_millis(100));
     }
     publish(&mut nodes[1], "still here");
@@ -97,10 +97,10 @@ fn an_address_that_comes_back_soon_costs_no_link_and_is_told_to_nobody() {
 }
 
 #[test]
-fn a_node_keeps_its_place_when_its_machine_gets_another_address() {
+fn node_stays_in_mesh_after_address_change() {
     let cable = match Cable::new() {
         Ok(cable) => cable,
-        Err(why) => return skip("a_node_keeps_its_place_when_its_machine_gets_another_address", &why),
+        Err(why) => return skip("node_stays_in_mesh_after_address_change", &why),
     };
     let place = Place::open();
     let [mut ann, mut bob, mut cleo] = linked(&cable, &place);

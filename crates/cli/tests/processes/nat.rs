@@ -16,7 +16,7 @@ use crate::common::postgres::Postgres;
 use crate::common::{ONLINE, Place, Proc, command_of, eventually, run, skip};
 
 /// Time limit for `doctor`, which waits for a link, for registered nodes and for echoes.
-const EXAMINED: Duration = Duration::from_secs(15);
+const DOCTOR_LIMIT: Duration = Duration::from_secs(15);
 
 fn lab() -> Option<Lab> {
     let name = thread::current().name().unwrap_or("nat").rsplit("::").next().unwrap().to_owned();
@@ -51,17 +51,17 @@ fn node(host: &Host, resolver: &str) -> Proc {
 }
 
 fn doctor(host: &Host, resolver: &str) -> String {
-    run(on(host, &format!("doctor m --open --timeout 6s --resolver {resolver}")), "", EXAMINED).stdout
+    run(on(host, &format!("doctor m --open --timeout 6s --resolver {resolver}")), "", DOCTOR_LIMIT).stdout
 }
 
-fn talk(ann: &mut Proc, bob: &Proc) {
+fn exchange_direct(ann: &mut Proc, bob: &Proc) {
     ann.wait_from(0, "neighbor_up", ONLINE, |event| event["node"] == bob.id());
     ann.send(&json!({ "cmd": "direct", "to": bob.id(), "payload": "hello" }));
     bob.wait_from(0, "direct", ONLINE, |event| event["payload"] == "hello");
 }
 
 #[test]
-fn a_ticket_alone_joins_from_another_home_after_its_nodes_are_gone() {
+fn ticket_works_behind_nat_after_its_nodes_left() {
     let Some(mut lab) = lab() else { return };
     let (_service, uri) = service(&lab.public().unwrap(), "");
     let [first, second, third] =
@@ -123,7 +123,7 @@ fn proxy(host: &Host) -> mpsc::Receiver<String> {
 }
 
 #[test]
-fn a_node_whose_only_way_out_is_a_proxy_joins_and_doctor_says_that_udp_is_blocked() {
+fn proxy_only_node_joins_and_doctor_reports_no_udp() {
     let Some(mut lab) = lab() else { return };
     let public = lab.public().unwrap();
     let (_service, uri) = service(&public, "--relay-listen 0.0.0.0:443");
@@ -139,17 +139,17 @@ fn a_node_whose_only_way_out_is_a_proxy_joins_and_doctor_says_that_udp_is_blocke
     };
     let bob = node(&home, &uri);
     let mut ann = Proc::start("ann", proxied("node"));
-    talk(&mut ann, &bob);
+    exchange_direct(&mut ann, &bob);
     let request =
         requests.try_iter().find(|request| request.starts_with(&format!("CONNECT {}:443 ", public.ip)));
     assert!(request.unwrap().contains("Basic YW5uOnNlY3JldA=="));
-    let said = run(proxied("doctor"), "", EXAMINED).stdout;
+    let said = run(proxied("doctor"), "", DOCTOR_LIMIT).stdout;
     assert!(said.contains("is blocked: all traffic is relayed over a WebSocket"), "{said}");
 }
 
 #[test]
-fn homes_that_know_different_instances_of_one_directory_meet() {
-    const TEST: &str = "homes_that_know_different_instances_of_one_directory_meet";
+fn natted_nodes_meet_across_directory_instances() {
+    const TEST: &str = "natted_nodes_meet_across_directory_instances";
     let Some(mut lab) = lab() else { return };
     let postgres = match Postgres::start() {
         Ok(postgres) => postgres,
@@ -169,11 +169,11 @@ fn homes_that_know_different_instances_of_one_directory_meet() {
         service(&host, &format!("--store {url} --identity {}", place.path("key").display()))
     });
     let [mut ann, bob] = instances.each_ref().map(|(_, uri)| node(&lab.host(Access::Home).unwrap(), uri));
-    talk(&mut ann, &bob);
+    exchange_direct(&mut ann, &bob);
 }
 
 #[test]
-fn doctor_names_the_kind_of_nat_and_a_path_mtu_that_is_too_small() {
+fn doctor_reports_nat_type_and_small_path_mtu() {
     let Some(mut lab) = lab() else { return };
     let (_service, uri) = service(&lab.public().unwrap(), "");
     let _member = node(&lab.public().unwrap(), &uri);
@@ -189,7 +189,7 @@ fn doctor_names_the_kind_of_nat_and_a_path_mtu_that_is_too_small() {
 }
 
 #[test]
-fn without_any_relay_doctor_reports_the_split_and_both_ends_of_a_transfer_say_why_it_stalls() {
+fn missing_relay_is_reported_by_doctor_and_transfers() {
     let Some(mut lab) = lab() else { return };
     let public = lab.public().unwrap();
     let (directory, uri) = service(&public, "--no-relay --report 100ms");

@@ -28,7 +28,7 @@ fn payloads(node: &Proc, last: &str) -> Vec<Value> {
 }
 
 #[test]
-fn the_first_subscribe_replaces_all_and_a_star_is_all_again() {
+fn subscribe_narrows_default_and_star_restores_it() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     publish(&mut ann, "a", "1");
@@ -56,7 +56,7 @@ fn the_first_subscribe_replaces_all_and_a_star_is_all_again() {
 }
 
 #[test]
-fn a_filter_bars_what_it_is_told_to_bar() {
+fn filter_drops_matching_messages_without_gap() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     bob.send(&json!({ "cmd": "filter", "channel": "c", "verdict": "remote", "contains": "secret" }));
@@ -68,7 +68,7 @@ fn a_filter_bars_what_it_is_told_to_bar() {
 }
 
 #[test]
-fn a_local_message_goes_no_further_than_told() {
+fn local_and_volatile_messages_respect_limits() {
     let place = Place::open();
     let (mut ann, bob) = pair(&place);
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "near", "hops": 1, "ref": "r" }));
@@ -143,7 +143,7 @@ fn every_command_with_a_reference_is_answered() {
 }
 
 #[test]
-fn a_direct_message_is_acknowledged_and_reaches_its_member_only() {
+fn direct_message_is_acked_and_reaches_only_recipient() {
     let place = Place::open();
     let (mut ann, bob) = pair(&place);
     let cleo = place.node("cleo", &[&ann.addr()]);
@@ -158,7 +158,7 @@ fn a_direct_message_is_acknowledged_and_reaches_its_member_only() {
 }
 
 #[test]
-fn what_was_published_alone_arrives_with_the_first_link_and_leaving_says_goodbye() {
+fn held_messages_flush_on_first_link_and_on_leave() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for number in 0..10 {
@@ -183,7 +183,7 @@ fn what_was_published_alone_arrives_with_the_first_link_and_leaving_says_goodbye
 }
 
 #[test]
-fn a_slow_reader_is_told_what_it_missed() {
+fn slow_reader_gets_lagged_count() {
     let place = Place::open();
     let settings = place.secret("settings.toml", "[tuning]\nsubscription_items = 8\n");
     let mut ann = place.node("ann", &[]);
@@ -214,7 +214,7 @@ fn a_slow_reader_is_told_what_it_missed() {
 }
 
 #[test]
-fn what_nobody_acknowledged_is_named_at_the_end() {
+fn unacknowledged_messages_are_reported_on_leave() {
     let place = Place::open();
     let mut alone = place.node("alone", &[]);
     alone.wait("listening", ONLINE);
@@ -233,7 +233,7 @@ fn what_nobody_acknowledged_is_named_at_the_end() {
 }
 
 #[test]
-fn what_a_node_says_of_itself_and_its_breaks_are_told() {
+fn metadata_and_suspension_reach_other_members() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     bob.wait("members_known", SOON);
@@ -259,7 +259,7 @@ fn what_a_node_says_of_itself_and_its_breaks_are_told() {
 
 /// For troubleshooting, link and member changes are logged at the right level.
 #[test]
-fn the_log_tells_of_links_and_members() {
+fn link_and_member_changes_are_logged() {
     let place = Place::open();
     let ann = place.node_with("ann", &[], &["--log", "warn,peerchannel=debug"]);
     let mut bob = place.node("bob", &[&ann.addr()]);
@@ -284,7 +284,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn a_reader_that_stops_costs_no_more_memory_than_the_budget() {
+    fn stalled_reader_stays_within_memory_budget() {
         const COUNT: u64 = 3000;
         let command = |verb: &str, resolver: &str| {
             let mut command = common::peerchannel([verb, "m", "--open", "--listen", "127.0.0.1:0"]);
@@ -301,7 +301,7 @@ mod full {
         let mut stopped = Proc::start_unread("stopped", stopped);
         hub.wait("member_up", ONLINE);
         let Some(idle) = stopped.memory_max() else {
-            return common::skip("a_reader_that_stops_costs_no_more_memory_than_the_budget", "no /proc");
+            return common::skip("stalled_reader_stays_within_memory_budget", "no /proc");
         };
         let mut publish = command("publish", &at);
         publish.args(["--channel", "c", "--delivered", "--timeout", "150s"]);

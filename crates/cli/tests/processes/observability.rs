@@ -34,7 +34,7 @@ fn get(address: &str, path: &str) -> String {
 }
 
 /// Returns the address of a process's metrics endpoint.
-fn served(process: &Proc) -> String {
+fn metrics_address(process: &Proc) -> String {
     process.wait_stderr("metrics at http://", ONLINE);
     let log = process.stderr();
     let (_, rest) = log.split_once("http://").unwrap();
@@ -42,7 +42,7 @@ fn served(process: &Proc) -> String {
 }
 
 /// Polls `/metrics` until the response contains `line`, and returns the response.
-fn wait_number(address: &str, line: &str) -> String {
+fn wait_metric(address: &str, line: &str) -> String {
     let until = Instant::now() + 5 * FRESH;
     let mut answer = get(address, "/metrics");
     while !answer.contains(line) && Instant::now() < until {
@@ -54,17 +54,17 @@ fn wait_number(address: &str, line: &str) -> String {
 }
 
 #[test]
-fn an_idle_node_keeps_the_metrics_of_its_store_current() {
+fn idle_node_updates_store_metrics() {
     let (place, folder) = (Place::new(), tempfile::tempdir().unwrap());
     let mut ann = place.node_with(
         "ann",
         &[],
         &["--metrics", "0", "--store", folder.path().to_str().unwrap(), "--keep", "kept"],
     );
-    let (address, labels) = (&served(&ann), format!("{{mesh=\"m\",node=\"{}\"}}", &ann.id()[..10]));
-    wait_number(address, &format!("peerchannel_outbox_messages{labels} 0\n"));
+    let (address, labels) = (&metrics_address(&ann), format!("{{mesh=\"m\",node=\"{}\"}}", &ann.id()[..10]));
+    wait_metric(address, &format!("peerchannel_outbox_messages{labels} 0\n"));
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "waits" }));
-    let answer = wait_number(address, &format!("peerchannel_outbox_messages{labels} 1\n"));
+    let answer = wait_metric(address, &format!("peerchannel_outbox_messages{labels} 1\n"));
     for name in documented(OPTIONAL) {
         assert_eq!(answer.contains(name), !name.contains("certificate"), "{name} in {answer}");
     }
@@ -77,10 +77,10 @@ fn an_idle_node_keeps_the_metrics_of_its_store_current() {
 }
 
 #[test]
-fn prometheus_reads_what_a_node_counts() {
+fn node_exports_documented_metrics() {
     let place = Place::new();
     let ann = place.node_with("ann", &[], &["--metrics", "0"]);
-    let address = &served(&ann);
+    let address = &metrics_address(&ann);
     assert!(address.starts_with("127.0.0.1:"), "by default this machine only: {address}");
 
     let mut bob = place.node("bob", &[&ann.addr()]);
@@ -88,7 +88,7 @@ fn prometheus_reads_what_a_node_counts() {
     ann.wait("message", ONLINE);
     let delivered =
         format!("peerchannel_messages_delivered_total{{mesh=\"m\",node=\"{}\"}} 1\n", &ann.id()[..10]);
-    let answer = wait_number(address, &delivered);
+    let answer = wait_metric(address, &delivered);
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     for name in documented("\n## Metrics\n") {
         assert!(answer.contains(&format!("\n{name}{{mesh=\"m\"")), "{name} is missing in {answer}");
@@ -116,21 +116,21 @@ fn prometheus_reads_what_a_node_counts() {
 }
 
 #[test]
-fn prometheus_reads_what_a_directory_counts() {
+fn directory_exports_documented_metrics() {
     let place = Place::open();
     let serve = ["resolver", "serve", "--store=memory", "--json", "--listen=127.0.0.1:0", "--metrics=0"];
     let directory = Proc::start("directory", peerchannel(serve));
     let ready = directory.wait("listening", ONLINE);
-    let address = served(&directory);
+    let address = metrics_address(&directory);
     let _ann = place.node_at("ann", &["--resolver", ready.event["resolver"].as_str().unwrap()]);
-    let answer = wait_number(&address, "\npeerchannel_directory_registrations 1\n");
+    let answer = wait_metric(&address, "\npeerchannel_directory_registrations 1\n");
     for name in documented("\n## Metrics of a directory") {
         assert!(answer.contains(&format!("\n{name} ")), "{name} is missing in {answer}");
     }
 }
 
 #[test]
-fn what_happens_is_logged_by_the_names_that_are_documented() {
+fn log_events_use_documented_names() {
     let place = Place::new();
     let mut ann = place.node_with("ann", &[], &["--log", "warn,peerchannel=trace"]);
     let mut bob = place.node_with("bob", &[&ann.addr()], &["--log", "warn,peerchannel=trace"]);
@@ -190,7 +190,7 @@ fn what_happens_is_logged_by_the_names_that_are_documented() {
 
 #[cfg(unix)]
 #[test]
-fn status_is_printed_again_and_again_until_it_is_told_to_stop() {
+fn status_watch_repeats_until_sigterm() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut command = peerchannel(["status", "m", "--json", "--watch=100ms", "--listen=127.0.0.1:0"]);

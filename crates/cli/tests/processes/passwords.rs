@@ -29,7 +29,7 @@ fn wait_state(node: &Proc, state: &str, promised: Duration) -> common::Seen {
 }
 
 #[test]
-fn a_mesh_changes_its_password_without_stopping() {
+fn mesh_rotates_password_without_downtime() {
     let place = Place::new();
     // Eve's copy of the password is not replaced.
     place.secret("left behind", common::PASSWORD);
@@ -79,7 +79,7 @@ fn a_mesh_changes_its_password_without_stopping() {
 
 /// Writing the new password a second time ends the overlap immediately, to expel a member.
 #[test]
-fn the_former_password_ends_at_once_when_the_new_one_is_written_again() {
+fn rewriting_new_password_ends_overlap() {
     let place = Place::new();
     place.secret("left behind", common::PASSWORD);
     let start = |name: &str, file: &str, at: &str| {
@@ -105,7 +105,7 @@ fn the_former_password_ends_at_once_when_the_new_one_is_written_again() {
 }
 
 #[test]
-fn a_file_that_holds_no_good_password_changes_nothing() {
+fn weak_replacement_password_is_ignored() {
     let place = Place::new();
     let ann = node(&place, "ann", "password", &[]);
     ann.wait("listening", ONLINE);

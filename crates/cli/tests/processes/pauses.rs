@@ -35,7 +35,7 @@ struct Pair {
 }
 
 #[test]
-fn a_process_stopped_for_five_seconds_keeps_its_links_whenever_it_is_stopped() {
+fn links_survive_5s_sigstop_at_any_keepalive_phase() {
     let mut pairs = Vec::new();
     for pair in 0..PAIRS {
         let stops = pair % 2;

@@ -11,7 +11,7 @@ use crate::common::{self, ONLINE, Place, timing};
 const REFUSED: Duration = Duration::from_secs(2);
 
 #[test]
-fn a_wrong_password_is_refused_on_both_sides_and_learns_nothing() {
+fn wrong_password_is_refused_and_leaks_nothing() {
     let place = Place::new();
     let mut ann = place.node("ann", &[]);
     let at = ann.addr();
@@ -56,7 +56,7 @@ fn a_wrong_password_is_refused_on_both_sides_and_learns_nothing() {
 
 /// A chat with empty input must not exit as if it had been admitted.
 #[test]
-fn a_silent_chat_with_a_wrong_password_fails() {
+fn chat_without_input_fails_on_wrong_password() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let wrong = place.secret("wrong", "copper lantern misty walnut fable drum");
@@ -67,7 +67,7 @@ fn a_silent_chat_with_a_wrong_password_fails() {
 
 /// A refused chat with input must fail instead of waiting for a member to acknowledge it.
 #[test]
-fn a_script_that_chats_with_a_wrong_password_is_told_at_once() {
+fn piped_chat_fails_fast_on_wrong_password() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let wrong = place.secret("wrong", "copper lantern misty walnut fable drum");

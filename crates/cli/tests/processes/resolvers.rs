@@ -25,7 +25,7 @@ const CPU_MAX: Duration = Duration::from_millis(1500);
 const DIALS_MAX: usize = 8;
 
 /// A UDP socket that never answers and counts connection attempts.
-struct Silence {
+struct Blackhole {
     address: String,
     // The initial connection id of each handshake: one per attempt.
     attempts: Arc<Mutex<BTreeSet<Vec<u8>>>>,
@@ -33,7 +33,7 @@ struct Silence {
     counting: Option<JoinHandle<()>>,
 }
 
-impl Silence {
+impl Blackhole {
     fn new() -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
@@ -60,7 +60,7 @@ impl Silence {
     }
 }
 
-impl Drop for Silence {
+impl Drop for Blackhole {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
         let _ = self.counting.take().unwrap().join();
@@ -77,11 +77,11 @@ fn directory(place: &Place, name: &str) -> (Proc, String) {
 }
 
 #[test]
-fn resolvers_that_are_down_slow_lying_or_empty_stop_no_mesh_and_never_spin() {
+fn faulty_resolvers_cause_no_outage_or_busy_loop() {
     let place = Place::open();
     // Down: the port is closed. Slow: the port is bound but never answers.
     let closed = place.reserve_address();
-    let (down, dead, slow) = (format!("service:{closed}"), Silence::new(), Silence::new());
+    let (down, dead, slow) = (format!("service:{closed}"), Blackhole::new(), Blackhole::new());
     // Stopped: a directory that serves at first and is then suspended.
     let (stopped, stopped_uri) = directory(&place, "stopped.key");
     // Lying: dead addresses, a node of another mesh, and a program that is not a node.

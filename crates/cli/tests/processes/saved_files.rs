@@ -29,7 +29,7 @@ fn write(place: &Place, name: &str, content: &[u8]) {
 }
 
 #[test]
-fn a_password_is_right_however_it_is_saved_and_a_trailing_space_is_named() {
+fn password_encodings_work_and_trailing_space_fails() {
     let place = Place::new();
     place.secret("password", PASSWORD);
     let ann = place.node("ann", &[]);
@@ -47,7 +47,7 @@ fn a_password_is_right_however_it_is_saved_and_a_trailing_space_is_named() {
 }
 
 #[test]
-fn a_ticket_is_accepted_as_it_is_pasted_wherever_one_is_taken() {
+fn pasted_ticket_is_accepted_in_every_option() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let ticket =
@@ -65,7 +65,7 @@ fn a_ticket_is_accepted_as_it_is_pasted_wherever_one_is_taken() {
 }
 
 #[test]
-fn lines_and_identities_are_read_however_they_are_saved() {
+fn stdin_and_identity_accept_editor_encodings() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut new = peerchannel(["key", "new"]);
@@ -89,7 +89,7 @@ fn lines_and_identities_are_read_however_they_are_saved() {
 }
 
 #[test]
-fn a_config_file_is_read_however_it_is_saved_and_its_paths_are_found() {
+fn config_accepts_editor_encodings_and_resolves_paths() {
     let place = Place::new();
     fs::create_dir_all(place.path("etc")).unwrap();
     for name in ["etc/beside", "etc/both", "both"] {
@@ -111,7 +111,7 @@ fn a_config_file_is_read_however_it_is_saved_and_its_paths_are_found() {
 }
 
 #[test]
-fn a_wcf_address_and_a_decomposed_channel_name_reach_the_plain_ones() {
+fn wcf_address_and_nfd_channel_name_are_normalized() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     ann.send(&serde_json::json!({ "cmd": "subscribe", "channel": "k\u{fc}che" }));
@@ -128,7 +128,7 @@ fn a_wcf_address_and_a_decomposed_channel_name_reach_the_plain_ones() {
 /// As Kubernetes mounts a Secret: read-only, behind a symbolic link, and readable by the group or by all.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_key_on_a_read_only_mount_is_usable_with_and_without_a_state_folder() {
+fn read_only_key_works_with_and_without_state_dir() {
     const MOUNT: &str = "mount -t tmpfs none secret && install -D -m $0 key secret/..data/key && \
         ln -s ..data/key secret/key && mount -o remount,ro secret && exec \"$@\"";
     if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {

@@ -23,7 +23,7 @@ use crate::common::{Place, Proc, peerchannel, run, skip, timing};
 const MESH: MeshKey = MeshKey::from_bytes([0x44; 32]);
 
 /// Time limit for a directory to start serving.
-const SERVES: Duration = Duration::from_secs(2);
+const STARTUP_LIMIT: Duration = Duration::from_secs(2);
 
 /// Time limit for failover to another instance.
 const FAIL_OVER: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ fn directory(place: &Place, postgres: &Postgres, listen: &str) -> Proc {
 }
 
 fn uri_of(directory: &Proc) -> String {
-    directory.wait("listening", SERVES).event["resolver"].as_str().unwrap().to_owned()
+    directory.wait("listening", STARTUP_LIMIT).event["resolver"].as_str().unwrap().to_owned()
 }
 
 /// Creates a client for the directories in `uri`.
@@ -87,16 +87,16 @@ impl Load {
             let addresses = vec![SocketAddr::from(([127, 0, 0, 1], port))];
             let mesh = mesh_of(port);
             let registration = Registration { mesh, node, addresses };
-            let takes_back = rng.random_bool(0.1);
+            let unregisters = rng.random_bool(0.1);
             let asked = Instant::now();
-            let stored = match takes_back {
+            let stored = match unregisters {
                 true => resolver.unregister(&registration).await,
                 false => resolver.register(&registration).await.map(|_| ()),
             };
             self.calls.fetch_add(2, Ordering::Relaxed);
             match stored {
                 Ok(()) => {
-                    let port = (!takes_back).then_some(port);
+                    let port = (!unregisters).then_some(port);
                     let acknowledged = Acknowledged { port, asked, tried: None };
                     self.known.lock().unwrap().insert((mesh, node), acknowledged);
                 }
@@ -135,8 +135,8 @@ impl Load {
 }
 
 #[test]
-fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
-    let test = "directories_with_one_database_can_be_killed_and_replaced_under_load";
+fn shared_database_survives_directory_failover() {
+    let test = "shared_database_survives_directory_failover";
     let postgres = match Postgres::start() {
         Ok(postgres) => postgres,
         Err(why) => return skip(test, &why),
@@ -220,10 +220,10 @@ fn directories_with_one_database_can_be_killed_and_replaced_under_load() {
 }
 
 #[test]
-fn a_directory_without_its_database_says_so_and_does_not_spin() {
+fn database_outage_is_reported_without_busy_loop() {
     let mut postgres = match Postgres::start() {
         Ok(postgres) => postgres,
-        Err(why) => return skip("a_directory_without_its_database_says_so_and_does_not_spin", &why),
+        Err(why) => return skip("database_outage_is_reported_without_busy_loop", &why),
     };
     let place = Place::open();
     let service = directory(&place, &postgres, "127.0.0.1:0");
@@ -254,7 +254,7 @@ fn a_directory_without_its_database_says_so_and_does_not_spin() {
     let mut another = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--identity"]);
     another.arg(place.path("directory.key"));
     another.env("PEERCHANNEL_STORE", postgres.url().replace("directory@", "directory:hunter2@"));
-    let ran = run(another, "", SERVES);
+    let ran = run(another, "", STARTUP_LIMIT);
     ran.expect(1, &["cannot use the database", "127.0.0.1"]);
     assert!(!ran.stderr.contains("hunter2"), "{}", ran.stderr);
 
@@ -268,13 +268,13 @@ fn a_directory_without_its_database_says_so_and_does_not_spin() {
 }
 
 #[test]
-fn a_store_that_makes_no_sense_is_a_usage_fault() {
+fn invalid_store_option_is_a_usage_error() {
     let place = Place::open();
     let files = std::fs::read_dir(place.path("")).unwrap().count();
     let check = |store: &str, more: &[&str], parts: &[&str]| {
         let mut command = peerchannel(["resolver", "serve", "--listen", "127.0.0.1:0", "--store", store]);
         command.args(more).current_dir(place.path(""));
-        run(command, "", SERVES).expect(2, parts);
+        run(command, "", STARTUP_LIMIT).expect(2, parts);
     };
     check("postgres://ann@/names", &[], &["names no host", "postgres://USER@HOST:PORT/DATABASE"]);
     check("host=127.0.0.1 port=1 passfile=x", &[], &["passfile is not supported"]);
@@ -284,7 +284,7 @@ fn a_store_that_makes_no_sense_is_a_usage_fault() {
 }
 
 #[test]
-fn an_existing_file_named_like_a_connection_string_remains_the_store() {
+fn existing_file_wins_over_connection_string() {
     let place = Place::open();
     for store in ["./port=4400.db", "port=4400.db"] {
         let mut command =

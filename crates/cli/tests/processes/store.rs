@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::common::{ONLINE, Place, Ran, eventually, peerchannel, run};
-use crate::durable::{NOBODY, archive, ran, succeeds};
+use crate::durable::{NO_SEED, archive, ran, succeeds};
 
 fn store(place: &Place, arguments: &str) -> Ran {
     let mut command = peerchannel(["store"].into_iter().chain(arguments.split(' ')));
@@ -28,9 +28,9 @@ fn find(place: &Place, text: &str) -> Option<(PathBuf, usize)> {
 }
 
 #[test]
-fn a_running_archive_is_inspected_backed_up_and_purged() {
+fn running_archive_is_inspected_backed_up_and_purged() {
     let place = Place::open();
-    let (_original, at) = archive(&place, NOBODY, "a");
+    let (_original, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --name ann --channel s/a --keyed k", "1\n2\n"));
     succeeds(ran(&place, &at, "publish m --stored 1 --channel other", "3\n"));
     let info = json(&succeeds(store(&place, "info a --json")));
@@ -54,9 +54,9 @@ fn a_running_archive_is_inspected_backed_up_and_purged() {
 }
 
 #[test]
-fn verify_names_a_damaged_message_and_the_archive_reports_it() {
+fn verify_and_archive_report_corrupt_message() {
     let place = Place::open();
-    let (archive, at) = archive(&place, NOBODY, "a");
+    let (archive, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "teapots\n"));
     assert!(succeeds(store(&place, "verify a")).ends_with("intact\n"));
     archive.crash();
@@ -69,17 +69,17 @@ fn verify_names_a_damaged_message_and_the_archive_reports_it() {
     verified.expect(1, &["the store is damaged"]);
     assert_eq!(json(&verified.stdout)["losses"][0]["channel"], "c");
     store(&place, "export a").expect(1, &["lost: messages 1 to 1"]);
-    self::archive(&place, NOBODY, "a").0.wait_stderr("1 lost message", ONLINE);
+    self::archive(&place, NO_SEED, "a").0.wait_stderr("1 lost message", ONLINE);
     succeeds(store(&place, "purge a --channel c"));
     succeeds(store(&place, "verify a"));
 }
 
 #[test]
-fn a_purge_that_matches_nothing_does_not_keep_the_archive_from_copying() {
+fn empty_purge_does_not_block_replication() {
     let place = Place::open();
-    let (_source, at) = archive(&place, NOBODY, "a");
+    let (_source, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "1\n"));
-    archive(&place, NOBODY, "b").0.crash();
+    archive(&place, NO_SEED, "b").0.crash();
     store(&place, "purge b --channel c").expect(1, &["nothing in the store matches"]);
     let _copy = archive(&place, &at, "b");
     eventually("the copy", ONLINE * 3, || !succeeds(store(&place, "export b")).is_empty());
@@ -88,7 +88,7 @@ fn a_purge_that_matches_nothing_does_not_keep_the_archive_from_copying() {
 #[test]
 fn repeating_an_interrupted_purge_erases_the_payloads() {
     let place = Place::open();
-    let (archive, at) = archive(&place, NOBODY, "a");
+    let (archive, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "teapots\n"));
     archive.crash();
     let (segment, _) = find(&place, "teapots").unwrap();
@@ -137,7 +137,7 @@ mod full_disk {
     }
 
     #[test]
-    fn an_archive_starts_and_evicts_without_any_free_space() {
+    fn archive_starts_and_evicts_without_free_space() {
         let steps = r#"
             start --store disk/s
             for run in 1 2 3 4 5 6 7 8; do
@@ -151,29 +151,27 @@ mod full_disk {
             "$PC" store verify disk/s
             "$PC" store info disk/s | grep 'none known'
         "#;
-        script("an_archive_starts_and_evicts_without_any_free_space", steps)
-            .inspect(|ran| ran.expect(0, &[]));
+        script("archive_starts_and_evicts_without_free_space", steps).inspect(|ran| ran.expect(0, &[]));
     }
 
     #[test]
-    fn a_migration_without_enough_space_changes_nothing() {
+    fn migration_without_space_leaves_store_unchanged() {
         let steps = r#"
             cp -r "$RELEASED/archive" disk/s; fill
             if "$PC" archive m "$CREDENTIAL" --listen "$AT" --resolver none --store disk/s; then exit 1; fi
             diff -r "$RELEASED/archive" disk/s
         "#;
-        script("a_migration_without_enough_space_changes_nothing", steps)
+        script("migration_without_space_leaves_store_unchanged", steps)
             .inspect(|ran| ran.expect(0, &["it is unchanged"]));
     }
 
     #[test]
-    fn a_publisher_whose_outbox_cannot_grow_waits_for_a_neighbor() {
+    fn publisher_with_full_outbox_waits_for_neighbor() {
         let steps = r"
             start --store archive
             pc publish m --channel c --store disk/outbox first; fill
             seq -f %10000g 1 | pc publish m --channel c --store disk/outbox --stored 1
         ";
-        script("a_publisher_whose_outbox_cannot_grow_waits_for_a_neighbor", steps)
-            .inspect(|ran| ran.expect(0, &[]));
+        script("publisher_with_full_outbox_waits_for_neighbor", steps).inspect(|ran| ran.expect(0, &[]));
     }
 }

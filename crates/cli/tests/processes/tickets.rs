@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::common::{ONLINE, Place, Proc, peerchannel, run};
 
 /// Time limit for a refusal to be reported, or for a revocation to reach all members.
-const TOLD: Duration = Duration::from_secs(2);
+const REPORT_LIMIT: Duration = Duration::from_secs(2);
 
 /// Builds a `peerchannel invite` command for the mesh `m`, with the password.
 fn invite(place: &Place, at: &str, more: &[&str]) -> std::process::Command {
@@ -26,7 +26,7 @@ fn guest(place: &Place, name: &str, ticket: &str) -> Proc {
 }
 
 #[test]
-fn a_ticket_admits_until_it_is_taken_back() {
+fn ticket_admits_until_revoked() {
     let place = Place::new();
     let mut ann = place.node("ann", &[]);
     let at = ann.addr();
@@ -53,7 +53,7 @@ fn a_ticket_admits_until_it_is_taken_back() {
     let file = place.path("cy.ticket");
     run(invite(&place, &at, &["--revoke", file.to_str().unwrap()]), "", ONLINE).expect(0, &[]);
     let late = guest(&place, "late", &ran.stdout);
-    let refused = late.wait("refused", ONLINE + TOLD);
+    let refused = late.wait("refused", ONLINE + REPORT_LIMIT);
     assert_eq!(refused.event["reason"], "ticket_revoked", "{}", refused.event);
     assert!(late.all("online").is_empty() && late.all("member_up").is_empty());
     assert!(guests.iter().all(|guest| guest.all("offline").is_empty()));
@@ -75,19 +75,19 @@ fn inviting(place: &Place, at: &str, uses: &str, file: &str) -> (Proc, String) {
 }
 
 #[test]
-fn who_invites_learns_that_another_took_the_ticket_back() {
+fn inviter_fails_when_another_member_revokes_ticket() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let file = place.path("two.ticket").display().to_string();
     let (mut inviting, _) = inviting(&place, &ann.addr(), "2", &file);
     run(invite(&place, &ann.addr(), &["--revoke", &file]), "", ONLINE).expect(0, &[]);
-    let (status, _) = inviting.wait_end(TOLD);
+    let (status, _) = inviting.wait_end(REPORT_LIMIT);
     assert_eq!(status.code(), Some(1), "{}", inviting.stderr());
-    inviting.wait_stderr("the ticket was revoked", TOLD);
+    inviting.wait_stderr("the ticket was revoked", REPORT_LIMIT);
 }
 
 #[test]
-fn a_ticket_for_one_admits_one() {
+fn single_use_ticket_admits_one_node() {
     let place = Place::new();
     let ann = place.node("ann", &[]);
     let file = place.path("cy.ticket").display().to_string();
@@ -116,7 +116,7 @@ fn a_ticket_for_one_admits_one() {
 }
 
 #[test]
-fn only_a_mesh_with_a_password_has_tickets_that_admit() {
+fn admission_ticket_needs_password_mesh_and_grant() {
     let place = Place::new();
     let mut command = peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--open", "--resolver"]);
     command.arg("static:127.0.0.1:9");

@@ -69,7 +69,7 @@ fn topology_prints_members_and_links_in_each_format() {
 }
 
 #[test]
-fn dashboard_prints_a_url_that_serves_the_mesh() {
+fn dashboard_url_serves_topology() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut dashboard = Proc::start_unread("dashboard", command(&place, "dashboard", &ann, &[]));
@@ -90,7 +90,7 @@ fn dashboard_prints_a_url_that_serves_the_mesh() {
 }
 
 #[test]
-fn a_port_in_use_and_too_many_demo_nodes_are_explained() {
+fn demo_reports_busy_port_and_node_limit() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     run(peerchannel(["demo", "--dashboard", "--port", &port]), "", SOON).expect(1, &[&port, "--port"]);

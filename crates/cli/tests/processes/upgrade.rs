@@ -11,7 +11,7 @@ use crate::common::{ONLINE, Place, Proc, timing};
 use serde_json::json;
 
 /// Time limit for a replaced node to rejoin.
-const BACK: Duration = Duration::from_secs(5);
+const REJOIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Time limit for delivery between healthy neighbors on a busy machine.
 const DELIVERED: Duration = Duration::from_secs(2);
@@ -77,22 +77,22 @@ impl Mesh {
 
     /// Replaces node `index` with one of `release` while the others publish.
     fn replace(&mut self, index: usize, release: Release) {
-        self.talk(None);
+        self.publish_burst(None);
         let started = Instant::now();
         self.nodes[index].send(&json!({ "cmd": "leave" }));
         // The other nodes keep publishing during the restart.
-        self.talk(Some(index));
-        assert_eq!(self.nodes[index].wait_end(BACK).0.code(), Some(0));
+        self.publish_burst(Some(index));
+        assert_eq!(self.nodes[index].wait_end(REJOIN_LIMIT).0.code(), Some(0));
         let next = self.node(index, release);
-        self.talk(Some(index));
-        next.wait("online", BACK);
-        timing("a node is replaced under traffic", BACK, started.elapsed());
+        self.publish_burst(Some(index));
+        next.wait("online", REJOIN_LIMIT);
+        timing("a node is replaced under traffic", REJOIN_LIMIT, started.elapsed());
         self.gone.push(std::mem::replace(&mut self.nodes[index], next));
         self.wait_complete();
     }
 
     /// Publishes a burst from every node but `except`.
-    fn talk(&mut self, except: Option<usize>) {
+    fn publish_burst(&mut self, except: Option<usize>) {
         for (index, node) in self.nodes.iter_mut().enumerate().filter(|(index, _)| Some(*index) != except) {
             let epoch = epoch(node);
             for _ in 0..BURST {
@@ -156,17 +156,17 @@ fn epoch(node: &Proc) -> u64 {
 }
 
 #[test]
-fn nodes_are_replaced_one_by_one_by_a_newer_release_and_back() {
+fn rolling_upgrade_and_downgrade_lose_nothing() {
     let mut mesh = Mesh::start(Release::Older);
     for index in 0..NODES {
         mesh.replace(index, Release::Newer);
     }
-    mesh.talk(None);
+    mesh.publish_burst(None);
     mesh.settle();
     for index in (0..NODES).rev() {
         mesh.replace(index, Release::Older);
     }
-    mesh.talk(None);
+    mesh.publish_burst(None);
     mesh.settle();
     mesh.check();
 }

@@ -64,7 +64,7 @@ fn chains_and_keys_work_in_any_order_and_encoding() {
 }
 
 #[test]
-fn a_missing_or_wrong_passphrase_is_named() {
+fn missing_or_wrong_passphrase_is_reported() {
     let Some(bench) = Workbench::with_pki("passphrases") else { return };
     bench.sh(&format!(
         "{EXPORT} -passout file:pass -out new.p12; {EXPORT} -passout file:pass -legacy -out old.p12
@@ -90,7 +90,7 @@ fn a_missing_or_wrong_passphrase_is_named() {
 }
 
 #[test]
-fn unsupported_encryption_has_a_remedy_that_works() {
+fn unsupported_encryption_error_suggests_working_fix() {
     let Some(bench) = Workbench::with_pki("outdated encryption") else { return };
     let (hub, common) = (hub(&bench), "--ca root.pem --key-password-file pass");
     // These options replace the passphrase prompts.
@@ -109,7 +109,7 @@ fn unsupported_encryption_has_a_remedy_that_works() {
 }
 
 #[test]
-fn a_new_passphrase_is_reloaded() {
+fn changed_passphrase_is_reloaded() {
     let Some(bench) = Workbench::with_pki("reloading a passphrase") else { return };
     bench.sh(&format!("{EXPORT} -passout file:pass -out ann.p12"));
     let node = bench.node("--ca root.pem --cert ann.p12 --key-password-file pass", "none");
@@ -122,7 +122,7 @@ fn a_new_passphrase_is_reloaded() {
 }
 
 #[test]
-fn a_certificate_that_members_would_refuse_has_a_remedy_that_works() {
+fn unusable_certificate_error_suggests_working_fix() {
     let Some(bench) = Workbench::with_pki("unfit certificates") else { return };
     let hub = hub(&bench);
     bench.sh("cp root.pem CA_CERT; cp root.key CA_KEY");
@@ -148,7 +148,7 @@ fn a_certificate_that_members_would_refuse_has_a_remedy_that_works() {
 }
 
 #[test]
-fn a_version_1_crl_has_a_remedy_that_works() {
+fn v1_crl_error_suggests_working_fix() {
     let Some(bench) = Workbench::with_pki("version 1 CRL") else { return };
     bench.sh(r"printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\n' > CONFIG
         printf 'certificate=root.pem\nprivate_key=root.key\n' >> CONFIG
@@ -167,7 +167,7 @@ fn a_version_1_crl_has_a_remedy_that_works() {
 const SERVE: &str = "resolver serve --json --listen 127.0.0.1:0 --store memory --identity directory.key";
 
 #[test]
-fn a_directory_and_its_relay_read_the_same_formats() {
+fn directory_and_relay_accept_member_cert_formats() {
     let Some(bench) = Workbench::with_pki("formats of a directory") else { return };
     bench.sh(&format!("{EXPORT} -passout file:pass -out ann.p12; cat mid.pem ann.pem > reversed.pem"));
     let (certificate, key) = (&bench.resave("reversed.pem")[2], &bench.resave("ann.key")[2]);

@@ -23,7 +23,7 @@ fn issued_certificates_pass_strict_verification() {
 }
 
 #[test]
-fn a_released_ca_folder_issues_strictly_valid_certificates() {
+fn old_ca_folder_issues_strictly_valid_certificates() {
     let Some(bench) = Workbench::new("strict verification of a released CA") else { return };
     let released = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures/0.1.0/ca");
     bench.sh(&format!("cp -R {} ca", shlex::try_quote(released).unwrap()));
@@ -31,7 +31,7 @@ fn a_released_ca_folder_issues_strictly_valid_certificates() {
 }
 
 #[test]
-fn a_ca_folder_may_hold_an_encrypted_key_and_resaved_files_of_openssl() {
+fn ca_folder_accepts_encrypted_key_and_reencoded_files() {
     let Some(bench) = Workbench::with_pki("a foreign CA folder") else { return };
     bench.sh("mkdir ca; cp root.pem ca/ca.pem; touch ca/issued
         openssl pkcs8 -topk8 -in root.key -passout file:pass -out ca/ca.key");
@@ -48,7 +48,7 @@ fn a_ca_folder_may_hold_an_encrypted_key_and_resaved_files_of_openssl() {
 /// file.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_ca_certificate_is_locked_as_released_and_read_through_that_handle() {
+fn issue_locks_ca_cert_and_reads_via_locked_handle() {
     use std::fs;
 
     use crate::common::{ONLINE, Proc, eventually};

@@ -29,7 +29,7 @@ fn sorted(ran: &Ran) -> Vec<&str> {
 }
 
 #[test]
-fn a_file_on_stdin_arrives_byte_for_byte() {
+fn file_on_stdin_arrives_byte_for_byte() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     // The data starts with a UTF-16 byte order mark and ends with CRLF.
@@ -53,7 +53,7 @@ fn a_file_on_stdin_arrives_byte_for_byte() {
 }
 
 #[test]
-fn raw_messages_are_lines_unless_another_delimiter_is_given() {
+fn raw_delimiter_is_newline_unless_overridden() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     publish(&mut ann, "c", "a\u{1b}");
@@ -89,7 +89,7 @@ fn raw_output_reports_every_gap_on_stderr() {
 }
 
 #[test]
-fn a_message_may_be_an_argument() {
+fn message_can_be_passed_as_argument() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let invite = run(at(&place, &ann.addr(), &["invite", "m"]), "", ONLINE);
@@ -148,7 +148,7 @@ fn overlapping_selections_print_each_message_once_and_resume() {
 }
 
 #[test]
-fn selections_that_had_no_cursor_yet_resume_from_the_first_run() {
+fn cursor_saved_offline_resumes_from_first_run() {
     let place = Place::open();
     let selections = "--channel z --match a/+ --raw --cursor place";
     let mut alone = at(&place, &place.reserve_address(), &["sub", "m", "--timeout", "200ms"]);
@@ -184,7 +184,7 @@ fn live_messages_of_overlapping_selections_are_printed_once() {
 }
 
 #[test]
-fn a_channel_with_other_spellings_is_still_one_channel() {
+fn equivalent_unicode_names_are_one_channel() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     ann.send(&json!({ "cmd": "publish", "channel": "cafe\u{301}", "payload": "hi" }));

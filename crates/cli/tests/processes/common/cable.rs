@@ -9,7 +9,7 @@ use super::{Place, Proc, command_of};
 
 /// nftables rules of a home NAT: masquerade behind one external address, and drop unsolicited inbound
 /// traffic.
-const HOME_ROUTER: &str = "
+const HOME_NAT_RULES: &str = "
 table ip nat {
     chain leaving { type nat hook postrouting priority 100; oifname outside masquerade; }
 }
@@ -69,7 +69,7 @@ impl Cable {
             let mut nft = Command::new("ip").args(nft).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
             let nft = nft.as_mut().map_err(|error| error.to_string())?;
             // The write fails if `nft` is missing, which the exit status reports.
-            let _ = nft.stdin.take().map(|mut stdin| stdin.write_all(HOME_ROUTER.as_bytes()));
+            let _ = nft.stdin.take().map(|mut stdin| stdin.write_all(HOME_NAT_RULES.as_bytes()));
             if !nft.wait().is_ok_and(|status| status.success()) {
                 return Err("no `nft` that translates addresses".into());
             }

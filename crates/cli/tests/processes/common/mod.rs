@@ -157,7 +157,7 @@ pub(crate) fn run(mut command: Command, stdin: &str, promised: Duration) -> Ran 
     let took = started.elapsed();
     writer.join().unwrap();
     let ran = Ran { status, stdout: stdout.join().unwrap(), stderr: stderr.join().unwrap(), took };
-    healthy("a process", &ran.stderr);
+    assert_no_panic_or_error("a process", &ran.stderr);
     ran
 }
 
@@ -208,7 +208,7 @@ impl Ran {
 }
 
 /// Asserts that `stderr` contains no panic and no logged error.
-fn healthy(label: &str, stderr: &str) {
+fn assert_no_panic_or_error(label: &str, stderr: &str) {
     assert!(!stderr.contains("panicked"), "{label} panicked:\n{stderr}");
     assert!(!stderr.lines().any(|line| line.contains(" ERROR ")), "{label} logged an error:\n{stderr}");
 }
@@ -517,7 +517,7 @@ impl Proc {
             let _ = reader.join();
         }
         if !std::thread::panicking() {
-            healthy(&self.label, &self.stderr());
+            assert_no_panic_or_error(&self.label, &self.stderr());
             let broken = self.all("NOT JSON");
             assert!(
                 self.text || broken.is_empty(),

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 const SERVER_USER: &str = "postgres";
 
 /// Startup timeout, sized for a busy machine.
-const STARTS: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server with its own cluster. The user `directory` needs no password by default.
 pub(crate) struct Postgres {
@@ -46,7 +46,7 @@ impl Postgres {
         let is_root = folder.path().metadata().unwrap().uid() == 0;
         let owner = if is_root { Some(ids_of(SERVER_USER)?) } else { None };
         let mut postgres = Self { folder, programs, owner, port: 0, server: None, frozen: Vec::new() };
-        postgres.give(postgres.folder.path());
+        postgres.chown_to_server(postgres.folder.path());
         let data = postgres.data();
         let mut initdb = postgres.program("initdb");
         initdb.args(["--username=directory", "--auth=trust", "--encoding=UTF8", "--no-locale", "--no-sync"]);
@@ -54,7 +54,7 @@ impl Postgres {
         assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
         prepare(&data);
         for entry in fs::read_dir(&data).unwrap() {
-            postgres.give(&entry.unwrap().path());
+            postgres.chown_to_server(&entry.unwrap().path());
         }
         let mut lines = String::from(
             "\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\nshared_buffers = 16MB\n",
@@ -112,7 +112,7 @@ impl Postgres {
     pub(crate) fn restart(&mut self) {
         let started = Instant::now();
         while let Err(log) = self.serve() {
-            assert!(started.elapsed() < STARTS, "it does not start again: {log}");
+            assert!(started.elapsed() < STARTUP_TIMEOUT, "it does not start again: {log}");
         }
     }
 
@@ -159,7 +159,7 @@ impl Postgres {
             if server.try_wait().unwrap().is_some() {
                 return Err(self.log());
             }
-            if started.elapsed() > STARTS {
+            if started.elapsed() > STARTUP_TIMEOUT {
                 let _ = server.kill();
                 panic!("the server hangs: {}", self.log());
             }
@@ -184,7 +184,7 @@ impl Postgres {
         command
     }
 
-    fn give(&self, path: &Path) {
+    fn chown_to_server(&self, path: &Path) {
         if let Some((user, group)) = self.owner {
             chown(path, Some(user), Some(group)).unwrap();
         }

@@ -48,7 +48,7 @@ impl Relay {
         let threads = (0..sides.len())
             .map(|index| {
                 let shared = shared.clone();
-                std::thread::spawn(move || shared.pass_on(index))
+                std::thread::spawn(move || shared.forward(index))
             })
             .collect();
         Self { shared, threads }
@@ -84,7 +84,7 @@ impl Drop for Relay {
 
 impl Shared {
     /// Forwards the datagrams addressed to node `to`.
-    fn pass_on(&self, to: usize) {
+    fn forward(&self, to: usize) {
         let (socket, side) = &self.ports[to];
         let mut datagram = vec![0; 65_536];
         while !self.over.load(Ordering::Relaxed) {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use super::{GIVEN, at, film, first_of_open, folder};
+use super::{TRANSFER_LIMIT, at, film, folder, open_seed};
 use crate::common::{ONLINE, Place, Proc, Ran, command_of, peerchannel, run};
 
 /// Wraps `command` with a file descriptor limit far below the number of files in these tests.
@@ -20,16 +20,16 @@ fn with_few_descriptors(command: &Command) -> Command {
 
 /// Runs a sender and a receiver of `count` items, whose folder `new/inbox` need not exist.
 fn transfer(place: &Place, send: &[impl AsRef<OsStr>], count: usize) -> (Ran, Ran) {
-    let first = first_of_open();
+    let first = open_seed();
     let args = ["receive-files", "m", "--name", "Zo\u{eb}", "--count", &count.to_string()];
     let mut receiver = at(place, &first.addr(), &args);
     receiver.arg("--dir").arg(place.path("new/inbox"));
-    let receiver = std::thread::spawn(move || run(with_few_descriptors(&receiver), "", GIVEN));
+    let receiver = std::thread::spawn(move || run(with_few_descriptors(&receiver), "", TRANSFER_LIMIT));
     let mut sender = at(place, &first.addr(), &["send-file", "m"]);
     sender.args(send);
     let mut sender = with_few_descriptors(&sender);
     sender.current_dir(place.path(""));
-    let sent = run(sender, "", GIVEN);
+    let sent = run(sender, "", TRANSFER_LIMIT);
     sent.expect(0, &[]);
     let received = receiver.join().unwrap();
     received.expect(0, &[]);
@@ -57,7 +57,7 @@ fn snapshot(root: &Path) -> BTreeMap<PathBuf, (Option<Vec<u8>>, bool, SystemTime
 }
 
 #[test]
-fn a_folder_of_thousands_of_files_arrives_as_it_is_without_links_and_special_files() {
+fn thousands_of_files_arrive_without_special_files() {
     let place = Place::open();
     let root = place.path("project");
     for number in 0..3000 {
@@ -89,7 +89,7 @@ fn a_folder_of_thousands_of_files_arrives_as_it_is_without_links_and_special_fil
 }
 
 #[test]
-fn a_single_file_keeps_its_time_and_executable_bit_but_not_setuid() {
+fn file_keeps_mtime_and_exec_bit_but_not_setuid() {
     let place = Place::open();
     fs::create_dir_all(place.path("new/inbox")).unwrap();
     let file = File::create(place.path(".tool")).unwrap();
@@ -102,7 +102,7 @@ fn a_single_file_keeps_its_time_and_executable_bit_but_not_setuid() {
 }
 
 #[test]
-fn a_long_name_keeps_its_extension() {
+fn truncated_name_keeps_its_extension() {
     let place = Place::open();
     fs::create_dir_all(place.path("new/inbox")).unwrap();
     let name = format!("{}.pdf", "\u{65e5}".repeat(80));
@@ -112,7 +112,7 @@ fn a_long_name_keeps_its_extension() {
 }
 
 #[test]
-fn a_member_is_found_by_another_spelling_of_its_name() {
+fn recipient_name_is_unicode_normalized() {
     let place = Place::open();
     fs::create_dir_all(place.path("new/inbox")).unwrap();
     write(&place.path("letter"), "text");
@@ -121,7 +121,7 @@ fn a_member_is_found_by_another_spelling_of_its_name() {
 }
 
 #[test]
-fn with_a_ticket_file_the_mesh_is_optional_before_several_files() {
+fn ticket_file_makes_mesh_argument_optional() {
     let place = Place::new();
     let first = place.node("first", &[]);
     let ticket = run(at(&place, &first.addr(), &["invite", "m", "--admit"]), "", ONLINE);
@@ -136,7 +136,7 @@ fn with_a_ticket_file_the_mesh_is_optional_before_several_files() {
         let mut command = peerchannel(["send-file", "--ticket-file", "ticket", "--listen", "127.0.0.1:0"]);
         command.args(["--resolver", &format!("static:{}", first.addr())]).args(operands);
         command.current_dir(place.path(""));
-        run(command, "", GIVEN)
+        run(command, "", TRANSFER_LIMIT)
     };
     send(&["a", "b"]).expect(0, &["has them"]);
     send(&["m", "c"]).expect(0, &["write ./m", "has it"]);
@@ -149,14 +149,14 @@ fn with_a_ticket_file_the_mesh_is_optional_before_several_files() {
 /// `script` of util-linux gives the sender a terminal.
 #[cfg(target_os = "linux")]
 #[test]
-fn the_sender_shows_progress_on_a_terminal() {
+fn sender_shows_progress_on_terminal() {
     if !Command::new("script").arg("--version").output().is_ok_and(|ran| ran.status.success()) {
         return crate::common::skip(
             "progress of send-file",
             "there is no `script`, which gives it a terminal",
         );
     }
-    let (place, first) = (Place::open(), first_of_open());
+    let (place, first) = (Place::open(), open_seed());
     let file = film(&place, 2 << 20).0;
     let _bob = super::take(&first.addr(), "bob", &folder(&place, "inbox"));
     let sender = at(&place, &first.addr(), &["send-file", "m", file.to_str().unwrap()]);
@@ -165,7 +165,7 @@ fn the_sender_shows_progress_on_a_terminal() {
     let script = ["-qefc", &format!("stty rows 24 cols 100; exec {line}"), "/dev/null"];
     let mut command = command_of(Path::new("script"), script);
     command.env("SHELL", "/bin/sh").env("TERM", "xterm");
-    let screen = run(command, "", GIVEN);
+    let screen = run(command, "", TRANSFER_LIMIT);
     screen.expect(0, &[]);
     assert!(screen.stdout.contains("2.10 MB/2.10 MB"), "{}", screen.stdout);
 }

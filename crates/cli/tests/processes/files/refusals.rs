@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{GIVEN, at, at_open, first_of_open, folder, give, take};
+use super::{TRANSFER_LIMIT, at, at_open, folder, open_seed, start_sender, take};
 use crate::common::{Place, run};
 
 fn many_files(place: &Place, count: usize) -> String {
@@ -12,42 +12,42 @@ fn many_files(place: &Place, count: usize) -> String {
 }
 
 #[test]
-fn the_sender_learns_that_a_member_rejects_a_folder_after_downloading_it() {
-    let (place, first) = (Place::open(), first_of_open());
+fn folder_rejected_after_download_is_reported() {
+    let (place, first) = (Place::open(), open_seed());
     let root = many_files(&place, 1025);
     let args = ["receive-files", "m", "--name", "bob", "--max-size", "1MB", "--dir", &folder(&place, "bob")];
     let _bob = at_open("bob", &first.addr(), &args);
     let refusal = "bob declined many/: it exceeds that member's size limit";
     let direct = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "90s"]);
-    run(direct, "", GIVEN).expect(1, &[refusal, "declined by bob: 0 of 1 members have it"]);
+    run(direct, "", TRANSFER_LIMIT).expect(1, &[refusal, "declined by bob: 0 of 1 members have it"]);
 
-    let mut sender = give(&first.addr(), root.as_ref(), "1");
-    sender.wait_stderr(refusal, GIVEN);
+    let mut sender = start_sender(&first.addr(), root.as_ref(), "1");
+    sender.wait_stderr(refusal, TRANSFER_LIMIT);
     let _cy = take(&first.addr(), "cy", &folder(&place, "cy"));
-    assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+    assert!(sender.wait_end(TRANSFER_LIMIT).0.success(), "{}", sender.stderr());
 }
 
 #[test]
-fn two_receivers_with_one_dir_both_report_the_complete_folder() {
-    let (place, first) = (Place::open(), first_of_open());
+fn receivers_sharing_a_dir_both_succeed() {
+    let (place, first) = (Place::open(), open_seed());
     let (root, inbox) = (many_files(&place, 300), folder(&place, "inbox"));
     let receivers = ["ann", "bob"].map(|name| take(&first.addr(), name, &inbox));
     for name in ["ann", "bob"] {
-        first.wait_from(0, "member_up", GIVEN, |event| event["name"] == name);
+        first.wait_from(0, "member_up", TRANSFER_LIMIT, |event| event["name"] == name);
     }
-    let mut sender = give(&first.addr(), root.as_ref(), "2");
+    let mut sender = start_sender(&first.addr(), root.as_ref(), "2");
     for mut receiver in receivers {
-        assert!(receiver.wait_end(GIVEN).0.success(), "{}", receiver.stderr());
+        assert!(receiver.wait_end(TRANSFER_LIMIT).0.success(), "{}", receiver.stderr());
         assert!(!receiver.stderr().contains("is declined"), "{}", receiver.stderr());
         assert_eq!(fs::read_dir(format!("{inbox}/many")).unwrap().count(), 300);
     }
-    assert!(sender.wait_end(GIVEN).0.success(), "{}", sender.stderr());
+    assert!(sender.wait_end(TRANSFER_LIMIT).0.success(), "{}", sender.stderr());
     assert_eq!(fs::read_dir(inbox).unwrap().count(), 1, "nothing else is left");
 }
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_folder_that_does_not_fit_twice_is_declined_and_its_download_kept() {
+fn full_disk_on_unpack_declines_but_keeps_download() {
     use std::process::Command;
 
     use crate::common::{Proc, command_of, skip};
@@ -55,7 +55,7 @@ fn a_folder_that_does_not_fit_twice_is_declined_and_its_download_kept() {
     if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
         return skip("a full disk", "there are no user namespaces");
     }
-    let (place, first) = (Place::open(), first_of_open());
+    let (place, first) = (Place::open(), open_seed());
     let (root, inbox) = (folder(&place, "big"), folder(&place, "inbox"));
     fs::write(format!("{root}/file"), vec![1; 2 << 20]).unwrap();
     let receiver = at(&place, &first.addr(), &["receive-files", "m", "--name", "bob", "--dir", &inbox]);
@@ -65,8 +65,8 @@ fn a_folder_that_does_not_fit_twice_is_declined_and_its_download_kept() {
     let mut bob = Proc::start_unread("bob", mounted);
     bob.expect_text();
     let send = at(&place, &first.addr(), &["send-file", "m", &root, "--to", "bob", "--timeout", "90s"]);
-    run(send, "", GIVEN).expect(1, &["bob declined big/: that member's disk is full"]);
-    bob.wait_stderr("is declined", GIVEN);
+    run(send, "", TRANSFER_LIMIT).expect(1, &["bob declined big/: that member's disk is full"]);
+    bob.wait_stderr("is declined", TRANSFER_LIMIT);
     assert_eq!(bob.stderr().matches("is declined").count(), 1, "{}", bob.stderr());
     let part = super::part(&format!("/proc/{}/root{inbox}", bob.pid())).unwrap();
     assert!(fs::read(&part).unwrap().ends_with(&vec![1; 2 << 20]) && part.with_extension("notes").exists());

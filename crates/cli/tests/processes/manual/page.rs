@@ -98,7 +98,7 @@ fn commands_and_their_output_are_extracted() {
 }
 
 #[test]
-fn what_cannot_be_checked_is_rejected() {
+fn unclassifiable_blocks_are_rejected() {
     for (page, error) in [
         ("```sh\ncargo build\n```", "cannot classify `cargo build`"),
         ("```sh\necho a | A=b frobnicate\n```", "cannot classify"),

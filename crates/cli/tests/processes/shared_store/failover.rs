@@ -45,7 +45,7 @@ fn target_session_attrs_selects_the_server() {
 }
 
 #[test]
-fn a_hung_first_host_is_passed_over_at_the_start() {
+fn hung_first_host_is_skipped_at_startup() {
     let Some(mut hung) = or_skip(Postgres::start()) else { return };
     let (well, place) = (Postgres::start().unwrap(), Place::open());
     hung.freeze();
@@ -66,7 +66,7 @@ fn a_hung_first_host_is_passed_over_at_the_start() {
 }
 
 #[test]
-fn a_running_directory_leaves_a_host_that_hangs() {
+fn running_directory_fails_over_from_hung_host() {
     let Some(mut first) = or_skip(Postgres::start()) else { return };
     let (second, place) = (Postgres::start().unwrap(), Place::open());
     // A busy machine must not make the first host look hung too early.

@@ -69,7 +69,7 @@ impl Drop for Pooler {
 }
 
 #[test]
-fn a_directory_leaves_nothing_in_a_pooled_connection_and_needs_nothing_there() {
+fn directory_uses_no_session_state_behind_pgbouncer() {
     let settings = ["default_transaction_isolation = serializable", "standard_conforming_strings = off"];
     let Some(postgres) = or_skip(Postgres::start_with(&settings, |_| {})) else { return };
     let place = Place::open();

@@ -52,7 +52,7 @@ impl Setup {
     /// Asserts the directory's TLS version or error for both connection string forms, and that `psql` gets
     /// the same version or also fails.
     #[track_caller]
-    fn like_psql(&self, login: &str, parameters: &str, expected: Result<&str, &str>) {
+    fn check_with_psql(&self, login: &str, parameters: &str, expected: Result<&str, &str>) {
         let sql = "SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
         for connection in self.forms(login, parameters) {
             expect(
@@ -61,11 +61,11 @@ impl Setup {
                 expected.map_err(|_| ""),
             );
         }
-        self.alone(login, parameters, &[], expected);
+        self.check_directory(login, parameters, &[], expected);
     }
 
     #[track_caller]
-    fn alone(&self, login: &str, parameters: &str, flags: &[&str], expected: Result<&str, &str>) {
+    fn check_directory(&self, login: &str, parameters: &str, flags: &[&str], expected: Result<&str, &str>) {
         for connection in self.forms(login, parameters) {
             let outcome = directory(&self.place, &connection, flags, || newest(&self.postgres, "version"));
             expect(&connection, &outcome, expected);
@@ -115,46 +115,46 @@ fn modern(place: &Place) {
 #[test]
 fn sslmode_selects_encryption() {
     let Some(setup) = Setup::start(&[], modern) else { return };
-    setup.like_psql("secure@127.0.0.1", "sslmode=allow", TLS13);
-    setup.like_psql("either@127.0.0.1", "sslmode=allow", PLAIN);
-    setup.like_psql("either@127.0.0.1", "", TLS13);
-    setup.like_psql("clear@127.0.0.1", "sslmode=prefer", PLAIN);
-    setup.like_psql("secure@127.0.0.1", "sslmode=disable", Err("no encryption"));
-    setup.like_psql("clear@127.0.0.1", "sslmode=require sslrootcert=root.crt", Err("SSL encryption"));
+    setup.check_with_psql("secure@127.0.0.1", "sslmode=allow", TLS13);
+    setup.check_with_psql("either@127.0.0.1", "sslmode=allow", PLAIN);
+    setup.check_with_psql("either@127.0.0.1", "", TLS13);
+    setup.check_with_psql("clear@127.0.0.1", "sslmode=prefer", PLAIN);
+    setup.check_with_psql("secure@127.0.0.1", "sslmode=disable", Err("no encryption"));
+    setup.check_with_psql("clear@127.0.0.1", "sslmode=require sslrootcert=root.crt", Err("SSL encryption"));
     // Unlike the directory, `psql` accepts any server in this mode.
-    setup.alone("either@127.0.0.1", "sslmode=require", &[], UNTRUSTED);
+    setup.check_directory("either@127.0.0.1", "sslmode=require", &[], UNTRUSTED);
 }
 
 #[test]
 fn sslrootcert_and_sslmode_select_verification() {
     let Some(setup) = Setup::start(&[], modern) else { return };
-    setup.like_psql("either@db.test", "sslmode=verify-full sslrootcert=root.crt", TLS13);
-    setup.like_psql("either@127.0.0.1", "sslmode=verify-full sslrootcert=root.crt", TLS13);
-    setup.like_psql("either@no.test", "sslmode=verify-full sslrootcert=root.crt", Err("name no.test"));
-    setup.like_psql("either@no.test", "sslmode=verify-ca sslrootcert=root.crt", TLS13);
-    setup.like_psql("either@no.test", "sslmode=require sslrootcert=root.crt", TLS13);
+    setup.check_with_psql("either@db.test", "sslmode=verify-full sslrootcert=root.crt", TLS13);
+    setup.check_with_psql("either@127.0.0.1", "sslmode=verify-full sslrootcert=root.crt", TLS13);
+    setup.check_with_psql("either@no.test", "sslmode=verify-full sslrootcert=root.crt", Err("name no.test"));
+    setup.check_with_psql("either@no.test", "sslmode=verify-ca sslrootcert=root.crt", TLS13);
+    setup.check_with_psql("either@no.test", "sslmode=require sslrootcert=root.crt", TLS13);
     for mode in ["require", "verify-ca", "verify-full"] {
-        setup.like_psql(
+        setup.check_with_psql(
             "either@db.test",
             &format!("sslmode={mode} sslrootcert=other.crt"),
             Err("certificate"),
         );
     }
-    setup.like_psql("either@db.test", "sslmode=verify-full sslrootcert=gone", Err("sslrootcert gone"));
-    setup.like_psql("either@db.test", "sslmode=verify-full", UNTRUSTED);
-    setup.like_psql("either@db.test", "sslmode=verify-ca", Err("needs sslrootcert"));
+    setup.check_with_psql("either@db.test", "sslmode=verify-full sslrootcert=gone", Err("sslrootcert gone"));
+    setup.check_with_psql("either@db.test", "sslmode=verify-full", UNTRUSTED);
+    setup.check_with_psql("either@db.test", "sslmode=verify-ca", Err("needs sslrootcert"));
     fs::create_dir(setup.place.path(".postgresql")).unwrap();
     fs::copy(setup.place.path("root.crt"), setup.place.path(".postgresql/root.crt")).unwrap();
-    setup.like_psql("either@db.test", "sslmode=verify-full", TLS13);
+    setup.check_with_psql("either@db.test", "sslmode=verify-full", TLS13);
 }
 
 #[test]
-fn sslrootcert_system_verifies_in_full() {
+fn sslrootcert_system_implies_verify_full() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     let is_in_libpq = setup.postgres.sql("SHOW server_version_num").parse::<u32>().unwrap() >= 160_000;
     let check = |login, expected| match is_in_libpq {
-        true => setup.like_psql(login, "sslrootcert=system", expected),
-        false => setup.alone(login, "sslrootcert=system", &[], expected),
+        true => setup.check_with_psql(login, "sslrootcert=system", expected),
+        false => setup.check_directory(login, "sslrootcert=system", &[], expected),
     };
     fs::copy(setup.place.path("root.crt"), setup.place.path("system.crt")).unwrap();
     check("either@db.test", TLS13);
@@ -164,45 +164,53 @@ fn sslrootcert_system_verifies_in_full() {
 }
 
 #[test]
-fn store_ca_verifies_in_full_whatever_sslmode_says() {
+fn store_ca_forces_verify_full_for_any_sslmode() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     for mode in ["", "sslmode=disable", "sslmode=prefer", "sslmode=require", "sslmode=allow"] {
-        setup.alone("either@127.0.0.1", mode, &["--store-ca=root.crt"], TLS13);
-        setup.alone("either@localhost", mode, &["--store-ca=root.crt"], Err("name localhost"));
-        setup.alone("either@127.0.0.1", mode, &["--store-ca=other.crt"], Err("certificate"));
+        setup.check_directory("either@127.0.0.1", mode, &["--store-ca=root.crt"], TLS13);
+        setup.check_directory("either@localhost", mode, &["--store-ca=root.crt"], Err("name localhost"));
+        setup.check_directory("either@127.0.0.1", mode, &["--store-ca=other.crt"], Err("certificate"));
     }
 }
 
 #[test]
-fn a_self_signed_certificate_can_be_the_authority() {
+fn self_signed_certificate_can_be_trust_anchor() {
     let certify = |place: &Place| self_sign(place, "server", "localhost", "-newkey rsa:2048");
     let Some(setup) = Setup::start(&[], certify) else { return };
     self_sign(&setup.place, "twin", "localhost", EC);
-    setup.alone("either@localhost", "", &["--store-ca=server.crt"], TLS13);
-    setup.alone("either@localhost", "", &["--store-ca=twin.crt"], UNTRUSTED);
-    setup.like_psql("either@localhost", "sslmode=verify-full sslrootcert=server.crt", TLS13);
-    setup.like_psql("either@no.test", "sslmode=verify-full sslrootcert=server.crt", Err("name no.test"));
-    setup.like_psql("either@localhost", "sslmode=verify-ca sslrootcert=twin.crt", UNTRUSTED);
+    setup.check_directory("either@localhost", "", &["--store-ca=server.crt"], TLS13);
+    setup.check_directory("either@localhost", "", &["--store-ca=twin.crt"], UNTRUSTED);
+    setup.check_with_psql("either@localhost", "sslmode=verify-full sslrootcert=server.crt", TLS13);
+    setup.check_with_psql(
+        "either@no.test",
+        "sslmode=verify-full sslrootcert=server.crt",
+        Err("name no.test"),
+    );
+    setup.check_with_psql("either@localhost", "sslmode=verify-ca sslrootcert=twin.crt", UNTRUSTED);
 }
 
 #[test]
-fn a_certificate_without_extensions_works_with_sslrootcert() {
+fn certificate_without_extensions_needs_sslrootcert() {
     let Some(setup) = Setup::start(&[], |place| issue(place, "server", "db.test", "")) else { return };
     let verified = "sslmode=verify-full sslrootcert=root.crt";
-    setup.like_psql("either@db.test", verified, TLS13);
-    setup.like_psql("either@db.test", &format!("{verified} ssl_max_protocol_version=TLSv1.2"), Ok("TLSv1.2"));
-    setup.like_psql("either@no.test", verified, Err("name no.test"));
-    setup.like_psql("either@db.test", "sslmode=verify-ca sslrootcert=other.crt", Err("certificate"));
-    setup.alone("either@db.test", "", &["--store-ca=root.crt"], Err("sslrootcert=FILE"));
+    setup.check_with_psql("either@db.test", verified, TLS13);
+    setup.check_with_psql(
+        "either@db.test",
+        &format!("{verified} ssl_max_protocol_version=TLSv1.2"),
+        Ok("TLSv1.2"),
+    );
+    setup.check_with_psql("either@no.test", verified, Err("name no.test"));
+    setup.check_with_psql("either@db.test", "sslmode=verify-ca sslrootcert=other.crt", Err("certificate"));
+    setup.check_directory("either@db.test", "", &["--store-ca=root.crt"], Err("sslrootcert=FILE"));
 }
 
 #[test]
-fn a_server_can_be_limited_to_tls_1_2() {
+fn tls_1_2_only_server_is_supported() {
     let Some(setup) = Setup::start(&["ssl_max_protocol_version = 'TLSv1.2'"], modern) else { return };
-    setup.alone("secure@db.test", "", &["--store-ca=root.crt"], Ok("TLSv1.2"));
+    setup.check_directory("secure@db.test", "", &["--store-ca=root.crt"], Ok("TLSv1.2"));
     let verified = "sslmode=verify-full sslrootcert=root.crt channel_binding=require";
-    setup.like_psql("secure@db.test", verified, Ok("TLSv1.2"));
-    setup.like_psql(
+    setup.check_with_psql("secure@db.test", verified, Ok("TLSv1.2"));
+    setup.check_with_psql(
         "secure@db.test",
         &format!("{verified} ssl_min_protocol_version=TLSv1.3"),
         Err("Version"),
@@ -216,21 +224,26 @@ fn channel_binding_can_be_required() {
         let Some(setup) = Setup::start(&[], |place| self_sign(place, "server", "db.test", key)) else {
             return;
         };
-        setup.like_psql("either@db.test", "sslmode=require channel_binding=require", TLS13);
+        setup.check_with_psql("either@db.test", "sslmode=require channel_binding=require", TLS13);
         if key == EC {
-            setup.alone("either@db.test", "channel_binding=require", &["--store-ca=server.crt"], TLS13);
-            setup.like_psql("directory@db.test", "channel_binding=require", Err("channel binding"));
-            setup.like_psql("clear@db.test", "channel_binding=require", Err("channel binding"));
+            setup.check_directory(
+                "either@db.test",
+                "channel_binding=require",
+                &["--store-ca=server.crt"],
+                TLS13,
+            );
+            setup.check_with_psql("directory@db.test", "channel_binding=require", Err("channel binding"));
+            setup.check_with_psql("clear@db.test", "channel_binding=require", Err("channel binding"));
         }
     }
 }
 
 #[test]
-fn a_client_certificate_logs_in() {
+fn client_certificate_authenticates() {
     let Some(setup) = Setup::start(&[], modern) else { return };
     issue(&setup.place, "client", "holder", "");
     let check = |files: &str, expected| {
-        setup.like_psql(
+        setup.check_with_psql(
             "holder@db.test",
             &format!("sslmode=verify-full sslrootcert=root.crt{files}"),
             expected,
