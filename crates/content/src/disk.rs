@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_cannot_be_synced_is_taken_back_unless_syncs_are_unsupported() {
+    fn sync_error_undoes_rename_unless_unsupported() {
         let [eio, einval, enospc, eopnotsupp] = [5, 22, 28, 95];
         for (code, is_stored) in [(eio, false), (enospc, false), (einval, true), (eopnotsupp, true)] {
             let folder = tempfile::tempdir().unwrap();

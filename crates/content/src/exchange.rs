@@ -18,7 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use crate::ContentOptions;
 use crate::event::ContentEvent;
 use crate::fetch::{Dialer, Sources, confirm, decline, fetch};
-use crate::frames::{self, DeclinesFrame, News, Notice, Say};
+use crate::frames::{self, DeclinesFrame, FrameBody, News, Notice};
 use crate::give::{Queues, give};
 use crate::inbox::{Action, Inbox, Request, Route};
 use crate::info::{Info, Key, Kind, PIECE};
@@ -35,11 +35,11 @@ use crate::stall::Expected;
 const SERVED_MAX: usize = 4;
 
 /// Maximum number of inbound streams awaiting their first frame, in total and per member.
-const GREETED_MAX: usize = 64;
-const GREETED_OF_ONE_MAX: usize = 8;
+const ACCEPTING_MAX: usize = 64;
+const ACCEPTING_PER_MEMBER_MAX: usize = 8;
 
 /// Timeout for reading the first frame of an inbound stream, and for replying `Busy` to it.
-const GREETED_WITHIN: Duration = Duration::from_secs(10);
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval for reporting progress and repeating due offers. Every tenth tick also saves the resume state of
 /// downloads and relays other members' offers.
@@ -50,7 +50,7 @@ const OFFERED_EVERY: u64 = 10;
 const REPEATED_MAX: usize = 64;
 
 /// Number of pending publishes at which offers stop being repeated. A later tick repeats them.
-const SAYING_MAX: usize = 64;
+const PUBLISHING_MAX: usize = 64;
 
 /// Maximum number of events queued for the application. At the limit, new offers are ignored until they are
 /// repeated, and events about other members' downloads are dropped.
@@ -61,14 +61,14 @@ const UNREAD_MAX: usize = 1024;
 const LOCKED_TICKS_MAX: usize = 1200;
 
 /// A command from the `Contents` handle.
-pub(crate) enum Order {
+pub(crate) enum Command {
     /// Offers an object to the member `with`, or to all members if `None`.
     Share { object: Arc<Object>, with: Option<NodeId> },
 }
 
 enum Done {
     /// The first frame of an inbound stream was read, or `None` on failure.
-    Greeted(Box<MemberStream>, Option<Say>),
+    FirstFrame(Box<MemberStream>, Option<FrameBody>),
     /// A download was prepared, or could not be started.
     Prepared { key: Key, object: io::Result<Arc<Object>> },
     /// A download was stored, or failed.
@@ -79,7 +79,7 @@ enum Done {
     Given { key: Key, member: NodeId, receipt: Receipt },
     /// A notice was published. The attached event is reported only now, because the application may leave the
     /// mesh as soon as it sees the event.
-    Said(Option<ContentEvent>),
+    Published(Option<ContentEvent>),
     /// The task needs no follow-up.
     Nothing,
 }
@@ -97,8 +97,8 @@ pub(crate) struct Exchange {
     serving: BTreeSet<(Key, NodeId)>,
     expected: Expected,
     queues: Queues,
-    greeting: Vec<NodeId>,
-    saying: usize,
+    accepting: Vec<NodeId>,
+    publishing: usize,
     tasks: JoinSet<Done>,
 }
 
@@ -115,8 +115,8 @@ impl Exchange {
             serving: BTreeSet::new(),
             expected: Expected::default(),
             queues: Queues::default(),
-            greeting: Vec::new(),
-            saying: 0,
+            accepting: Vec::new(),
+            publishing: 0,
             tasks: JoinSet::new(),
         }
     }
@@ -124,7 +124,7 @@ impl Exchange {
     /// Runs until its handle is dropped or the mesh was left.
     pub(crate) async fn run(
         mut self,
-        mut orders: mpsc::Receiver<Order>,
+        mut commands: mpsc::Receiver<Command>,
         mut notices: Subscription,
         mut streams: Streams,
     ) {
@@ -134,8 +134,8 @@ impl Exchange {
         let events = self.events.clone();
         loop {
             tokio::select! {
-                order = orders.recv() => match order {
-                    Some(Order::Share { object, with }) => self.share(object, with),
+                command = commands.recv() => match command {
+                    Some(Command::Share { object, with }) => self.share(object, with),
                     None => break,
                 },
                 Ok(place) = events.reserve(), if !self.unread.is_empty() => {
@@ -146,17 +146,17 @@ impl Exchange {
                 item = notices.next() => match item {
                     Some(Incoming::Message(message)) if !message.own => {
                         if let Ok(notice) = Notice::decode(message.payload) {
-                            self.heard((message.from, message.epoch.get()), notice);
+                            self.on_notice((message.from, message.epoch.get()), notice);
                         }
                     }
                     Some(_) => {}
                     None => break,
                 },
-                Some(stream) = streams.next(), if self.greeting.len() < GREETED_MAX => {
+                Some(stream) = streams.next(), if self.accepting.len() < ACCEPTING_MAX => {
                     let member = stream.member();
-                    if self.greeting.iter().filter(|other| **other == member).count() < GREETED_OF_ONE_MAX {
-                        self.greeting.push(member);
-                        self.tasks.spawn(greeted(stream));
+                    if self.accepting.iter().filter(|other| **other == member).count() < ACCEPTING_PER_MEMBER_MAX {
+                        self.accepting.push(member);
+                        self.tasks.spawn(read_first_frame(stream));
                     }
                 }
                 Some(done) = self.tasks.join_next() => match done {
@@ -172,7 +172,7 @@ impl Exchange {
         }
         let objects: Vec<_> = self.inbox.downloads().filter_map(|download| download.object.take()).collect();
         // Save the resume state. If the runtime shuts down first, the previous state remains.
-        let _ = spawn_blocking(move || objects.iter().for_each(|object| _ = object.note())).await;
+        let _ = spawn_blocking(move || objects.iter().for_each(|object| _ = object.save_progress())).await;
     }
 
     // ---- local offers ------------------------------------------------------
@@ -194,20 +194,20 @@ impl Exchange {
         } else {
             // Relays will echo this offer back, and it must not be downloaded.
             self.inbox.mark_stored(&offer);
-            self.say(News::offer(&offer), Receipt::default());
-            self.legacy.declines(&offer.info).into_iter().for_each(|event| self.tell_of(event));
+            self.publish_notice(News::offer(&offer), Receipt::default());
+            self.legacy.declines(&offer.info).into_iter().for_each(|event| self.report(event));
             Role::Published
         };
         self.shares.insert(id, object, role, Instant::now());
     }
 
     /// Publishes a notice to all members in a background task.
-    fn say(&mut self, news: News, receipt: Receipt) {
+    fn publish_notice(&mut self, news: News, receipt: Receipt) {
         let channel = self.channel.clone();
-        self.saying += 1;
+        self.publishing += 1;
         self.tasks.spawn(async move {
             publish(&channel, news, receipt).await;
-            Done::Said(None)
+            Done::Published(None)
         });
     }
 
@@ -223,14 +223,14 @@ impl Exchange {
             files.into_iter().map(|info| ContentEvent::Delivered { info, member }).collect()
         };
         for outcome in outcomes {
-            self.tell_of(ContentEvent::Has { id, member });
-            self.tell_of(outcome);
+            self.report(ContentEvent::Has { id, member });
+            self.report(outcome);
         }
     }
 
     // ---- notices and streams from other members ----------------------------
 
-    fn heard(&mut self, author: Author, Notice { news, offers }: Notice) {
+    fn on_notice(&mut self, author: Author, Notice { news, offers }: Notice) {
         let (member, receipt) = (author.0, Receipt(offers));
         match &news {
             Some(News::Offer(frame) | News::OfferFolder(frame)) => {
@@ -251,7 +251,7 @@ impl Exchange {
                     self.delivered(files, member, &receipt);
                 } else {
                     for info in self.shares.fetched_by(member, &key, &receipt) {
-                        self.tell_of(ContentEvent::Fetches { id: info.id, member });
+                        self.report(ContentEvent::Fetches { id: info.id, member });
                         self.expected.add(info, member, Instant::now());
                     }
                 }
@@ -261,7 +261,7 @@ impl Exchange {
                 self.expected.remove(key, member);
                 for info in self.shares.named(&key, &receipt) {
                     let why = Refusal::from_code(*refusal).to_string();
-                    self.tell_of(ContentEvent::Declined { info, member, why });
+                    self.report(ContentEvent::Declined { info, member, why });
                 }
             }
             None => {}
@@ -269,7 +269,7 @@ impl Exchange {
     }
 
     fn offered(&mut self, request: Request) {
-        if self.options.folder.is_some() && self.unread.len() + self.saying < UNREAD_MAX {
+        if self.options.folder.is_some() && self.unread.len() + self.publishing < UNREAD_MAX {
             let action = self.inbox.accept(request, Instant::now());
             self.act(action);
         }
@@ -295,7 +295,7 @@ impl Exchange {
             }
             Action::Confirm(Request { offer: Offer { id, info, .. }, by, .. }) => {
                 if self.shares.repeated_by(by, &info, Instant::now()) {
-                    self.say(News::Has(info.key().to_vec().into()), Receipt(vec![id]));
+                    self.publish_notice(News::Has(info.key().to_vec().into()), Receipt(vec![id]));
                 }
             }
             Action::Decline(stream, refusal) => {
@@ -312,20 +312,21 @@ impl Exchange {
     fn announce(&mut self, key: Key) {
         let started = self.inbox.download(&key).filter(|download| download.object.is_some());
         if let Some(receipt) = started.and_then(|download| download.published()) {
-            self.say(News::Fetching(key.to_vec().into()), receipt);
+            self.publish_notice(News::Fetching(key.to_vec().into()), receipt);
         }
     }
 
-    fn greet(&mut self, stream: Box<MemberStream>, said: Option<&Say>) {
+    fn on_first_frame(&mut self, stream: Box<MemberStream>, first_frame: Option<&FrameBody>) {
         let member = stream.member();
-        match said {
-            Some(Say::Offer(frame) | Say::OfferFolder(frame)) => {
-                let kind = if matches!(said, Some(Say::Offer(_))) { Kind::File } else { Kind::Folder };
+        match first_frame {
+            Some(FrameBody::Offer(frame) | FrameBody::OfferFolder(frame)) => {
+                let kind =
+                    if matches!(first_frame, Some(FrameBody::Offer(_))) { Kind::File } else { Kind::Folder };
                 let legacy = |info| self.inbox.legacy_direct(info, member);
                 let Some(offer) = frame.check(kind, legacy) else { return };
                 self.offered(Request { offer, by: member, route: Route::Direct(Some(stream)) });
             }
-            Some(Say::Fetch(key)) => {
+            Some(FrameBody::Fetch(key)) => {
                 let key = Key::try_from(&key[..]).unwrap_or([0; 40]);
                 let partial = self.inbox.download(&key).filter(|download| download.published().is_some());
                 let object = self.shares.source(&key, member).or_else(|| partial?.object.clone());
@@ -345,11 +346,11 @@ impl Exchange {
 
     fn done(&mut self, done: Done) {
         match done {
-            Done::Greeted(stream, said) => {
-                if let Some(place) = self.greeting.iter().position(|member| *member == stream.member()) {
-                    self.greeting.swap_remove(place);
+            Done::FirstFrame(stream, first_frame) => {
+                if let Some(place) = self.accepting.iter().position(|member| *member == stream.member()) {
+                    self.accepting.swap_remove(place);
                 }
-                self.greet(stream, said.as_ref());
+                self.on_first_frame(stream, first_frame.as_ref());
             }
             Done::Prepared { key, object: Ok(object) } => self.begin(key, object),
             Done::Fetched { key, stored: Ok((path, sources)) } => {
@@ -371,8 +372,8 @@ impl Exchange {
                 let files = self.shares.confirm_direct(member, &key, &receipt);
                 self.delivered(files, member, &receipt);
             }
-            Done::Said(then) => {
-                self.saying -= 1;
+            Done::Published(then) => {
+                self.publishing -= 1;
                 self.unread.extend(then);
             }
             Done::Nothing => {}
@@ -380,14 +381,14 @@ impl Exchange {
     }
 
     fn begin(&mut self, key: Key, object: Arc<Object>) {
-        let is_news = self.is_news(&object);
+        let should_report = self.should_report(&object);
         let Some(download) = self.inbox.download(&key) else { return };
         let Some(Request { by, route, .. }) = download.requests.first_mut() else { return };
         let first = match route {
             Route::Direct(stream) => stream.take().map(|stream| *stream),
             Route::Channel => None,
         };
-        if is_news {
+        if should_report {
             self.unread.push_back(ContentEvent::Offered { info: object.info.clone(), by: *by });
         }
         download.object = Some(object.clone());
@@ -405,7 +406,7 @@ impl Exchange {
 
     /// Returns whether to report `object` to the application. An intact file that is sent again is confirmed,
     /// but not reported twice.
-    fn is_news(&mut self, object: &Object) -> bool {
+    fn should_report(&mut self, object: &Object) -> bool {
         !(object.was_found() && self.inbox.was_stored(&object.info))
     }
 
@@ -414,7 +415,8 @@ impl Exchange {
         let Some(download) = self.inbox.remove(&key) else { return };
         let (published, pieces) = (download.published(), download.info.pieces());
         let Some(object) = download.object else { return };
-        let event = self.is_news(&object).then_some(ContentEvent::Received { info: download.info, path });
+        let event =
+            self.should_report(&object).then_some(ContentEvent::Received { info: download.info, path });
         if let Some(id) = published.as_ref().and_then(|offers| offers.0.first()) {
             self.shares.insert(*id, object, Role::Relayed, Instant::now());
         }
@@ -427,13 +429,13 @@ impl Exchange {
             }
         }
         let channel = self.channel.clone();
-        self.saying += 1;
+        self.publishing += 1;
         self.tasks.spawn(async move {
             sources.confirm(receipt, pieces, streams).await;
             if let Some(receipt) = published {
                 publish(&channel, News::Has(key.to_vec().into()), receipt).await;
             }
-            Done::Said(event)
+            Done::Published(event)
         });
     }
 
@@ -452,7 +454,7 @@ impl Exchange {
             download.requests.iter().for_each(|request| self.inbox.mark_refused(request.offer.id, refusal));
             if let Some(receipt) = download.published() {
                 let frame = DeclinesFrame { key: key.to_vec().into(), refusal: refusal.into() };
-                self.say(News::Declines(frame), receipt);
+                self.publish_notice(News::Declines(frame), receipt);
             }
         }
         self.unread.push_back(ContentEvent::Failed { info: download.info, why: error.to_string() });
@@ -465,7 +467,7 @@ impl Exchange {
     }
 
     fn tick(&mut self, ticks: u64) {
-        for info in self.shares.remove_spoilt() {
+        for info in self.shares.remove_invalid() {
             let why = "it changed after it was offered, or cannot be read".to_owned();
             self.unread.push_back(ContentEvent::Failed { info, why });
         }
@@ -474,7 +476,7 @@ impl Exchange {
             self.expected.take_stalled(now, |key| self.serving.iter().any(|(other, _)| other == key))
         {
             let why = format!("{} requested it but has no connection to this node", member.short());
-            self.tell_of(ContentEvent::Stalled { info, why });
+            self.report(ContentEvent::Stalled { info, why });
         }
         for (info, bytes) in self.shares.take_uploads() {
             let _ = self.events.try_send(ContentEvent::Uploaded { info, bytes });
@@ -494,12 +496,12 @@ impl Exchange {
             }
             if often {
                 self.tasks.spawn_blocking(move || {
-                    let _ = object.note();
+                    let _ = object.save_progress();
                     Done::Nothing
                 });
             }
         }
-        if self.saying < SAYING_MAX {
+        if self.publishing < PUBLISHING_MAX {
             let mut due = self.shares.take_due(REPEATED_MAX, now);
             if often {
                 due.extend(self.shares.take_due_relayed(REPEATED_MAX, now));
@@ -513,7 +515,7 @@ impl Exchange {
     /// Repeats offers for members that joined later, skipping files that no longer exist.
     fn repeat_offers(&mut self, due: Vec<(OfferId, Arc<Object>)>) {
         let channel = self.channel.clone();
-        self.saying += 1;
+        self.publishing += 1;
         self.tasks.spawn(async move {
             for (id, object) in due {
                 let offer = Offer { id, info: object.info.clone(), attributes: object.attributes };
@@ -521,11 +523,11 @@ impl Exchange {
                     publish(&channel, News::offer(&offer), Receipt::default()).await;
                 }
             }
-            Done::Said(None)
+            Done::Published(None)
         });
     }
 
-    fn tell_of(&mut self, event: ContentEvent) {
+    fn report(&mut self, event: ContentEvent) {
         if self.unread.len() < UNREAD_MAX {
             self.unread.push_back(event);
         }
@@ -563,16 +565,16 @@ async fn publish(channel: &Channel, news: News, receipt: Receipt) {
     let _ = channel.publish(Notice { news: Some(news), offers: receipt.0 }.encode_to_vec()).await;
 }
 
-async fn greeted(mut stream: MemberStream) -> Done {
-    let said = timeout(GREETED_WITHIN, frames::read(&mut stream)).await;
-    Done::Greeted(Box::new(stream), said.ok().and_then(Result::ok).flatten())
+async fn read_first_frame(mut stream: MemberStream) -> Done {
+    let first_frame = timeout(FIRST_FRAME_TIMEOUT, frames::read(&mut stream)).await;
+    Done::FirstFrame(Box::new(stream), first_frame.ok().and_then(Result::ok).flatten())
 }
 
 async fn busy(mut stream: Box<MemberStream>) -> Done {
-    let told = async {
-        frames::write(&mut *stream, Say::Busy(())).await?;
+    let reply = async {
+        frames::write(&mut *stream, FrameBody::Busy(())).await?;
         stream.finish().await
     };
-    let _ = timeout(GREETED_WITHIN, told).await;
+    let _ = timeout(FIRST_FRAME_TIMEOUT, reply).await;
     Done::Nothing
 }

@@ -11,7 +11,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::bits::Bits;
-use crate::frames::{self, Say};
+use crate::frames::{self, FrameBody};
 use crate::object::{Object, Rejected};
 use crate::offer::Receipt;
 use crate::refusal::Refusal;
@@ -26,7 +26,7 @@ const AHEAD_MIN: usize = 4;
 const AHEAD_MAX: usize = 32;
 
 /// Timeout for a source to send a requested piece (a guess: 256 KiB at 10 KiB/s).
-const PATIENCE: Duration = Duration::from_secs(30);
+const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time after which a source with no needed pieces is dropped, to make way for others.
 const IDLE: Duration = Duration::from_secs(5);
@@ -35,16 +35,16 @@ const IDLE: Duration = Duration::from_secs(5);
 const STALLED: Duration = Duration::from_secs(600);
 
 /// Timeout for sending the final receipt to all sources.
-const TOLD_WITHIN: Duration = Duration::from_secs(2);
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Initial backoff before retrying a busy or unreachable source. It doubles up to the maximum below.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// The outcome of fetching from one source.
 enum Ended {
     /// The source sent the pieces that it had.
-    Well,
+    Done,
     /// The source is overloaded or unreachable.
     Busy,
     /// The source sent a corrupt or unrequested piece, and is not asked again.
@@ -81,9 +81,9 @@ impl Pipeline {
 }
 
 /// The retry state of one source.
-struct Known {
+struct Retry {
     again: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 /// The open streams to the sources of a complete object. Dropping them confirms nothing.
@@ -102,33 +102,33 @@ impl Sources {
             let (member, confirmed) = (stream.member(), confirm(stream, pieces, receipt.clone()));
             self.tasks.spawn(async move {
                 confirmed.await;
-                (member, Ended::Well)
+                (member, Ended::Done)
             });
         }
         self.stored.send_replace(Some(receipt));
         // An unresponsive source must not delay completion.
-        let told = async { while self.tasks.join_next().await.is_some() {} };
-        let _ = timeout(TOLD_WITHIN, told).await;
+        let exchange = async { while self.tasks.join_next().await.is_some() {} };
+        let _ = timeout(RECEIPT_TIMEOUT, exchange).await;
     }
 }
 
 /// Confirms a direct offer of a file that is already stored. If this fails, the sender repeats the offer.
 pub(crate) async fn confirm(stream: MemberStream, pieces: u64, receipt: Receipt) {
-    answer(stream, Say::Pieces(Bits::all(pieces).to_bytes()), receipt).await;
+    answer(stream, FrameBody::Pieces(Bits::all(pieces).to_bytes()), receipt).await;
 }
 
 /// Declines a direct offer.
 pub(crate) async fn decline(stream: MemberStream, refusal: Refusal) {
-    answer(stream, Say::Declines(refusal.into()), Receipt::default()).await;
+    answer(stream, FrameBody::Declines(refusal.into()), Receipt::default()).await;
 }
 
-async fn answer(mut stream: MemberStream, say: Say, receipt: Receipt) {
-    let told = async {
-        frames::write_with_receipt(&mut stream, say, receipt).await?;
+async fn answer(mut stream: MemberStream, content: FrameBody, receipt: Receipt) {
+    let exchange = async {
+        frames::write_with_receipt(&mut stream, content, receipt).await?;
         // The sender closes the stream once it has read the answer.
         tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
     };
-    let _ = timeout(IDLE, told).await;
+    let _ = timeout(IDLE, exchange).await;
 }
 
 /// Fetches pieces until the object is complete. `holders` may grow meanwhile. `first` is the stream of a
@@ -147,7 +147,7 @@ pub(crate) async fn fetch(
     let mut here = object.here.subscribe();
     let mut sources: JoinSet<(NodeId, Ended)> = JoinSet::new();
     let mut busy: Vec<NodeId> = Vec::new();
-    let mut known: BTreeMap<NodeId, Known> = BTreeMap::new();
+    let mut known: BTreeMap<NodeId, Retry> = BTreeMap::new();
     if let Some(stream) = first {
         busy.push(stream.member());
         sources.spawn(from(object.clone(), stream, stored.subscribe()));
@@ -176,22 +176,22 @@ pub(crate) async fn fetch(
                 sources.spawn(dial(object.clone(), dialer.clone(), holder, stored.subscribe()));
             }
         }
-        let wake = waiting.unwrap_or(now + PAUSE_MAX);
+        let wake = waiting.unwrap_or(now + BACKOFF_MAX);
         tokio::select! {
             Some(ended) = sources.join_next() => {
                 let Ok((holder, ended)) = ended else { continue };
                 busy.retain(|other| *other != holder);
-                let pause = known.get(&holder).map_or(PAUSE, |known| (known.pause * 2).min(PAUSE_MAX));
-                let (again, pause) = match ended {
-                    Ended::Well => (now + PAUSE, PAUSE),
-                    Ended::Busy => (now + pause.mul_f64(rand::random_range(0.5..1.5)), pause),
+                let backoff = known.get(&holder).map_or(BACKOFF_MIN, |known| (known.backoff * 2).min(BACKOFF_MAX));
+                let (again, backoff) = match ended {
+                    Ended::Done => (now + BACKOFF_MIN, BACKOFF_MIN),
+                    Ended::Busy => (now + backoff.mul_f64(rand::random_range(0.5..1.5)), backoff),
                     Ended::Forger => {
                         tracing::warn!(member = %holder.short(), "the member sent corrupt data and is not asked again");
-                        (now + Duration::from_secs(86_400), PAUSE_MAX)
+                        (now + Duration::from_secs(86_400), BACKOFF_MAX)
                     }
                     Ended::Failed(error) => return Err(error),
                 };
-                known.insert(holder, Known { again, pause });
+                known.insert(holder, Retry { again, backoff });
             }
             _ = here.changed() => {}
             Ok(()) = holders.changed() => {}
@@ -212,7 +212,10 @@ async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Store
         }
     };
     dialer.cause.send_replace(None);
-    let asked = timeout(PATIENCE, frames::write(&mut stream, Say::Fetch(object.info.key().to_vec().into())));
+    let asked = timeout(
+        PIECE_TIMEOUT,
+        frames::write(&mut stream, FrameBody::Fetch(object.info.key().to_vec().into())),
+    );
     if !matches!(asked.await, Ok(Ok(()))) {
         return (holder, Ended::Busy);
     }
@@ -226,7 +229,7 @@ async fn from(object: Arc<Object>, stream: MemberStream, stored: Stored) -> (Nod
     let mut asked = Vec::new();
     let ended = take(&object, stream, &mut asked, stored).await;
     for index in asked {
-        object.give_up(index);
+        object.release_request(index);
     }
     (holder, ended.unwrap_or(Ended::Busy))
 }
@@ -240,8 +243,8 @@ async fn take(
     let mut pipeline = Pipeline { rtt: stream.rtt(), arrivals: VecDeque::new() };
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
-    let mut theirs = match timeout(PATIENCE, frames::read(&mut reading)).await?? {
-        Some(Say::Pieces(pieces)) => Bits::from_bytes(&pieces, object.info.pieces()),
+    let mut theirs = match timeout(PIECE_TIMEOUT, frames::read(&mut reading)).await?? {
+        Some(FrameBody::Pieces(pieces)) => Bits::from_bytes(&pieces, object.info.pieces()),
         _ => return Ok(Ended::Busy),
     };
     // Time of the last piece, or of the first request sent after the pipeline was empty.
@@ -249,35 +252,35 @@ async fn take(
     let mut next = Box::pin(next(&mut reading));
     loop {
         while asked.len() < pipeline.depth()
-            && let Some(index) = object.ask(&theirs)
+            && let Some(index) = object.request_piece(&theirs)
         {
             if asked.is_empty() {
                 since = Instant::now();
             }
             asked.push(index);
-            timeout(PATIENCE, frames::write(&mut writing, Say::Want(index))).await??;
+            timeout(PIECE_TIMEOUT, frames::write(&mut writing, FrameBody::Want(index))).await??;
         }
         if object.is_complete() {
             // A direct sender reports this frame as delivery, so it must wait for the rename.
             let receipt = stored.wait_for(Option::is_some).await.ok().and_then(|receipt| receipt.clone());
-            let Some(receipt) = receipt else { return Ok(Ended::Well) };
+            let Some(receipt) = receipt else { return Ok(Ended::Done) };
             let all = object.here.borrow().to_bytes();
-            frames::write_with_receipt(&mut writing, Say::Pieces(all), receipt).await?;
+            frames::write_with_receipt(&mut writing, FrameBody::Pieces(all), receipt).await?;
             // The source closes the stream once it has the receipt.
-            let (said, reading) = next.await;
-            let mut said = said?;
-            while said.is_some() {
-                said = frames::read(reading).await?;
+            let (frame, reading) = next.await;
+            let mut frame = frame?;
+            while frame.is_some() {
+                frame = frames::read(reading).await?;
             }
-            return Ok(Ended::Well);
+            return Ok(Ended::Done);
         }
-        let until = since + if asked.is_empty() { IDLE } else { PATIENCE };
+        let until = since + if asked.is_empty() { IDLE } else { PIECE_TIMEOUT };
         tokio::select! {
-            said = &mut next => {
-                let (said, reading) = said;
-                match said? {
-                    Some(Say::Have(index)) => _ = theirs.insert(index),
-                    Some(Say::Piece(piece)) => {
+            frame = &mut next => {
+                let (frame, reading) = frame;
+                match frame? {
+                    Some(FrameBody::Have(index)) => _ = theirs.insert(index),
+                    Some(FrameBody::Piece(piece)) => {
                         let Some(place) = asked.iter().position(|index| *index == piece.index) else {
                             return Ok(Ended::Forger);
                         };
@@ -306,6 +309,6 @@ async fn take(
 
 type Reading = tokio::io::ReadHalf<MemberStream>;
 
-async fn next(reading: &mut Reading) -> (io::Result<Option<Say>>, &mut Reading) {
+async fn next(reading: &mut Reading) -> (io::Result<Option<FrameBody>>, &mut Reading) {
     (frames::read(reading).await, reading)
 }

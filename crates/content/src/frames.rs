@@ -98,8 +98,8 @@ pub(crate) struct DeclinesFrame {
 
 #[derive(Clone, PartialEq, Message)]
 struct Frame {
-    #[prost(oneof = "Say", tags = "1, 2, 3, 4, 5, 6, 7, 9, 10")]
-    say: Option<Say>,
+    #[prost(oneof = "FrameBody", tags = "1, 2, 3, 4, 5, 6, 7, 9, 10")]
+    content: Option<FrameBody>,
     /// With the final `Pieces` of a receiver: the offers that it has stored.
     #[prost(fixed64, repeated, tag = "8")]
     offers: Vec<OfferId>,
@@ -107,7 +107,7 @@ struct Frame {
 
 /// The body of a stream frame.
 #[derive(Clone, PartialEq, Oneof)]
-pub(crate) enum Say {
+pub(crate) enum FrameBody {
     /// Opens a stream: requests the object with this key.
     #[prost(bytes = "bytes", tag = "1")]
     Fetch(Bytes),
@@ -155,7 +155,7 @@ impl News {
     }
 }
 
-impl Say {
+impl FrameBody {
     pub(crate) fn offer(offer: &Offer) -> Self {
         match offer.info.kind {
             Kind::File => Self::Offer(offer.into()),
@@ -186,16 +186,16 @@ impl InfoFrame {
 }
 
 /// Writes a frame: a four-byte big-endian length, then the body.
-pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), say: Say) -> io::Result<()> {
-    write_with_receipt(stream, say, Receipt::default()).await
+pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), content: FrameBody) -> io::Result<()> {
+    write_with_receipt(stream, content, Receipt::default()).await
 }
 
 pub(crate) async fn write_with_receipt(
     stream: &mut (impl AsyncWrite + Unpin),
-    say: Say,
+    content: FrameBody,
     receipt: Receipt,
 ) -> io::Result<()> {
-    let frame = Frame { say: Some(say), offers: receipt.0 };
+    let frame = Frame { content: Some(content), offers: receipt.0 };
     let body = frame.encode_to_vec();
     let length = u32::try_from(body.len()).map_err(io::Error::other)?;
     stream.write_u32(length).await?;
@@ -203,13 +203,13 @@ pub(crate) async fn write_with_receipt(
 }
 
 /// Reads a frame, or returns `None` at the end of the stream. Not cancel safe.
-pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Say>> {
-    Ok(read_with_receipt(stream).await?.map(|(say, _)| say))
+pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<FrameBody>> {
+    Ok(read_with_receipt(stream).await?.map(|(content, _)| content))
 }
 
 pub(crate) async fn read_with_receipt(
     stream: &mut (impl AsyncRead + Unpin),
-) -> io::Result<Option<(Say, Receipt)>> {
+) -> io::Result<Option<(FrameBody, Receipt)>> {
     let length = match stream.read_u32().await {
         Ok(length) => length as usize,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -227,7 +227,10 @@ pub(crate) async fn read_with_receipt(
         }
     }
     let frame = Frame::decode(body.freeze()).map_err(|error| invalid(&error.to_string()))?;
-    frame.say.map(|say| Some((say, Receipt(frame.offers)))).ok_or_else(|| invalid("unknown frame type"))
+    frame
+        .content
+        .map(|content| Some((content, Receipt(frame.offers))))
+        .ok_or_else(|| invalid("unknown frame type"))
 }
 
 #[cfg(test)]

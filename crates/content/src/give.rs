@@ -10,7 +10,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use crate::event::ContentEvent;
-use crate::frames::{self, Say};
+use crate::frames::{self, FrameBody};
 use crate::info::{Key, Kind};
 use crate::object::Object;
 use crate::offer::{Offer, Receipt};
@@ -22,11 +22,11 @@ use crate::stall::{STALLED_AFTER, no_answer};
 const CONCURRENT_MAX: usize = 6;
 
 /// Timeout for sending the offer frame.
-const OFFERED_WITHIN: Duration = Duration::from_secs(10);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Initial backoff before repeating an unconfirmed offer. It doubles up to the maximum below.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Period during which failures are not reported, because the receiver may still be starting.
 const GRACE: Duration = Duration::from_secs(3);
@@ -63,7 +63,7 @@ pub(crate) async fn give(
     (offer, object): (&Offer, &Arc<Object>),
     events: &mpsc::Sender<ContentEvent>,
 ) -> Receipt {
-    let (mut pause, mut reported, mut started, mut is_declined) = (PAUSE, None, None, false);
+    let (mut backoff, mut reported, mut started, mut is_declined) = (BACKOFF_MIN, None, None, false);
     let mut report = |why: String| {
         let stalled = ContentEvent::Stalled { info: offer.info.clone(), why: why.clone() };
         if reported.as_ref() != Some(&why) && events.try_send(stalled).is_ok() {
@@ -84,8 +84,8 @@ pub(crate) async fn give(
         };
         match opened {
             Ok(mut stream) => {
-                let sent = frames::write(&mut stream, Say::offer(offer));
-                let verdict = match timeout(OFFERED_WITHIN, sent).await {
+                let sent = frames::write(&mut stream, FrameBody::offer(offer));
+                let verdict = match timeout(OFFER_TIMEOUT, sent).await {
                     Ok(Ok(())) => serve(object.clone(), stream).await.ok().flatten(),
                     _ => None,
                 };
@@ -111,7 +111,7 @@ pub(crate) async fn give(
             Err(error) => tracing::debug!(member = %member.short(), %error, "not taken yet"),
         }
         drop(permits);
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }

@@ -94,7 +94,7 @@ pub use crate::event::ContentEvent;
 pub use crate::info::{Info, Kind, ObjectId, SIZE_MAX};
 pub use crate::source::Source;
 
-use crate::exchange::{Exchange, Order};
+use crate::exchange::{Command, Exchange};
 
 /// Capacity of the event channel. Progress events are dropped while it is full.
 const EVENTS_MAX: usize = 256;
@@ -149,7 +149,7 @@ pub enum OfferError {
 #[derive(Debug)]
 #[must_use = "nothing is offered or fetched once it is dropped"]
 pub struct Contents {
-    orders: mpsc::Sender<Order>,
+    commands: mpsc::Sender<Command>,
     events: mpsc::Receiver<ContentEvent>,
 }
 
@@ -158,13 +158,13 @@ impl Contents {
     ///
     /// Must be called within a tokio runtime.
     pub fn new(channel: Channel, options: ContentOptions) -> Self {
-        let (orders, orders_in) = mpsc::channel(1);
+        let (commands, commands_in) = mpsc::channel(1);
         let (events_in, events) = mpsc::channel(EVENTS_MAX);
         let (notices, streams) = (channel.subscribe(), channel.streams());
         let exchange = Exchange::new(channel, options, events_in);
         // The task ends when the handle is dropped, and aborts all transfers.
-        tokio::spawn(exchange.run(orders_in, notices, streams));
-        Self { orders, events }
+        tokio::spawn(exchange.run(commands_in, notices, streams));
+        Self { commands, events }
     }
 
     /// Hashes a file or folder and offers it to every member, including those that join later.
@@ -199,7 +199,7 @@ impl Contents {
     /// [`Left`] if this node has left the mesh.
     pub async fn offer_source(&self, source: Source, to: Option<NodeId>) -> Result<Info, Left> {
         let info = source.info().clone();
-        self.orders.send(Order::Share { object: source.object, with: to }).await.map_err(|_| Left)?;
+        self.commands.send(Command::Share { object: source.object, with: to }).await.map_err(|_| Left)?;
         Ok(info)
     }
 

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_others_leads_nowhere_else() {
+    fn offer_names_are_sanitized() {
         for (name, safe) in [
             ("a.txt", "a.txt"),
             ("../../etc/passwd", "passwd"),
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn names_in_a_folder_change_only_where_the_system_requires_it() {
+    fn entry_names_change_only_if_the_os_requires_it() {
         for (name, windows) in [
             (".gitignore", ".gitignore"),
             ("-x", "-x"),

@@ -191,7 +191,7 @@ impl Object {
     }
 
     /// Saves the hash tree and the available pieces, so that a later run can resume.
-    pub(crate) fn note(&self) -> io::Result<()> {
+    pub(crate) fn save_progress(&self) -> io::Result<()> {
         let Some(partial) = &self.partial else { return Ok(()) };
         // Held until the write is done, so that the resume file is not recreated after `finish` has removed
         // it.
@@ -241,7 +241,7 @@ impl Object {
     }
 
     /// Returns whether the file has changed or become unreadable.
-    pub(crate) fn is_spoilt(&self) -> bool {
+    pub(crate) fn is_invalid(&self) -> bool {
         self.faults.load(Ordering::Relaxed) >= FAULTS_MAX
     }
 
@@ -296,7 +296,7 @@ impl Object {
     }
 
     /// Picks a piece in `theirs` that has not been requested yet, and marks it as requested.
-    pub(crate) fn ask(&self, theirs: &Bits) -> Option<u64> {
+    pub(crate) fn request_piece(&self, theirs: &Bits) -> Option<u64> {
         let mut asked = self.lock_asked();
         let index = theirs.without(&asked).take(WINDOW).choose(&mut rand::rng())?;
         asked.insert(index);
@@ -304,7 +304,7 @@ impl Object {
     }
 
     /// Releases a request that its source did not answer, so that another source can be asked.
-    pub(crate) fn give_up(&self, index: u64) {
+    pub(crate) fn release_request(&self, index: u64) {
         if !self.here.borrow().contains(index) {
             self.lock_asked().remove(index);
             // Wake the tasks of the other sources.
@@ -360,7 +360,7 @@ impl Object {
     fn finish_folder(&self, partial: &Partial, size_max: u64) -> io::Result<PathBuf> {
         let staging = partial.file.with_extension("tree");
         // After an interruption from here on, the next run only has to unpack again.
-        let _ = self.note();
+        let _ = self.save_progress();
         let _ = fs::remove_dir_all(&staging);
         let stored = unpack(&partial.file, &staging, size_max).and_then(|folder| {
             self.attributes.seal(&staging, Kind::Folder)?;
@@ -464,12 +464,12 @@ mod tests {
     }
 
     fn fetch_rest(copy: &Object, whole: &Object) -> usize {
-        let missing = std::iter::from_fn(|| copy.ask(&whole.here.borrow()));
+        let missing = std::iter::from_fn(|| copy.request_piece(&whole.here.borrow()));
         missing.map(|index| copy.write(index, &whole.read(index).unwrap()).unwrap()).count()
     }
 
     #[test]
-    fn an_interrupted_folder_resumes_and_is_then_served_from_its_files() {
+    fn interrupted_folder_resumes_and_serves_from_files() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let root = outbox.path().join("tree");
         fs::create_dir_all(root.join("sub")).unwrap();
@@ -478,7 +478,7 @@ mod tests {
         let whole = Object::open(&root).unwrap().0;
         let copy = receive(&whole, inbox.path()).unwrap();
         copy.write(1, &whole.read(1).unwrap()).unwrap();
-        copy.note().unwrap();
+        copy.save_progress().unwrap();
         // Simulate the leftovers of a crash during unpacking.
         fs::create_dir_all(copy.partial.as_ref().unwrap().file.with_extension("tree").join("stale")).unwrap();
         drop(copy);
@@ -493,11 +493,11 @@ mod tests {
         assert!(Object::find(&offer(&whole), inbox.path()).is_some());
 
         fs::remove_file(inner).unwrap();
-        assert!(whole.read(3).is_err() && whole.is_spoilt());
+        assert!(whole.read(3).is_err() && whole.is_invalid());
     }
 
     #[test]
-    fn a_second_receiver_in_one_folder_waits_and_then_finds_the_copy() {
+    fn second_receiver_waits_for_lock_then_finds_copy() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let path = file(outbox.path(), 10);
         for whole in [&path, outbox.path()].map(|path: &Path| Object::open(path).unwrap().0) {
@@ -516,12 +516,12 @@ mod tests {
     }
 
     #[test]
-    fn a_download_without_pieces_is_closed_and_removed() {
+    fn discarded_empty_download_is_removed() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let whole = Object::open(&file(outbox.path(), 10)).unwrap().0;
         let copy = receive(&whole, inbox.path()).unwrap();
         copy.discard();
-        copy.note().unwrap();
+        copy.save_progress().unwrap();
         assert_eq!(fs::read_dir(inbox.path()).unwrap().count(), 0);
     }
 
@@ -538,7 +538,7 @@ mod tests {
             match receive(&whole, inbox.path()) {
                 Ok(copy) => {
                     fetch_rest(&copy, &whole);
-                    copy.note().unwrap();
+                    copy.save_progress().unwrap();
                     copy.finish(u64::MAX).unwrap();
                 }
                 Err(error) => assert!(error.to_string().ends_with("part exists and is not a regular file")),
@@ -548,14 +548,14 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_rebuilt_from_pieces_in_any_order_and_keeps_its_hash() {
+    fn pieces_in_any_order_rebuild_the_object() {
         for size in [0, 1, 1000, PIECE as usize, 3 * PIECE as usize + 5] {
             let folder = tempfile::tempdir().unwrap();
             let path = file(folder.path(), size);
             let whole = Object::open(&path).unwrap().0;
             assert_eq!(whole.info.id.hash(), bao_tree::blake3::hash(&fs::read(&path).unwrap()));
             let copy = receive(&whole, folder.path()).unwrap();
-            while let Some(index) = copy.ask(&whole.here.borrow()) {
+            while let Some(index) = copy.request_piece(&whole.here.borrow()) {
                 copy.write(index, &whole.read(index).unwrap()).unwrap();
             }
             assert!(copy.is_complete(), "{size}");
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forged_piece_is_refused_and_a_changed_file_is_not_served() {
+    fn forged_piece_and_changed_file_fail_verification() {
         let folder = tempfile::tempdir().unwrap();
         let path = file(folder.path(), 2 * PIECE as usize);
         let whole = Object::open(&path).unwrap().0;
@@ -582,14 +582,14 @@ mod tests {
     }
 
     #[test]
-    fn a_later_run_takes_up_what_is_right() {
+    fn resume_keeps_only_valid_pieces() {
         let folder = tempfile::tempdir().unwrap();
         let whole = Object::open(&file(folder.path(), 4 * PIECE as usize)).unwrap().0;
         let copy = receive(&whole, folder.path()).unwrap();
         for index in [0, 1, 3] {
             copy.write(index, &whole.read(index).unwrap()).unwrap();
         }
-        copy.note().unwrap();
+        copy.save_progress().unwrap();
         let part = copy.partial.as_ref().unwrap().file.clone();
         drop(copy);
         let mut bytes = fs::read(&part).unwrap();
@@ -598,7 +598,8 @@ mod tests {
         let again = receive(&whole, folder.path()).unwrap();
         let here: Vec<u64> = again.here.borrow().without(&Bits::default()).collect();
         assert_eq!(here, [0, 3], "the damaged one is fetched again");
-        let mut missing: Vec<u64> = std::iter::from_fn(|| again.ask(&whole.here.borrow())).collect();
+        let mut missing: Vec<u64> =
+            std::iter::from_fn(|| again.request_piece(&whole.here.borrow())).collect();
         missing.sort_unstable();
         assert_eq!(missing, [1, 2]);
     }

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unused_items_are_forgotten() {
+    fn least_recently_used_items_are_evicted() {
         let mut recent = Recent::default();
         for item in 0..2 * ITEMS_MAX.get() {
             recent.insert(item);

@@ -9,13 +9,13 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::bits::Bits;
-use crate::frames::{self, PieceFrame, Say};
+use crate::frames::{self, FrameBody, PieceFrame};
 use crate::object::Object;
 use crate::offer::Receipt;
 use crate::refusal::Refusal;
 
 /// Timeout for a peer that requests or reads nothing, since it occupies a slot that other members wait for.
-const PATIENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The receiver's answer: a receipt if it stored the file, or its refusal.
 pub(crate) type Verdict = Result<Receipt, Refusal>;
@@ -24,9 +24,9 @@ pub(crate) type Verdict = Result<Receipt, Refusal>;
 pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Result<Option<Verdict>> {
     let (mut reading, mut writing) = tokio::io::split(stream);
     let mut here = object.here.subscribe();
-    let mut told = here.borrow_and_update().clone();
-    timeout(PATIENCE, frames::write(&mut writing, Say::Pieces(told.to_bytes()))).await??;
-    let mut until = Instant::now() + PATIENCE;
+    let mut advertised = here.borrow_and_update().clone();
+    timeout(IDLE_TIMEOUT, frames::write(&mut writing, FrameBody::Pieces(advertised.to_bytes()))).await??;
+    let mut until = Instant::now() + IDLE_TIMEOUT;
     // Reading a frame is not cancel safe, so the future is kept across `select!` iterations.
     let mut next = Box::pin(next(&mut reading));
     loop {
@@ -34,17 +34,17 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
             asked = &mut next => {
                 let (asked, reading) = asked;
                 match asked? {
-                    Some((Say::Want(index), _)) => {
+                    Some((FrameBody::Want(index), _)) => {
                         let object = object.clone();
                         let read = spawn_blocking(move || object.read(index).map_err(io::Error::other));
                         let piece = PieceFrame { index, encoded: read.await??.into() };
-                        timeout(PATIENCE, frames::write(&mut writing, Say::Piece(piece))).await??;
-                        until = Instant::now() + PATIENCE;
+                        timeout(IDLE_TIMEOUT, frames::write(&mut writing, FrameBody::Piece(piece))).await??;
+                        until = Instant::now() + IDLE_TIMEOUT;
                     }
-                    Some((Say::Pieces(pieces), receipt)) => {
+                    Some((FrameBody::Pieces(pieces), receipt)) => {
                         return Ok(Bits::from_bytes(&pieces, object.info.pieces()).is_full().then_some(Ok(receipt)));
                     }
-                    Some((Say::Declines(code), _)) => return Ok(Some(Err(Refusal::from_code(code)))),
+                    Some((FrameBody::Declines(code), _)) => return Ok(Some(Err(Refusal::from_code(code)))),
                     Some(_) => return Err(io::ErrorKind::InvalidData.into()),
                     None => return Ok(None),
                 }
@@ -55,10 +55,10 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
                     return Ok(None);
                 }
                 let now = here.borrow_and_update().clone();
-                for index in now.without(&told) {
-                    timeout(PATIENCE, frames::write(&mut writing, Say::Have(index))).await??;
+                for index in now.without(&advertised) {
+                    timeout(IDLE_TIMEOUT, frames::write(&mut writing, FrameBody::Have(index))).await??;
                 }
-                told = now;
+                advertised = now;
             }
             () = sleep_until(until) => return Ok(None),
         }
@@ -67,6 +67,6 @@ pub(crate) async fn serve(object: Arc<Object>, stream: MemberStream) -> io::Resu
 
 type Reading = tokio::io::ReadHalf<MemberStream>;
 
-async fn next(reading: &mut Reading) -> (io::Result<Option<(Say, Receipt)>>, &mut Reading) {
+async fn next(reading: &mut Reading) -> (io::Result<Option<(FrameBody, Receipt)>>, &mut Reading) {
     (frames::read_with_receipt(reading).await, reading)
 }

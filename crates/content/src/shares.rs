@@ -89,7 +89,7 @@ impl Shares {
             self.0.iter().filter(|share| !matches!(share.role, Role::Direct { member, .. } if member != by));
         permitted
             .map(|share| &share.object)
-            .rfind(|object| object.info.key() == *key && !object.is_spoilt())
+            .rfind(|object| object.info.key() == *key && !object.is_invalid())
             .cloned()
     }
 
@@ -175,9 +175,9 @@ impl Shares {
     }
 
     /// Removes the shares whose file has changed. Returns those that this node offered.
-    pub(crate) fn remove_spoilt(&mut self) -> Vec<Info> {
-        let spoilt = self.0.extract_if(.., |share| share.object.is_spoilt());
-        spoilt.filter(|share| !share.is_relayed()).map(|share| share.object.info.clone()).collect()
+    pub(crate) fn remove_invalid(&mut self) -> Vec<Info> {
+        let invalid = self.0.extract_if(.., |share| share.object.is_invalid());
+        invalid.filter(|share| !share.is_relayed()).map(|share| share.object.info.clone()).collect()
     }
 
     fn published(&mut self, key: &Key, receipt: &Receipt) -> impl Iterator<Item = &mut Share> {

@@ -153,7 +153,7 @@ fn list(root: &Path) -> BTreeSet<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_offered_name_stays_in_the_inbox() {
+async fn offered_name_cannot_escape_the_inbox() {
     let mut pair = Pair::new(1 << 20).await;
     let absolute = pair.receiver.folder.path().join("absolute");
     let names = [
@@ -183,7 +183,7 @@ async fn an_offered_name_stays_in_the_inbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_malformed_folder_is_refused_with_the_reason_and_leaves_nothing() {
+async fn malformed_folder_is_refused_and_leaves_no_files() {
     let mut pair = Pair::new(1 << 20).await;
     let absolute = pair.receiver.folder.path().join("absolute").to_str().unwrap().replace('\\', "/");
     let bad_names = ["../../x", "..", ".", "", "a/b", "a\0b", &absolute];
@@ -230,7 +230,7 @@ async fn odd_and_colliding_names_in_a_folder_each_get_a_file() {
 
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_merged_into_an_existing_folder_or_written_through_a_link() {
+async fn existing_folders_and_symlinks_are_not_written_to() {
     use std::os::unix::fs::symlink;
 
     let mut pair = Pair::new(1 << 20).await;
@@ -253,7 +253,7 @@ async fn nothing_is_merged_into_an_existing_folder_or_written_through_a_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_size_limit_applies_to_a_folder_as_a_whole() {
+async fn size_limit_applies_to_whole_folder() {
     let mut pair = Pair::new(100).await;
     let entries: Vec<Entry> = (0..101).map(|number| file(0, &number.to_string())).collect();
     assert!(pair.send_folder("tree", &pack(&entries)).await.unwrap_err().ends_with("the limit is 100"));
@@ -261,7 +261,7 @@ async fn the_size_limit_applies_to_a_folder_as_a_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_folder_is_stored_once_relayed_and_taken_only_by_those_who_accept_folders() {
+async fn folder_is_stored_once_relayed_and_needs_opt_in() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::join("bob", &ann.at(), options).await;
     let root = ann.folder.path().join("album");

@@ -70,7 +70,7 @@ impl Member {
 const NOWHERE: &str = "static:127.0.0.1:9";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_reaches_everybody_and_those_who_come_when_its_sender_is_gone() {
+async fn file_reaches_late_joiners_after_sender_leaves() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::receiving("bob", &ann.at()).await;
     let mut cy = Member::receiving("cy", &ann.at()).await;
@@ -103,7 +103,7 @@ async fn a_file_reaches_everybody_and_those_who_come_when_its_sender_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_for_one_member_reaches_no_other() {
+async fn direct_offer_reaches_only_its_recipient() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::receiving("bob", &ann.at()).await;
     let cy = Member::receiving("cy", &ann.at()).await;
@@ -117,7 +117,7 @@ async fn what_is_for_one_member_reaches_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_that_is_too_large_is_refused_with_the_reason_and_a_missing_one_named() {
+async fn oversized_and_missing_files_report_the_cause() {
     let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let small = |folder: &Path| {
         let mut options = ContentOptions::receive_into(folder);
@@ -133,7 +133,7 @@ async fn a_file_that_is_too_large_is_refused_with_the_reason_and_a_missing_one_n
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_offers_a_file_that_changes_is_told() {
+async fn offer_fails_if_the_file_changes() {
     const SIZE: u64 = 16 << 20;
     for (truncated, private) in [(false, false), (true, false), (false, true)] {
         let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
@@ -174,7 +174,7 @@ async fn confirmed(sender: &mut Member) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_confirmed_file_is_in_the_folder_whatever_was_received_before() {
+async fn confirmed_file_exists_regardless_of_earlier_offers() {
     for (private, size) in [(true, 300_000), (true, 0), (false, 300_000), (false, 0)] {
         let (mut ann, bob) = pair().await;
         let inbox = bob.folder.path();
@@ -214,7 +214,7 @@ async fn concurrent_offers_of_the_same_bytes_are_all_stored() {
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-async fn a_received_file_is_closed() {
+async fn received_file_has_no_open_handle() {
     let (ann, mut bob) = pair().await;
     ann.contents.offer(ann.file("a", 100).0).await.unwrap();
     let path = bob.received().await.canonicalize().unwrap();
