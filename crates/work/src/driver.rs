@@ -16,28 +16,28 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::frames::{News, Notice, RestFrame};
-use crate::ledger::{Ledger, Order, TASKS_MAX, Time};
+use crate::ledger::{Action, Ledger, TASKS_MAX, Time};
 use crate::task::{Task, TaskId};
 use crate::{Outcome, WorkError, Worker};
 
 /// Timeout for publishing the final `Rest` notice on shutdown.
-const LAST_WORD: Duration = Duration::from_millis(500);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of notices queued for publishing. At the limit the driver stops reading its subscription,
 /// which is itself bounded.
-const NEWS_MAX: usize = 2 * TASKS_MAX;
+const QUEUED_NOTICES_MAX: usize = 2 * TASKS_MAX;
 
 /// A request from a `WorkQueue` handle.
 pub(crate) enum Command {
     Submit { payload: Bytes, reply: oneshot::Sender<Result<Bytes, WorkError>> },
-    Serve { places: usize, worker: Worker },
+    Serve { slots: usize, worker: Worker },
 }
 
 /// The result of one of the driver's subtasks.
 enum Done {
     Ended(TaskId, Outcome),
     /// A batch of notices was published, except for the listed ones. Local tasks among those fail.
-    Said(Vec<(News, PublishError)>),
+    Published(Vec<(News, PublishError)>),
     Renewed,
 }
 
@@ -52,11 +52,11 @@ pub(crate) struct Driver {
     waiting: HashMap<TaskId, oneshot::Sender<Result<Bytes, WorkError>>>,
     // Notices to publish, in order. Only one subtask publishes at a time.
     news: Vec<News>,
-    saying: bool,
+    publishing: bool,
     tasks: JoinSet<Done>,
     running: HashMap<TaskId, AbortHandle>,
     // Maps tokio task ids to work task ids, to attribute a panic.
-    names: HashMap<Id, TaskId>,
+    task_ids: HashMap<Id, TaskId>,
 }
 
 impl Driver {
@@ -76,29 +76,29 @@ impl Driver {
             worker: None,
             waiting: HashMap::new(),
             news: Vec::new(),
-            saying: false,
+            publishing: false,
             tasks: JoinSet::new(),
             running: HashMap::new(),
-            names: HashMap::new(),
+            task_ids: HashMap::new(),
         }
     }
 
     /// Runs until this node leaves the mesh or the last handle is dropped.
     pub(crate) async fn run(mut self) {
         loop {
-            self.carry_out();
+            self.execute_actions();
             let due = self.ledger.next_timeout().map(|at| self.began + at);
             tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(command) => self.obey(command),
-                    None => break self.say_goodbye().await,
+                    Some(command) => self.handle_command(command),
+                    None => break self.shut_down().await,
                 },
-                incoming = self.inbox.next(), if self.news.len() < NEWS_MAX => match incoming {
+                incoming = self.inbox.next(), if self.news.len() < QUEUED_NOTICES_MAX => match incoming {
                     Some(Incoming::Message(message)) if !message.own => {
                         // A payload that is not a notice belongs to another application.
                         if let Ok(Notice { news: Some(news) }) = Notice::decode(message.payload) {
                             let now = self.now();
-                            self.ledger.heard(now, message.from, message.epoch, news);
+                            self.ledger.on_notice(now, message.from, message.epoch, news);
                         }
                     }
                     // Lost notices only delay tasks: leases expire, and the submitter republishes.
@@ -125,7 +125,7 @@ impl Driver {
         self.began.elapsed()
     }
 
-    fn obey(&mut self, command: Command) {
+    fn handle_command(&mut self, command: Command) {
         match command {
             Command::Submit { payload, reply } => {
                 let id = TaskId::new(rand::random());
@@ -135,36 +135,36 @@ impl Driver {
                     let _ = reply.send(Err(WorkError::Full));
                 }
             }
-            Command::Serve { places, worker } => {
+            Command::Serve { slots, worker } => {
                 self.worker = Some(worker);
-                self.ledger.serve(self.now(), places);
+                self.ledger.serve(self.now(), slots);
             }
         }
     }
 
-    fn carry_out(&mut self) {
-        while let Some(order) = self.ledger.orders.pop_front() {
-            match order {
+    fn execute_actions(&mut self) {
+        while let Some(action) = self.ledger.actions.pop_front() {
+            match action {
                 // Renewals bypass the queue: leases could expire while tasks and results are blocked.
-                Order::Say(News::Renew(ids)) => {
+                Action::Publish(News::Renew(ids)) => {
                     self.tasks.spawn(renew(self.channel.clone(), ids));
                 }
-                Order::Say(news) => self.news.push(news),
-                Order::Run(task) => self.begin(task),
-                Order::Stop(id) => {
+                Action::Publish(news) => self.news.push(news),
+                Action::Run(task) => self.begin(task),
+                Action::Stop(id) => {
                     tracing::debug!(%id, "another member does it");
                     self.running.remove(&id).inspect(AbortHandle::abort);
                 }
-                Order::Tell(id, outcome) => {
+                Action::Reply(id, outcome) => {
                     // The submitter may have dropped its future.
                     let reply = self.waiting.remove(&id);
                     reply.map(|reply| reply.send(outcome.map_err(WorkError::Failed)));
                 }
             }
         }
-        if !self.saying && !self.news.is_empty() {
-            self.saying = true;
-            self.tasks.spawn(say(self.channel.clone(), std::mem::take(&mut self.news)));
+        if !self.publishing && !self.news.is_empty() {
+            self.publishing = true;
+            self.tasks.spawn(publish(self.channel.clone(), std::mem::take(&mut self.news)));
         }
     }
 
@@ -172,29 +172,29 @@ impl Driver {
         let Some(worker) = self.worker.clone() else { return };
         let id = task.id;
         let handle = self.tasks.spawn(async move { Done::Ended(id, worker(task).await) });
-        self.names.insert(handle.id(), id);
+        self.task_ids.insert(handle.id(), id);
         self.running.insert(id, handle);
     }
 
     fn done(&mut self, done: Result<(Id, Done), JoinError>) {
         match done {
             Ok((task, Done::Ended(id, outcome))) => {
-                self.names.remove(&task);
+                self.task_ids.remove(&task);
                 self.ended(id, outcome.map_err(|failure| failure.to_string()));
             }
-            Ok((_, Done::Said(failed))) => {
-                self.saying = false;
+            Ok((_, Done::Published(failed))) => {
+                self.publishing = false;
                 for (news, error) in failed {
-                    self.not_said(news, error);
+                    self.on_publish_error(news, error);
                 }
             }
             Ok((_, Done::Renewed)) => {}
-            Err(error) => match self.names.remove(&error.id()) {
+            Err(error) => match self.task_ids.remove(&error.id()) {
                 Some(id) if error.is_panic() => self.ended(id, Err("the worker panicked".to_owned())),
                 // Aborted because another member has the task, or the runtime is shutting down.
                 Some(_) => {}
                 None if error.is_panic() => resume_unwind(error.into_panic()),
-                None => self.saying = false,
+                None => self.publishing = false,
             },
         }
     }
@@ -206,7 +206,7 @@ impl Driver {
         }
     }
 
-    fn not_said(&mut self, news: News, error: PublishError) {
+    fn on_publish_error(&mut self, news: News, error: PublishError) {
         match news {
             // A failed repeat is ignored, since the earlier publish may still get the task executed.
             News::Task(frame) if !frame.again => {
@@ -232,21 +232,22 @@ impl Driver {
 
     /// Aborts running tasks and releases their claims, so that other workers need not wait for the leases to
     /// expire.
-    async fn say_goodbye(&mut self) {
+    async fn shut_down(&mut self) {
         self.tasks.abort_all();
         if self.worker.is_some() {
-            let _ = timeout(LAST_WORD, say(self.channel.clone(), vec![News::Rest(RestFrame {})])).await;
+            let _ = timeout(SHUTDOWN_TIMEOUT, publish(self.channel.clone(), vec![News::Rest(RestFrame {})]))
+                .await;
         }
     }
 }
 
-async fn say(channel: Channel, news: Vec<News>) -> Done {
+async fn publish(channel: Channel, news: Vec<News>) -> Done {
     let mut failed = Vec::new();
     for news in news {
         let payload = Notice { news: Some(news.clone()) }.encode_to_vec();
         failed.extend(channel.publish(payload).await.err().map(|error| (news, error)));
     }
-    Done::Said(failed)
+    Done::Published(failed)
 }
 
 /// Publishes a lease renewal as a volatile message, since it is useful only now and is repeated soon.

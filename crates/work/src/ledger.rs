@@ -60,15 +60,15 @@ const FINISHED_MAX: usize = 65_536;
 
 /// An action for the driver to execute.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Order {
+pub(crate) enum Action {
     /// Publish a notice to all members.
-    Say(News),
+    Publish(News),
     /// Start running a task.
     Run(Task),
     /// Abort a task that another worker has claimed or finished.
     Stop(TaskId),
     /// Return the outcome of a locally submitted task.
-    Tell(TaskId, Result<Bytes, String>),
+    Reply(TaskId, Result<Bytes, String>),
 }
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ struct Claim {
 pub(crate) struct Ledger {
     me: NodeId,
     /// Maximum number of tasks run concurrently. With 0, this member claims none.
-    places: usize,
+    slots: usize,
     /// The known workers, including this member once it serves.
     workers: Workers,
     tasks: BTreeMap<TaskId, Entry>,
@@ -110,14 +110,14 @@ pub(crate) struct Ledger {
     /// allowed at `newcomers_at`.
     newcomers: bool,
     newcomers_at: Time,
-    pub(crate) orders: VecDeque<Order>,
+    pub(crate) actions: VecDeque<Action>,
 }
 
 impl Ledger {
     pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
-            places: 0,
+            slots: 0,
             workers: Workers::new(me),
             tasks: BTreeMap::new(),
             bytes: 0,
@@ -127,29 +127,29 @@ impl Ledger {
             renew_at: Time::ZERO,
             newcomers: false,
             newcomers_at: Time::ZERO,
-            orders: VecDeque::new(),
+            actions: VecDeque::new(),
         }
     }
 
     /// Sets the number of tasks that this member runs concurrently, and announces it as a worker when that
     /// becomes nonzero.
-    pub(crate) fn serve(&mut self, now: Time, places: usize) {
-        if self.places == 0 && places > 0 {
-            self.workers.join_in();
+    pub(crate) fn serve(&mut self, now: Time, slots: usize) {
+        if self.slots == 0 && slots > 0 {
+            self.workers.add_self();
             self.rank_all();
-            self.say(News::Ready(ReadyFrame { answer: false }));
+            self.publish(News::Ready(ReadyFrame { answer: false }));
         }
-        self.places = places;
+        self.slots = slots;
         self.assign(now);
     }
 
     /// Submits a local task. Returns `false` if too many tasks are open.
     pub(crate) fn submit(&mut self, now: Time, id: TaskId, payload: Bytes) -> bool {
-        if !self.has_room(payload.len()) {
+        if !self.has_capacity(payload.len()) {
             return false;
         }
-        self.say(News::Task(TaskFrame { id: id.to_bytes(), payload: payload.clone(), again: false }));
-        self.learn(now, self.me, id, payload);
+        self.publish(News::Task(TaskFrame { id: id.to_bytes(), payload: payload.clone(), again: false }));
+        self.insert_task(now, self.me, id, payload);
         self.assign(now);
         true
     }
@@ -175,25 +175,25 @@ impl Ledger {
                 (Bytes::new(), if failure.is_empty() { "failed".into() } else { failure.clone() })
             }
         };
-        self.say(News::Outcome(OutcomeFrame { id: id.to_bytes(), result, failure }));
+        self.publish(News::Outcome(OutcomeFrame { id: id.to_bytes(), result, failure }));
         self.settle(id, outcome);
         self.assign(now);
     }
 
     /// Handles a notice that the member `from` published in `epoch`.
-    pub(crate) fn heard(&mut self, now: Time, from: NodeId, epoch: Epoch, news: News) {
+    pub(crate) fn on_notice(&mut self, now: Time, from: NodeId, epoch: Epoch, news: News) {
         match news {
             News::Task(TaskFrame { id, payload, again }) => {
                 let Some(id) = TaskId::from_slice(&id) else { return };
                 if again {
                     self.finished.remove(&id);
                 }
-                if !self.finished.contains(&id) && self.has_room(payload.len()) {
-                    self.learn(now, from, id, payload);
+                if !self.finished.contains(&id) && self.has_capacity(payload.len()) {
+                    self.insert_task(now, from, id, payload);
                 }
             }
             News::Claim(ClaimFrame { id, attempt }) => {
-                self.meet(from, epoch);
+                self.add_worker(from, epoch);
                 let Some(id) = TaskId::from_slice(&id) else { return };
                 self.claimed(now, from, id, attempt);
             }
@@ -208,14 +208,14 @@ impl Ledger {
             News::Outcome(OutcomeFrame { id, result, failure }) => {
                 let Some(id) = TaskId::from_slice(&id) else { return };
                 if self.running.remove(&id) {
-                    self.orders.push_back(Order::Stop(id));
+                    self.actions.push_back(Action::Stop(id));
                 }
                 self.settle(id, if failure.is_empty() { Ok(result) } else { Err(failure) });
             }
             News::Ready(ReadyFrame { answer }) => {
-                let new = self.meet(from, epoch);
-                if new && !answer && self.places > 0 {
-                    self.say(News::Ready(ReadyFrame { answer: true }));
+                let new = self.add_worker(from, epoch);
+                if new && !answer && self.slots > 0 {
+                    self.publish(News::Ready(ReadyFrame { answer: true }));
                 }
                 self.newcomers |= new;
                 self.repeat_for_newcomers(now);
@@ -230,7 +230,7 @@ impl Ledger {
         if node == self.me || joined.is_some_and(|joined| self.workers.is_known_since(node, joined)) {
             return;
         }
-        self.forget(node);
+        self.remove_worker(node);
         for entry in self.tasks.values_mut().filter(|e| e.claim.is_some_and(|claim| claim.by == node)) {
             (entry.claim, entry.free_since) = (None, now);
         }
@@ -246,7 +246,7 @@ impl Ledger {
         let lapsed: Vec<(TaskId, NodeId)> = self.tasks.iter().filter_map(lapsed).collect();
         for (id, by) in lapsed {
             // If the worker is still alive, its next claim adds it back.
-            self.forget(by);
+            self.remove_worker(by);
             match self.tasks.get_mut(&id) {
                 Some(entry) if entry.task.is_some() => (entry.claim, entry.free_since) = (None, now),
                 // Only the claim was received, never the task.
@@ -256,7 +256,7 @@ impl Ledger {
         if self.renew_at <= now && !self.running.is_empty() {
             self.renew_at = now + RENEWED_EVERY;
             let running: Vec<TaskId> = self.running.iter().copied().collect();
-            running.chunks(RENEWED_MAX).for_each(|tasks| self.say(renewal(tasks)));
+            running.chunks(RENEWED_MAX).for_each(|tasks| self.publish(renewal(tasks)));
         }
         self.repeat_lost(now);
         self.repeat_for_newcomers(now);
@@ -277,7 +277,7 @@ impl Ledger {
 
     /// Returns when [`timeout`](Self::timeout) must next be called.
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        let able = self.running.len() < self.places;
+        let able = self.running.len() < self.slots;
         let of_tasks = self.tasks.iter().filter_map(|(id, entry)| {
             let Some(claim) = entry.claim else {
                 let turn = able.then(|| turn(entry)).flatten();
@@ -294,7 +294,7 @@ impl Ledger {
 
     /// Claims due tasks while slots are free: lowest rank first, then the longest unclaimed.
     fn assign(&mut self, now: Time) {
-        while self.running.len() < self.places {
+        while self.running.len() < self.slots {
             let due = self.tasks.iter().filter(|(_, e)| turn(e).is_some_and(|turn| turn <= now));
             let best = due.min_by_key(|(id, entry)| (entry.rank, entry.free_since, **id));
             let Some(id) = best.map(|(id, _)| *id) else { return };
@@ -312,8 +312,8 @@ impl Ledger {
             self.renew_at = now + RENEWED_EVERY;
         }
         self.running.insert(id);
-        self.say(News::Claim(ClaimFrame { id: id.to_bytes(), attempt }));
-        self.orders.push_back(Order::Run(Task { id, attempt, from, payload }));
+        self.publish(News::Claim(ClaimFrame { id: id.to_bytes(), attempt }));
+        self.actions.push_back(Action::Run(Task { id, attempt, from, payload }));
     }
 
     /// Recomputes this member's rank for every task, after the set of workers has changed.
@@ -323,8 +323,8 @@ impl Ledger {
         }
     }
 
-    fn forget(&mut self, worker: NodeId) {
-        if self.workers.forget(worker) {
+    fn remove_worker(&mut self, worker: NodeId) {
+        if self.workers.remove_worker(worker) {
             self.rank_all();
         }
     }
@@ -332,7 +332,7 @@ impl Ledger {
     /// Handles another worker's claim. The higher attempt wins. Equal attempts occur only if two workers
     /// missed each other's claims, and then the worker that ranks first wins.
     fn claimed(&mut self, now: Time, by: NodeId, id: TaskId, attempt: u32) {
-        if self.finished.contains(&id) || (!self.tasks.contains_key(&id) && !self.has_room(0)) {
+        if self.finished.contains(&id) || (!self.tasks.contains_key(&id) && !self.has_capacity(0)) {
             return;
         }
         let (me, rank) = (self.me, self.workers.rank(id));
@@ -345,13 +345,13 @@ impl Ledger {
         entry.attempt = attempt;
         entry.claim = Some(Claim { by, until: now + LEASE });
         if rival == Some(me) && self.running.remove(&id) {
-            self.orders.push_back(Order::Stop(id));
+            self.actions.push_back(Action::Stop(id));
         }
     }
 
     /// Records a worker and returns whether it, or its epoch, is new.
-    fn meet(&mut self, node: NodeId, epoch: Epoch) -> bool {
-        let new = self.workers.meet(node, epoch);
+    fn add_worker(&mut self, node: NodeId, epoch: Epoch) -> bool {
+        let new = self.workers.add_worker(node, epoch);
         if new {
             self.rank_all();
         }
@@ -360,7 +360,7 @@ impl Ledger {
 
     // ---- tasks ---------------------------------------------------------------
 
-    fn learn(&mut self, now: Time, from: NodeId, id: TaskId, payload: Bytes) {
+    fn insert_task(&mut self, now: Time, from: NodeId, id: TaskId, payload: Bytes) {
         let rank = self.workers.rank(id);
         let entry = self.tasks.entry(id).or_insert_with(|| Entry::new(now, rank));
         if entry.task.is_none() {
@@ -369,13 +369,13 @@ impl Ledger {
         }
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
+    fn has_capacity(&self, bytes: usize) -> bool {
         self.tasks.len() < TASKS_MAX && self.bytes + bytes <= BYTES_MAX
     }
 
     fn settle(&mut self, id: TaskId, outcome: Result<Bytes, String>) {
         if self.close(id).is_some_and(|entry| entry.task.is_some_and(|(from, _)| from == self.me)) {
-            self.orders.push_back(Order::Tell(id, outcome));
+            self.actions.push_back(Action::Reply(id, outcome));
         }
         if self.finished.insert(id) {
             self.finished_in_order.push_back(id);
@@ -399,7 +399,7 @@ impl Ledger {
     /// exist. A slow member can lose notices.
     fn repeat_at(&self, entry: &Entry) -> Option<Time> {
         let own = entry.task.as_ref().is_some_and(|(from, _)| *from == self.me);
-        let missed = entry.attempt > 0 || self.workers.others();
+        let missed = entry.attempt > 0 || self.workers.has_others();
         (own && entry.claim.is_none() && missed).then(|| entry.free_since + entry.repeat)
     }
 
@@ -410,7 +410,7 @@ impl Ledger {
             let Some(entry) = self.tasks.get_mut(&id) else { continue };
             (entry.free_since, entry.repeat) = (now, (entry.repeat * 2).min(REPEATED_AFTER_MAX));
             let payload = entry.task.as_ref().map(|(_, payload)| payload.clone()).unwrap_or_default();
-            self.say(News::Task(TaskFrame { id: id.to_bytes(), payload, again: true }));
+            self.publish(News::Task(TaskFrame { id: id.to_bytes(), payload, again: true }));
         }
     }
 
@@ -427,11 +427,11 @@ impl Ledger {
             News::Task(TaskFrame { id: id.to_bytes(), payload: payload.clone(), again: false })
         });
         let frames: Vec<News> = frames.take(REPEATED_AT_ONCE).collect();
-        frames.into_iter().for_each(|news| self.say(news));
+        frames.into_iter().for_each(|news| self.publish(news));
     }
 
-    fn say(&mut self, news: News) {
-        self.orders.push_back(Order::Say(news));
+    fn publish(&mut self, news: News) {
+        self.actions.push_back(Action::Publish(news));
     }
 }
 

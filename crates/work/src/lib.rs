@@ -111,8 +111,8 @@ impl WorkQueue {
     /// call [`Mesh::events`] first. Must be called within a tokio runtime.
     #[must_use]
     pub fn new(mesh: &Mesh, channel: impl AsRef<str>) -> Self {
-        let (commands, orders) = mpsc::channel(COMMANDS_MAX);
-        let driver = Driver::new(mesh.node_id(), mesh.channel(channel), mesh.events(), orders);
+        let (commands, commands_in) = mpsc::channel(COMMANDS_MAX);
+        let driver = Driver::new(mesh.node_id(), mesh.channel(channel), mesh.events(), commands_in);
         tokio::spawn(driver.run());
         Self { commands }
     }
@@ -148,7 +148,7 @@ impl WorkQueue {
     where
         F: Future<Output = Outcome> + Send + 'static,
     {
-        let command = Command::Serve { places: at_once, worker: driver::worker(work) };
+        let command = Command::Serve { slots: at_once, worker: driver::worker(work) };
         self.commands.send(command).await.map_err(|_| Left)
     }
 }

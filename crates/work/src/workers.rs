@@ -22,12 +22,12 @@ impl Workers {
     }
 
     /// Adds this member as a worker.
-    pub(crate) fn join_in(&mut self) {
+    pub(crate) fn add_self(&mut self) {
         self.known.insert(self.me, None);
     }
 
     /// Records a worker seen in `epoch`, and returns whether the worker or the epoch is new.
-    pub(crate) fn meet(&mut self, worker: NodeId, epoch: Epoch) -> bool {
+    pub(crate) fn add_worker(&mut self, worker: NodeId, epoch: Epoch) -> bool {
         if !self.known.contains_key(&worker) && self.known.len() >= WORKERS_MAX {
             return false;
         }
@@ -35,12 +35,12 @@ impl Workers {
     }
 
     /// Returns whether any other member is a worker.
-    pub(crate) fn others(&self) -> bool {
+    pub(crate) fn has_others(&self) -> bool {
         self.known.keys().any(|worker| *worker != self.me)
     }
 
     /// Removes a worker and returns whether it was known. This member is never removed.
-    pub(crate) fn forget(&mut self, worker: NodeId) -> bool {
+    pub(crate) fn remove_worker(&mut self, worker: NodeId) -> bool {
         worker != self.me && self.known.remove(&worker).is_some()
     }
 

@@ -21,14 +21,14 @@ type Notes = Arc<Mutex<Vec<(&'static str, String, u32)>>>;
 struct World {
     network: Network,
     meshes: Vec<Mesh>,
-    begun: Notes,
+    started: Notes,
     done: Notes,
 }
 
 impl World {
     fn new() -> Self {
         let network = Network::new(3, Conditions::default(), |_, _| Duration::from_millis(20));
-        Self { network, meshes: Vec::new(), begun: Notes::default(), done: Notes::default() }
+        Self { network, meshes: Vec::new(), started: Notes::default(), done: Notes::default() }
     }
 
     /// Starts a member that has the first one as its seed, and opens the queue.
@@ -45,11 +45,11 @@ impl World {
     /// Starts a worker that runs one task at a time.
     async fn worker(&mut self, name: &'static str) -> (Mesh, WorkQueue) {
         let (mesh, queue) = self.join().await;
-        let (begun, done) = (self.begun.clone(), self.done.clone());
+        let (started, done) = (self.started.clone(), self.done.clone());
         let work = move |task: Task| {
             let (text, done) = (String::from_utf8_lossy(&task.payload).into_owned(), done.clone());
             let note = (name, text.clone(), task.attempt);
-            begun.lock().unwrap().push(note.clone());
+            started.lock().unwrap().push(note.clone());
             async move {
                 sleep(TASK).await;
                 done.lock().unwrap().push(note);
@@ -67,8 +67,8 @@ impl World {
         sleep(Duration::from_secs(5)).await;
     }
 
-    fn begun(&self) -> Vec<(&'static str, String, u32)> {
-        self.begun.lock().unwrap().clone()
+    fn started(&self) -> Vec<(&'static str, String, u32)> {
+        self.started.lock().unwrap().clone()
     }
 }
 
@@ -106,47 +106,47 @@ async fn tasks_are_shared_by_all_workers_and_each_is_done_once() {
 /// A worker is partitioned during a task. It continues, another worker reruns the task, and only one result
 /// counts.
 #[tokio::test(start_paused = true)]
-async fn two_do_one_task_while_the_mesh_is_cut_and_one_result_counts() {
+async fn partition_reruns_task_but_one_result_counts() {
     let mut world = World::new();
     let (_ann, queue) = world.join().await;
     let workers = [world.worker("bob").await, world.worker("cy").await];
     world.settle().await;
     let submitted = tokio::spawn(async move { queue.submit("render").await });
-    while world.begun().is_empty() {
+    while world.started().is_empty() {
         sleep(Duration::from_millis(100)).await;
     }
-    let first = world.begun()[0].0;
+    let first = world.started()[0].0;
     let cut = if first == "bob" { &workers[0].0 } else { &workers[1].0 };
     world.network.silence(cut.local_address());
     let result = within(submitted).await.unwrap().unwrap();
-    let [(_, _, 1), (second, _, 2)] = world.begun()[..] else { panic!("{:?}", world.begun()) };
+    let [(_, _, 1), (second, _, 2)] = world.started()[..] else { panic!("{:?}", world.started()) };
     assert_eq!(result, format!("render by {second}"));
     assert_ne!(first, second);
     // The first worker's result arrives late and has no effect.
     world.network.restore(cut.local_address());
     sleep(Duration::from_secs(120)).await;
-    assert_eq!(world.begun().len(), 2);
+    assert_eq!(world.started().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_worker_leaves_behind_is_taken_over_at_once() {
+async fn task_of_leaving_worker_is_taken_over_at_once() {
     let mut world = World::new();
     let (_ann, queue) = world.join().await;
     let workers = [world.worker("bob").await, world.worker("cy").await];
     world.settle().await;
     let submitted = tokio::spawn(async move { queue.submit("render").await });
-    while world.begun().is_empty() {
+    while world.started().is_empty() {
         sleep(Duration::from_millis(100)).await;
     }
     let began = Instant::now();
-    let leaving = if world.begun()[0].0 == "bob" { &workers[0].0 } else { &workers[1].0 };
+    let leaving = if world.started()[0].0 == "bob" { &workers[0].0 } else { &workers[1].0 };
     leaving.leave().await;
     within(submitted).await.unwrap().unwrap();
     assert!(began.elapsed() < TASK + Duration::from_secs(4), "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_waits_for_a_worker_and_its_failure_is_told() {
+async fn submit_waits_for_worker_and_reports_failures() {
     let mut world = World::new();
     let (ann, queue) = world.join().await;
     let submitted = queue.clone();
@@ -169,7 +169,7 @@ async fn a_task_waits_for_a_worker_and_its_failure_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_alone_does_its_own_tasks() {
+async fn lone_worker_runs_its_own_tasks() {
     let mut world = World::new();
     let (_ann, queue) = world.worker("ann").await;
     assert_eq!(within(queue.submit("x")).await.unwrap(), "x by ann");
