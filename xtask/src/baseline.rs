@@ -123,7 +123,7 @@ mod tests {
                        enum E { E_ZERO = 0; E_ONE = 1; }";
 
     #[test]
-    fn an_addition_breaks_nothing() {
+    fn added_field_or_value_is_compatible() {
         let new = OLD
             .replace("uint32 a = 1;", "uint32 a = 1; uint64 d = 4;")
             .replace("E_ONE = 1;", "E_ONE = 1; E_TWO = 2;");
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_break_is_seen() {
+    fn every_kind_of_breaking_change_is_detected() {
         let cases = [
             ("uint32 a = 1;", "", "number 1, `uint32 a`, is gone"),
             ("uint32 a = 1;", "uint32 a = 5;", "number 1, `uint32 a`, is gone"),

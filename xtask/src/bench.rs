@@ -93,7 +93,7 @@ mod tests {
     use crate::process::shown;
 
     #[test]
-    fn systems_that_do_not_take_part_are_not_built() {
+    fn only_selected_systems_are_built() {
         let line = |args: &[&str]| shown(&comparison(args, Path::new("t"), Path::new("f")));
         let some = line(&["lone-50", "--only", "ours,raw,iroh"]);
         assert!(some.contains(" --no-default-features --features iroh -- lone-50 --only"), "{some}");
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_an_earlier_run_are_not_taken_for_those_of_one_that_failed() {
+    fn failed_run_does_not_reuse_stale_results() {
         let figures = std::env::temp_dir().join(format!("peerchannel-figures-{}", std::process::id()));
         fs::write(&figures, "old").unwrap();
         let failed = measure(&mut cargo(&["no-such-command"]), &figures).unwrap_err();

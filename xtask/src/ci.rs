@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::process::{self, cargo, is_there};
+use crate::process::{self, cargo, is_runnable};
 use crate::{codegen, compat, cross, python, test, tidy, web};
 
 /// The name and function of a step.
@@ -84,7 +84,7 @@ pub(crate) fn run() -> Result<(), String> {
 /// Checks licences, bans and sources with `cargo-deny`. Advisories need the network, so they are checked only
 /// on request.
 fn deny() -> Result<(), String> {
-    if !is_there("cargo-deny", "--version") {
+    if !is_runnable("cargo-deny", "--version") {
         eprintln!(
             "cargo-deny is not installed: `cargo install cargo-deny --locked` to have deny.toml checked"
         );

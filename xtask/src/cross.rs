@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_stand_in_creates_only_the_msvc_library() {
+    fn fake_c_tool_creates_only_the_msvc_library() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name| dir.path().join(name).display().to_string();
         stand_in(&["-o", &path("a.o"), "-c", "a.c"]).unwrap();
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_adds_only_missing_targets() {
+    fn rustup_advice_lists_only_missing_targets() {
         assert!(advice(&TARGETS[1..2]).contains("\n  rustup target add aarch64-apple-darwin\n"));
     }
 

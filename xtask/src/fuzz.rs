@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::process::{self, cargo, is_there, target_dir};
+use crate::process::{self, cargo, is_runnable, target_dir};
 use crate::root;
 
 /// Compiler flags for the feedback that guides libFuzzer: edges, comparisons and their operands.
@@ -56,7 +56,7 @@ fn options<'a>(args: &[&'a str]) -> Result<Options<'a>, String> {
 /// Runs `cargo xtask fuzz ARGS`.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let options = options(args)?;
-    if !["c++", "g++", "clang++"].iter().any(|compiler| is_there(compiler, "--version")) {
+    if !["c++", "g++", "clang++"].iter().any(|compiler| is_runnable(compiler, "--version")) {
         return Err("fuzz: libFuzzer needs a C++ compiler: install one, for example with \
                     `apt-get install g++` or `xcode-select --install`"
             .into());

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listing_names_the_ignored_tests_that_match() {
+    fn listing_has_ignored_tests_matching_filter() {
         let cases = json!({ "a": { "ignored": true }, "b": { "ignored": true }, "c": { "ignored": false } });
         let list = json!({ "rust-suites": { "one": { "testcases": cases }, "two": { "testcases": {} } } });
         assert_eq!(parse_listing(&list, &[]).unwrap().ignored, ["a", "b"]);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crates_that_stay_here_are_left_out() {
+    fn unpublished_crates_are_excluded() {
         assert!(!is_published(&json!({"publish": []})));
         assert!(is_published(&json!({"publish": null})));
         let args = arguments(&["xtask".into()], Depth::Pack);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_without_a_description_is_found() {
+    fn missing_description_is_reported() {
         let package = json!({"name": "a", "license": "MIT", "readme": "README.md", "documentation": "x"});
         assert_eq!(missing(&package), ["a: add `description` to its Cargo.toml"]);
     }

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missed_target_is_bold() {
+    fn missed_target_is_bold() {
         let ours = json!({ "metric": "rate", "title": "per second", "shown": "2", "met": false, "target": "0.5 (>= 1)" });
         let raw = json!({ "metric": "rate", "shown": "4" });
         let systems = json!([{ "system": "ours", "medians": [ours] }, { "system": "raw", "medians": [raw] }]);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn each_section_of_the_page_is_replaced_alone() {
+    fn replacing_one_section_keeps_the_others() {
         let page = fs::read_to_string(root().join(PAGE)).unwrap();
         for (section, other) in [("comparison", "`resolver` | resolves/s"), ("resolver", "`flood-256-10` |")]
         {

@@ -88,7 +88,7 @@ pub(crate) fn build_command() -> Result<PathBuf, String> {
 }
 
 /// Returns whether `program` runs successfully with `argument`.
-pub(crate) fn is_there(program: &str, argument: &str) -> bool {
+pub(crate) fn is_runnable(program: &str, argument: &str) -> bool {
     let quiet = Command::new(program).arg(argument).stdout(Stdio::null()).stderr(Stdio::null()).status();
     quiet.is_ok_and(|status| status.success())
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_shown_as_a_person_would_type_it() {
+    fn command_is_shown_without_program_path() {
         let mut command = Command::new("/usr/local/bin/cargo");
         command.args(["test", "--workspace"]);
         assert_eq!(shown(&command), "cargo test --workspace");

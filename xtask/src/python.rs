@@ -10,7 +10,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::process::{self, at, is_there, target_dir};
+use crate::process::{self, at, is_runnable, target_dir};
 use crate::root;
 
 // Pinned, so that a new release does not fail an unrelated change.
@@ -94,7 +94,7 @@ pub(crate) fn bench(args: &[&str]) -> Result<(), String> {
         return process::run(Command::new(PYTHON).arg(package().join("bench/compare.py")).arg("--help"));
     }
     for (program, argument) in [("nats-server", "--version"), ("openssl", "version")] {
-        if !is_there(program, argument) {
+        if !is_runnable(program, argument) {
             return Err(format!("bench python: `{program}` is not installed"));
         }
     }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_optimized_profile_is_used_unless_assertions_are_wanted() {
+    fn release_profile_is_used_unless_debug_is_given() {
         let line = shown(&command(&["crash-30", "--seed", "4"]));
         assert!(line.contains(" --release -- crash-30 --seed 4"), "{line}");
         let line = shown(&command(&["--debug", "crash-30"]));

@@ -25,7 +25,7 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use self::background::Background;
-use crate::process::{self, cargo, debug_command, is_there, shown, target_dir};
+use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
 use crate::{nextest, python, tidy, web};
 
 /// Cargo arguments that select every target except doc tests, which only cargo can run, and benches, which
@@ -116,7 +116,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let (others, unavailable) =
         if filters.is_empty() { start_other_suites(&folder)? } else { Default::default() };
 
-    let mut outcome = counted(selecting(command), runner, &mut totals);
+    let mut outcome = run_and_count(selecting(command), runner, &mut totals);
     let (output, result) = doc_tests.finish();
     print!("{output}");
     output.lines().for_each(|line| totals.add(line));
@@ -131,7 +131,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     let Totals { binaries, passed, failed, ignored, names_of_failed, outcomes } = totals;
     let skips = read(&notes.skips) + &unavailable;
     if full && filters.is_empty() {
-        keep_report(began, &with_skips(&outcomes, &skips))?;
+        save_report(began, &with_skips(&outcomes, &skips))?;
     }
     println!("\ntests: {passed} passed, {failed} failed, {ignored} ignored in {binaries} binaries");
     for name in names_of_failed {
@@ -193,7 +193,7 @@ fn with_skips(outcomes: &str, skips: &str) -> String {
 
 /// Saves the report with the run's start as its modification time, so that files edited during the run count
 /// as newer.
-fn keep_report(began: SystemTime, outcomes: &str) -> Result<(), String> {
+fn save_report(began: SystemTime, outcomes: &str) -> Result<(), String> {
     let file = report_file()?;
     let write = || {
         fs::write(&file, outcomes)?;
@@ -229,7 +229,7 @@ fn c_compiler() -> Result<(), String> {
     let named = std::env::var("CC").ok();
     let candidates = named.as_deref().into_iter().chain(["cc", "gcc", "clang"]);
     // On Windows the build finds Visual Studio by itself.
-    if cfg!(windows) || candidates.into_iter().any(|compiler| is_there(compiler, "--version")) {
+    if cfg!(windows) || candidates.into_iter().any(|compiler| is_runnable(compiler, "--version")) {
         return Ok(());
     }
     Err("no C compiler found (tried $CC, cc, gcc, clang), the TLS library needs one: install one, \
@@ -246,7 +246,7 @@ enum Runner {
 }
 
 /// Runs a test command, copies its report to stdout and counts the results.
-fn counted(mut command: Command, runner: Runner, totals: &mut Totals) -> Result<(), String> {
+fn run_and_count(mut command: Command, runner: Runner, totals: &mut Totals) -> Result<(), String> {
     let name = shown(&command);
     eprintln!("$ {name}");
     let failed = |error: io::Error| format!("`{name}`: {error}");
@@ -377,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn result_lines_add_up_and_others_do_not_count() {
+    fn cargo_result_lines_are_summed() {
         let mut totals = Totals::default();
         totals.add(
             "test result: ok. 12 passed; 0 failed; 1 ignored; 0 measured; 3 filtered out; finished in 0.1s",
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn nextest_results_give_the_same_report() {
+    fn nextest_results_are_counted_like_cargo_results() {
         let mut totals = Totals::default();
         totals.add_listing(&nextest::Listing { binaries: 2, ignored: vec!["slow".into()] });
         totals.add_nextest("        PASS [   0.004s] (1/2) a a_name");
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_skipped_did_not_pass() {
+    fn skipped_test_is_not_reported_as_passed() {
         let outcomes = "ok a\nok b\nFAILED c\n";
         assert_eq!(with_skips(outcomes, "a: no IPv6\nc: no IPv6\n"), "skipped a\nok b\nFAILED c\n");
     }
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_beyond_what_is_stated_is_marked_and_counted() {
+    fn exceeded_time_is_marked_and_counted() {
         let (table, exceeded) = timing_report("refused\t2000\t31.5\nback\t5000\t5200\n");
         assert_eq!(exceeded, 1);
         assert!(table.contains("back") && table.contains("EXCEEDED"), "{table}");

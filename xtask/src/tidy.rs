@@ -92,9 +92,9 @@ fn named_tests(files: &[Source]) -> Result<Vec<Finding>, String> {
     }
     if let Some(parity) = find("docs/parity.md") {
         findings.extend(parity::check(parity, &tests));
-        let not_shown = parity::not_shown(parity, &tests);
-        if !not_shown.is_empty() {
-            let rows = not_shown.join(", ");
+        let skipped_rows = parity::skipped_rows(parity, &tests);
+        if !skipped_rows.is_empty() {
+            let rows = skipped_rows.join(", ");
             println!("tidy: docs/parity.md: the last run skipped all tests of the rows {rows}: see its list");
         }
     }
@@ -113,7 +113,7 @@ fn report(findings: &[Finding], files: usize) -> Result<(), String> {
 }
 
 /// Directories, relative to the root, that hold no project sources.
-const NOT_OURS: [&str; 3] = ["target", "benches/rivals/target", ".git"];
+const IGNORED_DIRS: [&str; 3] = ["target", "benches/rivals/target", ".git"];
 /// Names of directories of installed packages, which are skipped at any depth.
 const INSTALLED: [&str; 2] = ["node_modules", ".venv"];
 const TEXT: [&str; 7] = ["rs", "md", "toml", "proto", "yml", "yaml", "sh"];
@@ -127,7 +127,7 @@ fn read_all(root: &Path) -> Result<Vec<Source>, String> {
             let path = entry.path();
             let kind = entry.file_type().map_err(|e| e.to_string())?;
             let is_installed = INSTALLED.iter().any(|name| path.ends_with(name));
-            if kind.is_dir() && !is_installed && !NOT_OURS.iter().any(|name| path == root.join(name)) {
+            if kind.is_dir() && !is_installed && !IGNORED_DIRS.iter().any(|name| path == root.join(name)) {
                 folders.push(path);
             } else if kind.is_file() && is_text(&path) {
                 let text = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;

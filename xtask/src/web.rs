@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{self, at, is_there};
+use crate::process::{self, at, is_runnable};
 use crate::root;
 
 const NPM: &str = if cfg!(windows) { "npm.cmd" } else { "npm" };
@@ -24,13 +24,15 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
 pub(crate) fn missing_for_lint() -> Option<String> {
     let check = "const [a, b] = process.versions.node.split('.'); process.exit(a * 100 + +b >= 2019 ? 0 : 1)";
     let has_node = Command::new("node").args(["-e", check]).output().is_ok_and(|ran| ran.status.success());
-    (!(has_node && is_there(NPM, "--version"))).then(|| "needs Node.js 20.19 or later with npm".to_owned())
+    (!(has_node && is_runnable(NPM, "--version"))).then(|| "needs Node.js 20.19 or later with npm".to_owned())
 }
 
 /// Returns the reason why this machine cannot run the browser tests, if any.
 pub(crate) fn missing() -> Option<String> {
     let has_browser = env::var_os("CHROMIUM").is_some()
-        || ["chromium", "chromium-browser", "google-chrome"].iter().any(|name| is_there(name, "--version"));
+        || ["chromium", "chromium-browser", "google-chrome"]
+            .iter()
+            .any(|name| is_runnable(name, "--version"));
     missing_for_lint().or_else(|| (!has_browser).then(|| "needs Chromium in PATH or in CHROMIUM".to_owned()))
 }
 

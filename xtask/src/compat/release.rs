@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_cached_only_once_it_is_complete() {
+    fn entry_is_cached_only_when_complete() {
         let cache = tempfile::tempdir().unwrap();
         let release = Release::new(&PINS[0], cache.path());
         let write = |folder: &Path| fs::write(folder.join("file"), "").map_err(at(folder));

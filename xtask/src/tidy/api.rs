@@ -13,7 +13,7 @@ use super::{Finding, Source};
 
 /// Crates in which methods that take and return `Self` compute values. Elsewhere such methods are builder
 /// options.
-const OF_VALUES: [&str; 2] = ["crates/wire/", "crates/mesh/"];
+const VALUE_CRATES: [&str; 2] = ["crates/wire/", "crates/mesh/"];
 /// Name suffixes of structs that hold options.
 const OPTIONS: [&str; 4] = ["Config", "Options", "Limits", "Settings"];
 /// The numeric types whose docs must state a unit.
@@ -140,22 +140,22 @@ impl Check<'_> {
             ReturnType::Default => None,
         };
         let numbers = arguments.clone().chain(returned).any(is_number);
-        if numbers && !elsewhere && !says_what_is_counted(&format!("{name} {doc}")) {
+        if numbers && !elsewhere && !states_unit(&format!("{name} {doc}")) {
             self.find(name, "unit", format!("say what the numbers of `{name}` count, and from where"));
         }
         let consumes =
             matches!(signature.inputs.first(), Some(FnArg::Receiver(own)) if own.reference.is_none());
         let sets =
             consumes && arguments.count() > 0 && returned.is_some_and(|kind| is_named(kind, &["Self"]));
-        let is_value = OF_VALUES.iter().any(|prefix| self.file.name.starts_with(prefix));
-        if sets && !is_value && !tells_default(&doc) {
+        let is_value = VALUE_CRATES.iter().any(|prefix| self.file.name.starts_with(prefix));
+        if sets && !is_value && !states_default(&doc) {
             self.find(name, "default", format!("say what holds without `{name}`: \"Default: …\""));
         }
     }
 
     fn constant(&mut self, name: &syn::Ident, kind: &Type, attributes: &[Attribute]) {
         let doc = doc(attributes).trim().replace('\n', " ");
-        if is_number(kind) && !says_what_is_counted(&format!("{name} {doc}")) {
+        if is_number(kind) && !states_unit(&format!("{name} {doc}")) {
             self.find(name, "unit", format!("say what `{name}` counts"));
         }
         let is_limit = is_number(kind) || is_named(kind, &["Duration"]);
@@ -171,7 +171,7 @@ impl Check<'_> {
         self.fields(&item.fields, if matches!(item.fields, Fields::Unnamed(_)) { &whole } else { "" }, false);
         let has_options = !name.starts_with("Invalid") && OPTIONS.iter().any(|end| name.ends_with(end));
         for field in item.fields.iter().filter(|field| has_options && is_public(&field.vis, &field.attrs)) {
-            if !tells_default(&doc(&field.attrs)) && !tells_default(&whole) {
+            if !states_default(&doc(&field.attrs)) && !states_default(&whole) {
                 self.find(field, "default", format!("say what the default is of this field of `{name}`"));
             }
         }
@@ -183,10 +183,7 @@ impl Check<'_> {
         for field in fields {
             let name = field.ident.as_ref().map(ToString::to_string).unwrap_or_default();
             let said = format!("{name} {whole} {}", doc(&field.attrs));
-            if (all || is_public(&field.vis, &field.attrs))
-                && is_number(&field.ty)
-                && !says_what_is_counted(&said)
-            {
+            if (all || is_public(&field.vis, &field.attrs)) && is_number(&field.ty) && !states_unit(&said) {
                 self.find(field, "unit", format!("say what `{name}` counts: bytes, seconds, messages, …"));
             }
         }
@@ -240,13 +237,13 @@ fn is_named(kind: &Type, names: &[&str]) -> bool {
     matches!(kind, Type::Path(path) if names.iter().any(|name| path.path.is_ident(name)))
 }
 
-fn tells_default(doc: &str) -> bool {
+fn states_default(doc: &str) -> bool {
     let doc = doc.to_lowercase();
     doc.contains("default") || doc.contains("without ")
 }
 
 /// Returns whether `text` names a unit: a plural such as bytes, seconds or members, or a word in `KINDS`.
-fn says_what_is_counted(text: &str) -> bool {
+fn states_unit(text: &str) -> bool {
     text.split(|c: char| !c.is_ascii_alphabetic()).map(str::to_lowercase).any(|word| {
         let is_plural =
             word.len() > 3 && word.ends_with('s') && !word.ends_with("ss") && !word.ends_with("us");
@@ -264,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_readers_of_a_signature_need_is_asked_for() {
+    fn docs_must_give_unit_source_default_and_cancellation() {
         let cases: [(&str, &[&str]); 12] = [
             ("/// Most.\npub const MAX: usize = 3;", &["unit", "source"]),
             ("/// Most links: a guess.\npub const MAX: usize = 3;", &[]),
@@ -285,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_begins_with_an_example_that_is_run() {
+    fn crate_docs_need_a_runnable_example() {
         let front = |fence: &str| {
             let text = format!("//! A.\n//!\n//! {fence}\n//! a();\n//! ```\n");
             check(&Source { name: "crates/transport/src/lib.rs".into(), text }).len()
@@ -294,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_sees_need_not_say_it() {
+    fn private_and_hidden_items_are_exempt() {
         let cases = [
             "/// Most.\nconst MAX: usize = 3;",
             "/// Most.\npub(crate) const MAX: usize = 3;",

@@ -232,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_of_the_table_passes() {
+    fn allowed_dependency_passes() {
         assert_eq!(advice("peerchannel-mesh", "peerchannel-wire", None), "");
         assert_eq!(advice("peerchannel-resolver-service", "peerchannel-resolver", Some("dev")), "");
         assert_eq!(advice("peerchannel-mesh", "bytes", None), "");
     }
 
     #[test]
-    fn an_edge_that_is_not_in_the_table_is_found() {
+    fn unlisted_dependency_is_reported() {
         assert!(advice("peerchannel-mesh", "peerchannel-resolver", None).contains("remove the dependency"));
         assert!(
             advice("peerchannel-wire", "peerchannel-mesh", Some("dev")).contains("remove the dev-dependency")
@@ -249,13 +249,13 @@ mod tests {
     }
 
     #[test]
-    fn effects_stay_out_of_the_core_even_in_tests() {
+    fn io_and_rng_crates_are_forbidden_in_the_core() {
         assert!(advice("peerchannel-mesh", "tokio", Some("dev")).contains("remove tokio"));
         assert!(advice("peerchannel-wire", "rand", None).contains("remove rand"));
     }
 
     #[test]
-    fn a_crate_without_a_row_is_found() {
+    fn unlisted_crate_is_reported() {
         assert!(advice("peerchannel-new", "bytes", None).contains("add the crate to the table"));
     }
 }

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_somewhere_pass() {
+    fn valid_links_pass() {
         assert_eq!(findings("docs/a.md", "[p](protocol.md#4-x) [r](../README.md) [d](./decisions/)"), "");
         assert_eq!(findings("README.md", "[p](docs/protocol.md), [w](https://example.org/x)"), "");
         assert_eq!(findings("a.md", "# One (two)\n[o](#one-two)"), "");
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_nowhere_are_found() {
+    fn dead_links_are_reported() {
         assert_eq!(
             findings("docs/a.md", "\n[r](README.md)"),
             "docs/a.md:2: dead link: `README.md`: there is no docs/README.md"

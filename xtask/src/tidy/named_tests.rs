@@ -68,7 +68,7 @@ impl Tests {
 
     /// Returns whether a test is in a `tests` directory, where it can use only the public API and the
     /// command.
-    pub(crate) fn is_from_outside(&self, name: &str) -> bool {
+    pub(crate) fn is_integration_test(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|test| test.file.contains("/tests/"))
     }
 }
@@ -107,19 +107,20 @@ mod tests {
         #[tokio::test(start_paused = true)]\n#[ignore = \"slow\"]\nasync fn it_waits() {}\n#[test]\nfn last() {}\n";
 
     #[test]
-    fn a_test_must_be_declared_and_not_ignored() {
+    fn cited_test_must_exist_and_not_be_ignored() {
         let tests = of("crates/a/tests/a.rs", FILE, None);
         assert_eq!(tests.fault("it_works"), None);
         assert_eq!(tests.fault("last"), None);
         assert_eq!(tests.fault("no_test").unwrap(), "there is no test `no_test`");
         assert_eq!(tests.fault("it_waits").unwrap(), "`it_waits` is ignored");
         assert!(
-            tests.is_from_outside("last") && !of("crates/a/src/a.rs", FILE, None).is_from_outside("last")
+            tests.is_integration_test("last")
+                && !of("crates/a/src/a.rs", FILE, None).is_integration_test("last")
         );
     }
 
     #[test]
-    fn a_test_must_have_passed_where_there_is_a_report_that_knows_it() {
+    fn cited_test_must_pass_in_a_current_report() {
         let report = Some("ok it_works\nFAILED other");
         let tests = of("tests/a.rs", FILE, report);
         assert_eq!(tests.fault("it_works"), None);
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_this_machine_cannot_run_is_no_fault_and_shows_nothing() {
+    fn skipped_test_is_tracked_but_not_an_error() {
         let tests = of("tests/a.rs", FILE, Some("ok it_works\nskipped last"));
         assert_eq!(tests.fault("last"), None);
         assert!(tests.was_skipped("last") && !tests.was_skipped("it_works"));

@@ -47,7 +47,7 @@ pub(crate) fn check(parity: &Source, tests: &Tests) -> Vec<Finding> {
 
 /// Returns the numbers of the rows whose tests were all skipped in the last run. This is not an error: a test
 /// is skipped only if this machine lacks a prerequisite.
-pub(crate) fn not_shown<'a>(parity: &'a Source, tests: &Tests) -> Vec<&'a str> {
+pub(crate) fn skipped_rows<'a>(parity: &'a Source, tests: &Tests) -> Vec<&'a str> {
     let rows = parity.text.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
     rows.filter(|(number, _)| is_number(number))
         .filter(|(_, row)| {
@@ -82,7 +82,7 @@ fn row(cells: &[&str], tests: &Tests) -> Vec<String> {
     }
     for name in names {
         advice.extend(tests.fault(name));
-        if tests.fault(name).is_none() && !tests.is_from_outside(name) {
+        if tests.fault(name).is_none() && !tests.is_integration_test(name) {
             advice.push(format!("`{name}` can reach what users cannot: name one of a `tests` folder"));
         }
     }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn every_row_is_there_with_a_verdict_and_a_test() {
+    fn every_row_needs_a_verdict_and_a_test() {
         let row = |id: String| format!("| {id} | a thing | same | `x` | `it_works` |\n");
         let all: String = TABLES
             .iter()
@@ -125,6 +125,6 @@ mod tests {
         let parity = Source { name: "docs/parity.md".into(), text };
         let tests = "#[test]\nfn one() {}\n#[test]\nfn other() {}\n";
         let tests = of("crates/a/tests/a.rs", tests, Some("skipped one\nok other"));
-        assert_eq!(not_shown(&parity, &tests), ["1"]);
+        assert_eq!(skipped_rows(&parity, &tests), ["1"]);
     }
 }

@@ -34,14 +34,14 @@ mod tests {
     }
 
     #[test]
-    fn the_front_page_must_show_the_example() {
+    fn readme_must_match_the_example() {
         let example = source("chat.rs", "//! Docs.\n\nfn main() {}\n");
         assert!(check(&source("README.md", "x\n```rust\nfn main() {}\n```\n"), &example).is_empty());
         assert_eq!(check(&source("README.md", "```rust\nfn main() { }\n```\n"), &example).len(), 1);
     }
 
     #[test]
-    fn a_long_example_breaks_the_promise() {
+    fn example_over_line_limit_is_reported() {
         let long = "let a = 1;\n".repeat(LINES_MAX + 1);
         let readme = source("README.md", &format!("```rust\n{}\n```", long.trim_end()));
         assert_eq!(check(&readme, &source("chat.rs", &long)).len(), 1);

@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_needs_a_test_that_is_there() {
+    fn guarantee_must_cite_an_existing_test() {
         assert!(findings("| **Order** | As published. | `it_comes_once_and_in_order` |").is_empty());
         assert!(findings("| Order between origins | There is none. |").is_empty());
         assert_eq!(

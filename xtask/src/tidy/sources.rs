@@ -152,12 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_file_passes() {
+    fn clean_file_passes() {
         assert_eq!(findings("crates/mesh/src/a.rs", "//! A.\n\nfn f() {}\n"), "");
     }
 
     #[test]
-    fn a_file_without_a_head_is_found() {
+    fn missing_module_doc_is_reported() {
         assert!(
             findings("crates/wire/src/a.rs", "fn f() {}\n").starts_with("crates/wire/src/a.rs:1: file head")
         );
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_file_is_found_unless_it_is_a_test() {
+    fn long_file_is_reported_unless_it_is_a_test() {
         let text = "//! A.\n".to_owned() + &"\n".repeat(LINES_MAX);
         assert!(findings("crates/wire/src/a.rs", &text).contains("file size"));
         assert_eq!(findings("crates/wire/tests/a.rs", &text), "");
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_found_with_their_line() {
+    fn forbidden_words_are_reported_with_line() {
         let cases = [
             ("crates/wire/src/a.rs", concat!("// TO", "DO: later"), "unfinished work"),
             ("crates/wire/src/a.rs", concat!("to", "do!()"), "unfinished work"),
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn words_elsewhere_or_inside_longer_words_pass() {
+    fn words_out_of_scope_or_in_longer_words_pass() {
         let cases = [
             ("crates/transport/src/a.rs", "use std::collections::HashMap;"),
             ("crates/transport/tests/a.rs", concat!("mpsc::unbounded_", "channel()")),
