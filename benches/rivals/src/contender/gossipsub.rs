@@ -47,8 +47,6 @@ type Order = (Bytes, oneshot::Sender<std::result::Result<(), PublishError>>);
 impl Contender for Gossipsub {
     type Node = Peer;
 
-    const WINDOW: u64 = 256;
-
     async fn start(&self, ears: Vec<Ear>) -> Result<Vec<Peer>> {
         let mut swarms = Vec::new();
         let mut addresses: Vec<(PeerId, Multiaddr)> = Vec::new();
