@@ -46,8 +46,8 @@ pub struct EndpointConfig {
     pub handshake_timeout: Duration,
     /// Maximum concurrent incoming handshakes; further ones are refused. One network (IPv4 /24, IPv6 /48) may
     /// use half of them. Address validation (QUIC Retry) is required above half of the limit, or above a
-    /// quarter for one network. Default 64 (a guess: each costs about 0.5 ms of one core, so half a second of
-    /// work is spread over a flood).
+    /// quarter for one network. Default 64 (a guess: each costs about 0.5 ms of one core, so a flood can queue
+    /// at most about 32 ms of work).
     pub handshakes_max: usize,
     /// Receive window of one stream, in bytes. Default 1 MiB: 80 Mbit/s at 100 ms.
     pub stream_window: u32,
