@@ -48,7 +48,7 @@ pub struct Connect {
     pub urgent: bool,
     /// Why the sender wants this neighbor.
     pub kind: LinkKind,
-    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
+    /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
     /// The sender suspects a partition, with the receiver on the other side. A full receiver accepts the link
     /// unless it lists the sender as alive.
@@ -73,7 +73,7 @@ pub struct Welcome {
     pub link_number: LinkNumber,
     /// Nodes the receiver may try next; at most 10.
     pub referrals: Vec<NodeAddress>,
-    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
+    /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
 }
 

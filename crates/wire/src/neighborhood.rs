@@ -1,4 +1,4 @@
-//! Frames for neighbor selection: spare link counts, shuffles, and the unused coordinates.
+//! Frames for neighbor selection: spare link counts, shuffles, and network coordinates.
 //!
 //! They belong to [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD) (docs/protocol.md section 3).
 
@@ -9,7 +9,7 @@ use crate::error::{DecodeError, limit};
 use crate::generated as proto;
 use crate::limits::{COORDINATE_MAX_US, SHUFFLE_HOPS_MAX, SHUFFLED_NODES_MAX};
 
-/// A network coordinate. Reserved in effect: nodes do not send coordinates, and ignore them on receipt.
+/// A network coordinate, which predicts round-trip times to nodes that were never dialed.
 ///
 /// It is a point in a plane plus a height for the last mile, such that distances approximate round-trip times
 /// (Vivaldi, SIGCOMM 2004).
@@ -107,7 +107,7 @@ pub struct Balance {
 pub struct Pong {
     /// The nonce of the ping.
     pub nonce: u64,
-    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
+    /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
     /// How many links the sender could give up.
     pub balance: Option<Balance>,
@@ -175,7 +175,7 @@ impl LinkKind {
 pub struct ShuffledNode {
     /// The node's id, with addresses at which it was dialed or that it advertises.
     pub address: NodeAddress,
-    /// Reserved in effect: nodes do not send this field, and ignore it on receipt.
+    /// The node's network coordinate, if the sender knows it.
     pub coordinate: Option<Coordinate>,
     /// Seconds since the node was last known to be alive.
     pub age_s: u32,
