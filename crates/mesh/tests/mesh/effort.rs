@@ -1,8 +1,8 @@
-//! What a hostile neighbor's frames cost the processor.
+//! CPU cost of a hostile neighbor's frames.
 //!
-//! A process spends most of its time on the network: for 1,000 messages a second some twenty times as
-//! much as in the core. So where the core takes no more than twenty times as long for what a neighbor
-//! says, the process has at most twice the work.
+//! At 1,000 messages per second, a process spends about twenty times as much CPU time on networking as in the
+//! core. If hostile frames cost the core at most twenty times as much as those messages, they at most double
+//! the load of the process.
 #![cfg(unix)]
 
 use std::sync::Arc;
@@ -20,25 +20,25 @@ use peerchannel_wire::{
 
 const LIAR: u16 = 1;
 
-/// A neighbor that passes messages on.
+/// A well-behaved neighbor that forwards messages.
 const HONEST: u16 = 2;
 
-/// Members that said something.
+/// Members that have published a message.
 const ORIGINS: std::ops::Range<u16> = 1000..9000;
 
-/// Frames that the liar sends in a second, unless they are more than [`BYTES`].
+/// Frames per second that the attacker sends, unless they exceed [`BYTES`].
 const FRAMES: usize = 1000;
 
-/// Bytes that it sends in a second, at most.
+/// Maximum bytes per second that the attacker sends.
 const BYTES: usize = 1 << 20;
 
-/// For how long.
+/// Duration of the attack.
 const SECONDS: usize = 10;
 
-/// How much longer the core may take for them than for a thousand messages a second.
+/// Maximum ratio of the attack's CPU time to that of a thousand messages per second.
 const LIMIT: f64 = 20.0;
 
-/// The CPU time of this thread, which other load on the machine does not add to.
+/// Returns this thread's CPU time, which is unaffected by other load on the machine.
 fn cpu_time() -> Duration {
     rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap()
 }
@@ -59,7 +59,7 @@ fn says(stage: &mut Stage, origin: u16, number: u64) {
     stage.input(Input::Data { link, frame: DataFrame::Flood(flood) });
 }
 
-/// A node that knows a thousand members, and follows as many streams as it ever keeps at ease.
+/// Returns a node that knows a thousand members and follows one stream for each of `ORIGINS`.
 fn busy() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -74,7 +74,8 @@ fn busy() -> Stage {
     stage
 }
 
-/// What the core takes for them, and how many they are, while the neighbor is kept.
+/// Sends frames from `make` until the attack ends or the attacker is dropped. Returns the core's CPU time and
+/// the number of frames.
 fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
     let mut stage = busy();
     let (mut took, mut sent) = (Duration::ZERO, 0);
@@ -95,8 +96,8 @@ fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
     (took, sent)
 }
 
-/// The CPU time of a publisher and its neighbor for 10,000 messages, which take turns among so many
-/// channels. Retention is full, so each of them evicts another.
+/// Returns the CPU time of a publisher and its neighbor for 10,000 messages, sent round-robin on `channels`
+/// channels. Retention is full, so each message evicts another.
 fn publishing_effort(channels: usize) -> Duration {
     let mut config = Config::default().within(16 << 20);
     config.origin_auth = false;

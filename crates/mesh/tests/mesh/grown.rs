@@ -1,4 +1,4 @@
-//! A mesh that grew one by one, and what its members think of each other.
+//! Builds a mesh one join at a time, and inspects the nodes' member tables.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -16,12 +16,13 @@ use crate::world::{World, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Everyone knows the first, and the one before.
+/// Returns a settled mesh in which each node joined through the first node and its predecessor.
 pub fn grown(count: usize, config: &Config) -> World {
     grow(World::new(count, config))
 }
 
-/// The same of a world whose nodes have not started yet.
+/// Starts the nodes of `world` one by one, each through the first node and its predecessor, and lets the mesh
+/// settle.
 pub fn grow(mut world: World) -> World {
     for index in 0..world.members.len() {
         world.members[index].knows = if index == 0 { vec![] } else { vec![0, index - 1] };
@@ -45,7 +46,8 @@ pub fn statuses(world: &World, index: usize) -> Vec<(MemberStatus, bool)> {
         .collect()
 }
 
-/// Whether every running node knows every running node as alive, and nobody else.
+/// Returns whether every running node has a neighbor and lists as many live members as there are running
+/// nodes.
 pub fn complete(world: &World) -> bool {
     let running = world.members.iter().filter(|m| m.node.is_some()).count();
     world.members.iter().filter_map(|m| m.node.as_ref()).all(|node| {

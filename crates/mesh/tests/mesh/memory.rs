@@ -21,7 +21,7 @@ fn resident_bytes() -> usize {
     line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() * 1024
 }
 
-/// A node whose retention is filled with decoded batches of `count` messages of `size` bytes.
+/// Returns a node whose retention is filled with decoded batches of `count` messages of `size` bytes.
 fn filled(size: usize, count: usize) -> Stage {
     let mut config = Config::default();
     (config.origin_auth, config.retention_bytes) = (false, 4 * RETENTION);
@@ -44,7 +44,7 @@ fn filled(size: usize, count: usize) -> Stage {
     stage
 }
 
-/// A node that follows so many streams, and retains one message of each.
+/// Returns a node that follows `streams` streams and retains one message of each.
 fn following(streams: usize) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;

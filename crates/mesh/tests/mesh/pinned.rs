@@ -75,7 +75,7 @@ fn run(seed: u64, nodes: usize) -> u64 {
 struct Script {
     world: World,
     rng: ChaCha8Rng,
-    /// How often `send_waiting` produced output.
+    /// Number of times that `send_waiting` produced output.
     resumed_bursts: usize,
 }
 
@@ -144,7 +144,7 @@ impl Script {
                 self.world.with(index, |node, now| _ = node.ban(now, node_id(other), Duration::from_secs(5)));
             }
             2 => self.world.break_link(index, other),
-            // The first three nodes are the ones that resolvers name.
+            // The first three nodes stay up, because resolvers return them.
             3 if index >= 3 => self.world.kill(index, Duration::from_secs(2)),
             4 if index >= 3 => self.world.with(index, Node::leave),
             5 => {
@@ -157,7 +157,7 @@ impl Script {
         }
     }
 
-    /// A hash guards only what the run exercised.
+    /// Asserts that the run exercised each feature, since the hash covers only what ran.
     fn assert_coverage(&self) {
         let members = &self.world.members;
         let saw = |what: fn(&Event) -> bool| members.iter().flat_map(|member| &member.events).any(what);

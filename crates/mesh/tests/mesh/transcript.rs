@@ -16,7 +16,8 @@ const REPORT_FILE: &str = "PEERCHANNEL_TRANSCRIPTS";
 pub(crate) struct TranscriptHash(u64);
 
 impl TranscriptHash {
-    /// A hash, if the environment asks for them. Tests that measure time or memory do without.
+    /// Returns a hash only if the environment requests one, so that it does not distort tests of time or
+    /// memory.
     pub(crate) fn if_requested() -> Option<Self> {
         std::env::var_os(REPORT_FILE).map(|_| Self(0))
     }
@@ -87,7 +88,7 @@ impl TranscriptHash {
         self.bytes(payload);
     }
 
-    /// Only for public types: their names are fixed by the released API, so no rename changes the text.
+    /// Hashes the `Debug` text. Use only for public types, whose names are fixed by the released API.
     fn debug(&mut self, value: &impl std::fmt::Debug) {
         self.bytes(format!("{value:?}").as_bytes());
     }

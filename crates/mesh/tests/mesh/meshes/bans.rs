@@ -1,4 +1,4 @@
-//! Bans: what a node has to do with another that it wants nothing of, and for how long.
+//! Bans: their effect on links and delivery, their expiry and their limit.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::world::{World, node_id};
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Five nodes that are all linked to each other.
+/// Returns a fully connected mesh of five nodes.
 fn five() -> World {
     let mut world = World::full(5, &Config::default());
     world.run_for(3 * SECOND);
@@ -31,7 +31,7 @@ fn a_banned_node_loses_its_links_with_one_member_and_stays_a_member_to_all() {
     let lost = |loss| move |event: &Event| matches!(event, Event::NeighborDown { loss: l, .. } if *l == loss);
     assert!(world.saw(0, lost(NeighborLoss::Dropped(DisconnectReason::Banned))));
     assert!(world.saw(4, lost(NeighborLoss::Disconnected(DisconnectReason::Banned))), "it knows why");
-    // Neither finds back to the other, whatever resolvers, shuffles and audits say.
+    // Resolvers, shuffles and audits must not reconnect the two.
     for _ in 0..60 {
         world.run_for(5 * SECOND);
         assert!(!world.linked(0, 4) && !world.linked(4, 0));
@@ -45,7 +45,7 @@ fn a_banned_node_loses_its_links_with_one_member_and_stays_a_member_to_all() {
 
 #[test]
 fn nothing_of_a_banned_node_is_delivered_and_everything_passed_on() {
-    // Who bans is the only way to the other end.
+    // The banning node is the only path to the far end of the line.
     let mut world = World::line(4, false);
     world.run_for(3 * SECOND);
     ban(&mut world, 2, 0, MINUTE);

@@ -1,4 +1,4 @@
-//! Breaks: members that suspend, resume, leave or die meanwhile.
+//! Suspension: members that suspend and then resume, leave or crash.
 
 use std::time::Duration;
 
@@ -92,7 +92,7 @@ fn a_node_that_leaves_before_its_neighbors_hear_of_its_break_waits_for_nothing()
         world.run_until(SECOND, "left", |w| w.saw(2, |e| matches!(e, Event::Left)));
         world.run_for(SECOND);
         for index in [0, 1, 3, 4] {
-            // It left, and takes no break any more.
+            // The node has left and is no longer listed as suspended.
             assert_eq!(statuses(&world, index)[2], (MemberStatus::Left, false), "{index} after {millis} ms");
         }
     }
@@ -103,7 +103,7 @@ fn a_node_that_hardly_resumed_can_take_a_break_again_and_all_know_it() {
     for (rest, back) in [(90, 5), (90, 10), (90, 20), (200, 0), (200, 20), (200, 60), (3000, 10)] {
         for count in [2, 5] {
             let mut world = grown(count, &Config::default());
-            // Links take long to make.
+            // Slow down link establishment.
             world.distance.extend((0..count).flat_map(|n| [((n, 1), SECOND / 30), ((1, n), SECOND / 30)]));
             world.with(1, peerchannel_mesh::Node::suspend);
             world.run_for(Duration::from_millis(rest));
@@ -147,7 +147,7 @@ fn a_direct_message_that_waits_for_a_link_to_one_who_suspends_fails_with_the_rea
     config.full_mesh_members_max = 1;
     let mut world = grown(12, &config);
     let other = (1..12).find(|other| !world.linked(0, *other)).unwrap();
-    // Its answer takes long, its word that it suspends does not.
+    // The dial is slow, so the news of the suspension arrives first.
     world.distance.extend([((0, other), 4 * SECOND), ((other, 0), 4 * SECOND)]);
     let now = world.now;
     world.with(other, peerchannel_mesh::Node::suspend);
@@ -181,7 +181,7 @@ fn a_member_that_died_while_suspended_does_not_stay_for_ever() {
     world.members[2].node = None;
     world.run_for(23 * 3600 * SECOND);
     assert_eq!(statuses(&world, 0)[2], (MemberStatus::Alive, true));
-    // Who joins meanwhile does not make it live longer.
+    // A later join does not extend the lifetime of the record.
     world.add(&Config::default(), vec![0]);
     world.start(5);
     world.run_for(2 * 3600 * SECOND);
@@ -195,7 +195,7 @@ fn a_member_that_died_while_suspended_does_not_stay_for_ever() {
     });
 }
 
-/// Resolvers go on naming it, and it would close each link at once.
+/// Resolvers keep returning the suspended member, which would close each link immediately.
 #[test]
 fn nobody_dials_a_member_that_takes_a_break() {
     let mut world = grown(5, &Config::default());

@@ -1,4 +1,4 @@
-//! Meshes with certificates: who is heard, and what becomes of a member whose certificate ended.
+//! Meshes with certificates: whose messages are delivered, and how members are expelled.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::world::{World, certificate, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Everybody is told of everybody, and has a certificate.
+/// Returns a fully connected mesh in which every node has a certificate.
 fn certified(count: usize) -> World {
     let mut world = World::new(count, &Config::default());
     world.certified = true;
@@ -26,7 +26,7 @@ fn expelled(world: &World, at: usize, whom: usize) -> bool {
     world.saw(at, gone)
 }
 
-/// All others learn that its certificate was revoked.
+/// Revokes a member's certificate at the nodes in `by`.
 fn revoke(world: &mut World, whom: usize, by: &[usize]) {
     world.revoked.extend(by.iter().map(|judge| (*judge, whom)));
     for judge in by {
@@ -73,7 +73,7 @@ fn an_expelled_member_has_no_links_and_is_not_heard() {
 #[test]
 fn nobody_is_blamed_for_having_an_older_revocation_list() {
     let mut world = certified(4);
-    // Only the first one knows.
+    // Only node 0 has the new revocation list.
     revoke(&mut world, 3, &[0]);
     world.run_for(SECOND);
     for round in 0..40 {
@@ -108,7 +108,7 @@ fn a_member_with_a_new_certificate_is_back() {
 fn who_calls_itself_gone_is_judged_again_like_everybody() {
     let mut world = certified(3);
     let record = |world: &World| world.members[0].node.as_ref().unwrap().record_of(node_id(2)).cloned();
-    // It keeps its link, and would be overlooked.
+    // A member that reports itself as failed keeps its link, so revalidation must not skip it.
     let gone = Member { status: MemberStatus::Failed, record: record(&world).unwrap() };
     let link = world.link(0, 2);
     world.input(0, Input::Control { link, frame: ControlFrame::Members(vec![gone]) });
@@ -139,7 +139,7 @@ fn who_failed_and_comes_back_with_a_revoked_certificate_is_not_heard() {
     world.kill(3, SECOND);
     world.run_for(60 * SECOND);
     assert!(!world.linked(0, 3));
-    // Its record of before is still known to the first, which alone has the new list.
+    // Node 0 still has the member's old record, and is the only node with the new revocation list.
     world.revoked.insert((0, 3));
     world.start(3);
     world.run_for(10 * SECOND);

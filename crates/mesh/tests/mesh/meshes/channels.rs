@@ -18,14 +18,14 @@ fn numbered(number: usize) -> ChannelName {
     channel(&format!("device/{number}"))
 }
 
-/// Lets a world settle whose control lanes carry 2 MB/s.
+/// Limits control lanes to 2 MB/s and lets the mesh settle.
 fn settled(mut world: World) -> World {
     world.control_rate = Some(2_000_000);
     world.run_for(5 * SECOND);
     world
 }
 
-/// The same of one whose nodes are still to be started.
+/// Starts all nodes, limits control lanes and lets the mesh settle.
 fn started(mut world: World) -> World {
     for index in 0..world.members.len() {
         world.members[index].knows = (0..index).collect();
@@ -58,7 +58,7 @@ fn count(world: &World, index: usize, what: impl Fn(&Event) -> bool) -> usize {
     world.members[index].events.iter().filter(|event| what(event)).count()
 }
 
-/// Waits until some members have so many messages each. The world checks their order.
+/// Waits until each of `members` has delivered exactly `messages` messages. `World` checks their order.
 fn expect(world: &mut World, members: Range<usize>, messages: usize) {
     let has = |world: &World, index: usize| world.members[index].delivered.len();
     world.run_until(60 * SECOND, "all messages", |w| members.clone().all(|index| has(w, index) >= messages));
@@ -273,7 +273,8 @@ fn a_publisher_without_neighbors_is_told_when_a_channel_is_free() {
     assert!(world.saw(0, |event| *event == Event::PublishReady));
 }
 
-/// Three members to be started. The last is of release 0.1.0, and follows so many channels of an origin.
+/// Returns three unstarted members. The last runs release 0.1.0 and follows at most `channels` channels per
+/// origin.
 fn with_legacy_member(config: &Config, channels: usize) -> World {
     let mut world = World::new(3, config);
     world.features = |index| if index == 2 { !Features::CUSTODY } else { Features::SUPPORTED };

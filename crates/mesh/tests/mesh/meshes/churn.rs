@@ -1,7 +1,7 @@
-//! Whole meshes under random trouble: what holds for every seed.
+//! Properties that must hold under random faults, for every seed.
 //!
-//! A failing seed is printed; `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test mesh churn`
-//! replays it alone.
+//! A failing seed is printed; `PEERCHANNEL_SEED=n cargo test -p peerchannel-mesh --test mesh churn` replays
+//! it alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Dice {
     }
 }
 
-/// Names the seed of a run that panics.
+/// Prints the seed if the run panics.
 struct Named(u64);
 
 impl Drop for Named {
@@ -41,8 +41,8 @@ impl Drop for Named {
     }
 }
 
-/// Links break, cables swallow, queues fill; nobody leaves. Everything arrives everywhere,
-/// in order and once (the world checks every delivery), and no gap is reported.
+/// Links break or drop traffic silently and queues fill, but no member leaves. Every message arrives
+/// everywhere, in order and once (`World` checks every delivery), and no gap is reported.
 #[test]
 fn members_that_stay_lose_nothing_while_links_fail() {
     for seed in seeds(30) {
@@ -64,7 +64,7 @@ fn members_that_stay_lose_nothing_while_links_fail() {
                     world.break_link(a, b);
                 }
                 1 => {
-                    // The cable swallows what is sent; noticed a while later.
+                    // The link drops traffic silently, which is detected a while later.
                     let (a, b) = (dice.below(count), dice.below(count));
                     world.swallow(a, b);
                     world.run_for(SECOND * u32::try_from(dice.below(4)).expect("small"));
@@ -108,7 +108,7 @@ fn members_that_stay_lose_nothing_while_links_fail() {
     }
 }
 
-/// Nodes crash, leave, and come back. Whoever stays gets everything that was committed.
+/// Nodes crash, leave and restart. The stable members receive every committed message.
 #[test]
 fn members_come_and_go_and_committed_messages_reach_all_that_stay() {
     for seed in seeds(20) {

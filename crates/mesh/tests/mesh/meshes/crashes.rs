@@ -1,4 +1,4 @@
-//! Crashes and vanished members: who is reported as failed, how soon, and who is not.
+//! Failure detection: which members are reported as failed, and how soon.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ fn a_crash_that_its_neighbors_notice_one_by_one_is_known_to_all_soon_after_the_l
     }
 }
 
-/// A neighbor asks about somebody else with the nonce of a question that is under way.
+/// A neighbor reuses the nonce of an outstanding probe for a different suspect.
 #[test]
 fn a_nonce_that_was_taken_for_another_question_keeps_no_answer_back() {
     let mut world = World::line(5, false);
@@ -57,7 +57,7 @@ fn a_nonce_that_was_taken_for_another_question_keeps_no_answer_back() {
     assert!(world.sent.contains(&(2, from, answer)), "on {onward:?}");
 }
 
-/// One neighbor of everybody says of a dead member that it has a link to it.
+/// A well-connected member falsely vouches for a crashed member.
 #[test]
 fn a_liar_does_not_keep_the_dead_alive_for_long() {
     let mut world = grown(20, &Config::default());
@@ -79,7 +79,7 @@ fn a_liar_does_not_keep_the_dead_alive_for_long() {
     assert_eq!(failures(&world, |i| i != 7), 0);
 }
 
-/// Two who lost their link for good, and say nothing new for long.
+/// Two members lose their link permanently and do not update their records for a long time.
 #[test]
 fn a_member_that_is_only_vouched_for_speaks_for_itself_when_it_is_told_to() {
     let mut world = grown(20, &Config::default());
@@ -91,7 +91,7 @@ fn a_member_that_is_only_vouched_for_speaks_for_itself_when_it_is_told_to() {
     assert!(world.node(other).stats().refutations + world.node(0).stats().refutations > 0);
 }
 
-/// It is told to speak just as its process stops, for a little less than a link notices.
+/// The member's process stops just as it is doubted, for slightly less than the link timeout.
 #[test]
 fn a_member_that_pauses_when_it_is_told_to_speak_is_waited_for() {
     for count in [8, 20] {
@@ -136,7 +136,7 @@ fn links_that_break_do_not_make_a_member_fail_while_somebody_has_one() {
     let mut world = grown(40, &Config::default());
     for round in 0..40 {
         let node = round % 40;
-        // All its links but one break at this node alone; the cable is cut for a while.
+        // Break all but one of this node's links, and keep those paths down for a while.
         let linked: Vec<usize> = (0..40).filter(|other| world.linked(node, *other)).collect();
         for other in linked.iter().skip(1) {
             world.cut.extend([(node, *other), (*other, node)]);
@@ -156,7 +156,7 @@ fn members_that_vanish_with_all_their_neighbors_are_found_out() {
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (2, 3, 3);
     config.full_mesh_members_max = 1;
     let mut world = grown(40, &config);
-    // One node, its neighbors, and theirs: nobody who is left had a link to the first two rings.
+    // Kill a node and everything within two hops, so that no survivor had a link to it or its neighbors.
     let ring = |world: &World, of: &[usize]| -> Vec<usize> {
         (0..40).filter(|o| of.contains(o) || of.iter().any(|n| world.linked(*n, *o))).collect()
     };
@@ -207,7 +207,7 @@ fn that_a_member_left_reaches_also_those_who_thought_it_failed() {
     told(&mut world, 3, MemberStatus::Left);
     world.run_for(SECOND);
     assert!((0..30).filter(|i| *i != 7).all(|i| statuses(&world, i)[7].0 == MemberStatus::Left));
-    // It was not its own word: it is still looked for.
+    // The departure was only a third-party report, so the member is still dialed.
     world.members[7].knows = vec![];
     world.start(7);
     world.run_until(120 * SECOND, "dialed by those who remember it", |w| w.neighbors(7) > 0);
@@ -216,7 +216,7 @@ fn that_a_member_left_reaches_also_those_who_thought_it_failed() {
 mod full {
     use super::*;
 
-    /// A neighbor asks about nodes that nobody knows, more than are remembered.
+    /// A neighbor sends more probes for unknown nodes than the probe table holds.
     #[test]
     fn a_flood_of_questions_does_not_keep_a_node_from_asking_its_own() {
         let mut world = grown(20, &Config::default());
@@ -255,7 +255,7 @@ mod full {
         let before = asked(&world);
         world.run_for(3600 * SECOND);
         let asked = asked(&world) - before;
-        // Half of the looks are at those that can be dialed, and asked nobody about.
+        // Half of the audits choose among dialable members, which need no probe.
         assert!((1..=75).contains(&asked), "{asked} in an hour");
         assert_eq!(failures(&world, |_| true), 0);
     }

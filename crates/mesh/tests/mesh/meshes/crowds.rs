@@ -1,5 +1,4 @@
-//! Strangers that dial a node, many or again and again, and say what they like of their links: its
-//! neighbors stay.
+//! Connection floods: many or repeated inbound links with arbitrary flags do not displace a node's neighbors.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use crate::world::{World, address, node_id, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A mesh in which node 0 has neighbors that it dialed and such that dialed it.
+/// Returns a mesh in which node 0 has both inbound and outbound neighbors.
 fn settled(count: usize, config: &Config) -> World {
     let mut world = World::new(count, config);
     for index in 0..count {
@@ -32,7 +31,7 @@ fn stranger(n: u32) -> NodeId {
     NodeId::from_bytes(id)
 }
 
-/// A stranger dials node 0 and sends its Connect.
+/// Opens a link from an unknown peer to node 0 and sends `Connect`.
 fn dials_in(world: &mut World, n: u32, urgent: bool, healing: bool, kind: LinkKind) {
     dials_for(world, LinkPurpose::Neighbor, n, urgent, healing, kind);
 }
@@ -62,7 +61,7 @@ fn dials_for(
     let unsigned = MemberFacts::new(node, epoch, 0, MemberName::default()).unsigned();
     let signature = sign(node, &unsigned.transcript(&MeshId::from_bytes([9; 32])));
     let (coordinate, member) = (None, unsigned.sign(signature));
-    // Anyone can say that it lacks links.
+    // Any peer can set `lacking`.
     let lacking = true;
     let connect =
         Connect { epoch, purpose, joining: false, urgent, kind, coordinate, healing, lacking, member };
@@ -95,7 +94,7 @@ fn a_link_for_direct_messages_carries_nothing_else() {
     assert!(!misbehaved(&world), "earlier releases send such frames");
     assert_eq!(world.node(0).members().count(), known);
     assert!(!world.saw(0, |event| matches!(event, Event::MemberDown { .. })));
-    // What tells of the receiver itself it may answer.
+    // A report about the receiver itself is still refuted.
     let itself = Member { status: MemberStatus::Failed, record: world.record(0) };
     world.input(0, Input::Control { link, frame: ControlFrame::Members(vec![itself]) });
     world.run_for(SECOND);
@@ -106,7 +105,7 @@ fn a_link_for_direct_messages_carries_nothing_else() {
     assert!(misbehaved(&world), "the link is closed, and the application told why");
 }
 
-/// A report about a member to which there is only a link for direct messages.
+/// The reported member is connected to the receiver only by a direct link.
 #[test]
 fn a_report_about_the_peer_of_a_direct_link_does_not_go_over_it() {
     let mut config = Config::default();
@@ -138,7 +137,7 @@ fn honest(world: &mut World) -> usize {
     world.node(0).neighbors().filter(|neighbor| known.contains(&neighbor.node)).count()
 }
 
-/// Anyone can say that it has no neighbor, again and again.
+/// Any peer can set `urgent`, repeatedly.
 #[test]
 fn a_crowd_that_calls_itself_urgent_drives_out_a_few_neighbors_and_no_more() {
     for config in [Config::default(), Config::peer_channel()] {
@@ -162,13 +161,14 @@ fn a_crowd_that_calls_itself_urgent_drives_out_a_few_neighbors_and_no_more() {
     }
 }
 
-/// The far neighbors that node 0 chose itself.
+/// Returns the outbound far neighbors of node 0.
 fn own_far(world: &World) -> Vec<NodeId> {
     let own = |n: &peerchannel_mesh::NeighborView| n.far && n.opened_by_us;
     world.members[0].node.as_ref().expect("it runs").neighbors().filter(own).map(|n| n.node).collect()
 }
 
-/// Node 0 loses the far links of its own choice, and can dial nobody until cuts are healed.
+/// Breaks the outbound far links of node 0 and blocks its dials until `cut` is cleared. Returns the number of
+/// broken links.
 fn without_own_far(world: &mut World) -> usize {
     let own = own_far(world);
     for other in 1..world.members.len() {
@@ -182,7 +182,7 @@ fn without_own_far(world: &mut World) -> usize {
     own.len()
 }
 
-/// Whoever dials says itself whether its link is far.
+/// The dialer decides whether a link is far.
 #[test]
 fn far_links_of_others_do_not_take_the_places_of_a_nodes_own() {
     let mut world = settled(20, &Config::default());
@@ -207,7 +207,7 @@ fn a_node_at_its_limit_still_dials_far_links_that_it_lacks() {
     }
     assert!(world.neighbors(0) >= max);
     world.cut.clear();
-    // Its peer may drop it again for reasons of its own.
+    // The peer may prune the link later.
     world.run_until(300 * SECOND, "a far link of its own choice", |w| !own_far(w).is_empty());
     assert!(world.neighbors(0) <= max);
 }
@@ -238,7 +238,7 @@ fn links_that_mend_a_split_come_on_top_of_the_limit_and_stay_for_their_time() {
     assert!(world.neighbors(0) <= max);
 }
 
-/// Each time others, so that none is known: they come on top, and nobody makes way for them.
+/// Each round uses new identities. Their links are accepted above the limit and displace no neighbor.
 #[test]
 fn those_who_say_without_end_that_they_mend_a_split_drive_nobody_away() {
     for (config, kind) in [

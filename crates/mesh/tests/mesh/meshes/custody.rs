@@ -1,4 +1,4 @@
-//! Who commits a message, and what becomes of it when they leave.
+//! Custody: which nodes commit a message, and how they hand it off when they leave.
 
 use std::time::Duration;
 
@@ -101,7 +101,8 @@ fn custodians_that_leave_together_do_not_rely_on_each_other() {
     assert_eq!([0, 1, 2].map(|index| handoff_failed(&world, index)), [false, true, true]);
 }
 
-/// Publishes at node 0, lets `meanwhile` happen, and returns how many of how many were reached.
+/// Publishes at node 0, starts a member count and runs `meanwhile`. Returns the members reached and the
+/// total.
 fn reached(world: &mut World, meanwhile: impl FnOnce(&mut World)) -> Option<(usize, usize)> {
     world.publish(0, "x");
     world.with(0, |node, now| {

@@ -24,7 +24,7 @@ fn copy(world: &mut World, epoch: u64, seed: usize) -> usize {
     index
 }
 
-/// Three nodes. Node 0 has published "old" in epoch 100.
+/// Returns three nodes, of which node 0 has published "old" in epoch 100.
 fn mesh() -> World {
     let mut world = World::new(3, &Config::default());
     world.members[0].epoch = 99;

@@ -1,4 +1,4 @@
-//! What goes wrong in the life of a mesh, and must not do more harm than it has to.
+//! Recovery from partitions, racing disconnects and stalled neighbors.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ fn a_member_that_was_cut_off_for_minutes_is_heard_again() {
 
 #[test]
 fn a_batch_that_a_filter_barred_in_part_does_not_circle() {
-    // 0 - 1 - {2, 3, 4}, which are linked to each other; 1 bars one message of a batch.
+    // 0 - 1 - {2, 3, 4}, which are fully connected. The filter of node 1 blocks one message of a batch.
     let mut world = World::new(5, &Config::default());
     for other in 2..5 {
         world.cut.extend([(0, other), (other, 0)]);
@@ -132,7 +132,7 @@ fn a_goodbye_that_crosses_ours_is_told_too() {
     assert_eq!(count(&world, 1, |e| matches!(e, Event::Left)), 1);
 }
 
-/// Node 0 opens one more link to node 1, which the test carries itself.
+/// Injects another link from node 0 into node 1, bypassing the simulated network.
 fn open_by_hand(world: &mut World, link: LinkId, epoch: u64) {
     world.input(
         1,
@@ -212,7 +212,7 @@ fn after_a_quiet_hour_a_neighbor_has_its_full_time_to_acknowledge() {
     world.run_for(3600 * SECOND);
     world.swallow(0, 1);
     world.publish(0, "second");
-    // Fills what retention covers, so that publishing waits for the neighbor.
+    // Fill the retention, so that publishing blocks on the neighbor.
     let large = "x".repeat(1 << 20);
     for _ in 0..20 {
         while world.try_publish(0, &large) {}

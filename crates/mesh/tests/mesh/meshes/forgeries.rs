@@ -1,4 +1,4 @@
-//! What a member can do with the messages of others, and with numbers: pass them on, or lose its link.
+//! Forged, replayed and misnumbered messages. A forwarder that alters a message loses its link.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::world::{MESH, World, channel, node_id, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Who receives, who passes on, and who wrote.
+/// Node indices of the receiver, the forwarder and the publisher.
 const RECEIVER: usize = 0;
 const RELAY: usize = 1;
 const ORIGIN: usize = 2;
 
-/// Takes part.
+/// An honest bystander.
 const OTHER: usize = 3;
 
-/// A message as it is signed, and then as it is passed on.
+/// The fields of a message, either as signed or as forwarded.
 #[derive(Clone)]
 struct Said {
     mesh: MeshId,
@@ -33,7 +33,7 @@ struct Said {
 }
 
 impl Said {
-    /// The next message of the origin.
+    /// Returns the origin's next message.
     fn genuine() -> Self {
         let stream =
             StreamId { origin: node_id(ORIGIN), epoch: Epoch::new(1).unwrap(), channel: channel("c") };
@@ -50,7 +50,7 @@ impl Said {
     }
 }
 
-/// Passes on what was signed as something else.
+/// Has `RELAY` send the contents of `shown` with the signature of `signed`.
 fn pass_on(world: &mut World, signed: &Said, shown: &Said, with_signature: bool) {
     let signature = sign(signed.signer, &signed.unsigned().transcript(&signed.mesh, &signed.stream));
     let batch = Arc::new(shown.unsigned().sign(with_signature.then_some(signature)));
@@ -97,7 +97,7 @@ fn a_message_that_was_changed_in_any_way_costs_the_relay_its_link_and_is_deliver
     check("another origin", &|said| said.stream.origin = node_id(3), true);
     check("no signature", &|_| (), false);
 
-    // Signed, but not for this, or not by whom it should be.
+    // The signature is valid, but for another mesh or from the wrong signer.
     let check = |what: &str, change: &dyn Fn(&mut Said)| {
         let (mut world, mut signed) = (mesh(), Said::genuine());
         change(&mut signed);
@@ -109,8 +109,8 @@ fn a_message_that_was_changed_in_any_way_costs_the_relay_its_link_and_is_deliver
     check("by the relay", &|said| said.signer = node_id(RELAY));
 }
 
-/// Every node verifies before it passes on, so that whoever sends a forgery is at fault; who brings another
-/// copy of that number while the first is being verified is not.
+/// Every node verifies before it forwards, so the sender of a forgery is at fault. A neighbor that sends
+/// another copy of that sequence number during verification is not.
 #[test]
 fn a_forgery_costs_only_whoever_sent_it_its_link_and_the_message_comes_all_the_same() {
     let mut world = mesh();
@@ -126,7 +126,7 @@ fn a_forgery_costs_only_whoever_sent_it_its_link_and_the_message_comes_all_the_s
     };
     world.publish(ORIGIN, "two");
     let now = world.now;
-    // Its signature is not verified yet when the other copy comes.
+    // The forgery is still being verified when the genuine copy arrives.
     world.node(RECEIVER).handle(now, copy(&forged, relay));
     world.input(RECEIVER, copy(&signed, other));
     world.run_for(SECOND);
@@ -153,7 +153,7 @@ fn a_message_that_is_replayed_is_delivered_once_and_nobody_is_blamed() {
     assert!(!accused(&world) && world.linked(RECEIVER, RELAY));
 }
 
-/// A member numbers its own messages as it likes.
+/// A member can choose any sequence numbers for its own messages.
 #[test]
 fn a_jump_to_the_last_number_there_is_stops_nobody_else() {
     assert!(Sequence::new(1 << 63).is_none(), "not even a number");
@@ -175,7 +175,7 @@ fn a_jump_to_the_last_number_there_is_stops_nobody_else() {
     assert!(stats.held_back_bytes < 100_000, "{stats:?}");
 }
 
-/// A neighbor takes itself into every tree and out of it, a hundred times a second.
+/// A neighbor grafts and cuts every tree a hundred times per second.
 #[test]
 fn a_storm_of_grafts_and_cuts_delays_no_message_and_is_not_passed_on() {
     let mut world = World::full(8, &Config::default());

@@ -1,4 +1,4 @@
-//! What members are told of each other, and what it costs.
+//! Dissemination of member records, and its cost.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::world::{World, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A crowd whose nodes all start within a second, and what is known after a few.
+/// Returns a mesh whose nodes all started within one second.
 fn crowd(count: usize, features: fn(usize) -> Features) -> World {
     let mut world = World::new(count, &Config::default());
     world.features = features;
@@ -25,7 +25,7 @@ fn crowd(count: usize, features: fn(usize) -> Features) -> World {
     world
 }
 
-/// How many members a node knows as alive.
+/// Returns the number of members that a node lists as alive.
 fn known(world: &World, index: usize) -> usize {
     let node = world.members[index].node.as_ref().expect("started");
     node.members().filter(|member| member.status == MemberStatus::Alive).count()
@@ -74,7 +74,7 @@ fn a_single_change_is_told_to_all_at_once() {
     assert!(world.now.since(told) <= SECOND / 2, "{:?}", world.now.since(told));
 }
 
-/// A member that no node is, with a record of its own.
+/// Returns a validly signed record of a member that does not exist.
 fn made_up(number: u32) -> Member {
     let mut id = [0xee; 32];
     id[..4].copy_from_slice(&number.to_be_bytes());
@@ -106,7 +106,7 @@ fn neighbors_with_samples_of_two_levels_come_to_an_end() {
         world.run_for(10 * SECOND);
         assert!(world.frames() - before < 60, "{} frames in ten seconds", world.frames() - before);
     }
-    // What the second keeps of them the first knows too, and it keeps as much as it can.
+    // Node 0 knows all members, and node 1 keeps the largest sample that fits its limit.
     assert_eq!(known(&world, 0), 332);
     assert!((64..=130).contains(&known(&world, 1)), "{}", known(&world, 1));
     let estimate = world.node(1).size_estimate();

@@ -1,4 +1,4 @@
-//! Splits: halves that buried each other become one mesh again.
+//! Partition healing: sides that declared each other failed merge into one mesh again.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::world::{World, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Nothing passes between the two sides; their links are noticed to be dead one by one.
+/// Drops all traffic between nodes on different sides. The dead links are detected after 7 s.
 fn split(world: &mut World, side: impl Fn(usize) -> usize) {
     let count = world.members.len();
     for a in 0..count {
@@ -38,7 +38,7 @@ fn halves_that_buried_each_other_are_one_mesh_again_in_half_a_minute() {
         };
         for index in 0..30 {
             let alive = alive(&world, index);
-            // The audit takes longer to find those to whom nobody here had a link.
+            // Members to which no node on this side had a link are detected only later, by audits.
             assert!((each..each + 5).contains(&alive), "node {index} knows {alive} in {parts} parts");
         }
         world.run_until(70 * SECOND, "no ghosts", |w| (0..30).all(|i| alive(w, i) == each));
@@ -55,7 +55,7 @@ fn halves_that_buried_each_other_are_one_mesh_again_in_half_a_minute() {
     }
 }
 
-/// What a node got of all streams and what was reported as lost, together.
+/// Returns the number of messages that a node delivered or reported in gaps, over all streams.
 fn settled(world: &World, index: usize) -> u64 {
     let member = &world.members[index];
     let gaps = member.events.iter().map(|event| match event {
@@ -72,7 +72,7 @@ fn what_neither_half_retains_is_reported_soon_and_holds_nothing_up() {
     (config.publish_window_bytes, config.held_alone_bytes) = (32_768, 32_768);
     let mut world = grown(12, &config);
     split(&mut world, |i| i % 2);
-    // In each half several times what anybody retains.
+    // Each side publishes several times the retention limit.
     let (rounds, text) = (20, "x".repeat(8000));
     for _ in 0..rounds {
         for index in 0..12 {
@@ -85,7 +85,7 @@ fn what_neither_half_retains_is_reported_soon_and_holds_nothing_up() {
     for index in 0..12 {
         world.publish(index, "after");
     }
-    // Ten worlds that were split a moment later each took 14 to 16 s.
+    // This took 14 to 16 s in ten runs with slightly different partition times.
     world.run_until(20 * SECOND, "told of all", |w| (0..12).all(|i| settled(w, i) >= 11 * (rounds + 1)));
     for index in 0..12 {
         assert_eq!(settled(&world, index), 11 * (rounds + 1), "each once, as a message or in a gap");
@@ -95,7 +95,7 @@ fn what_neither_half_retains_is_reported_soon_and_holds_nothing_up() {
     }
 }
 
-/// Nobody compares streams that ended for long, as each node forgets them in its own time.
+/// Ended streams soon drop out of digests, because each node expires them at a different time.
 #[test]
 fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
     for (minutes, certified) in [(1, false), (3, false), (25, false), (3, true), (25, true)] {
@@ -118,7 +118,7 @@ fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
         let heard = |w: &World, i: usize| w.texts(i).iter().filter(|t| *t == "said meanwhile").count();
         let rest = || (0..12).filter(|i| *i != 3);
         if certified && minutes > 10 {
-            // Nobody has the certificates of those who left any more.
+            // No node has the certificates of the departed members any more.
             world.run_for(60 * SECOND);
             let dropped =
                 |i: usize| world.members[i].node.as_ref().map_or(0, |node| node.stats().unhelpful_dropped);
@@ -137,7 +137,7 @@ fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
     }
 }
 
-/// It is history to who joined later, whoever mends a split by a link to it.
+/// The message remains history to the later joiner, whichever node opens a healing link to it.
 #[test]
 fn what_was_said_and_over_before_a_node_joined_is_not_told_to_it_after_a_split() {
     let mut world = grown(12, &Config::default());
@@ -168,7 +168,7 @@ fn the_streams_of_those_who_left_are_forgotten_after_an_hour() {
     assert_eq!(world.node(1).stats().streams, 0);
 }
 
-/// Its neighbors are dead, its resolver names nobody, and its dials failed for long.
+/// The node's former neighbors are dead, its resolver returns nothing, and its dials have long been failing.
 #[test]
 fn a_node_that_was_away_for_long_dials_whomever_it_knows() {
     let mut world = World::new(30, &Config::default());
@@ -205,7 +205,7 @@ fn a_mesh_of_two_that_was_cut_for_minutes_heals() {
     world.run_until(30 * SECOND, "healed", complete);
 }
 
-/// Anybody can say that another left; a halved mesh that believed it would stay halved.
+/// Any member can report that another left. A partitioned mesh that believed it would never heal.
 #[test]
 fn a_liar_in_each_half_does_not_keep_them_apart() {
     let mut world = grown(40, &Config::default());
@@ -248,7 +248,7 @@ fn a_mesh_of_which_half_is_older_heals_too() {
     world.run_until(60 * SECOND, "healed", complete);
 }
 
-/// Reports of failures are not signed. They must not have a whole mesh dial for half an hour.
+/// Failure reports are unsigned, so they must not make the whole mesh dial for half an hour.
 #[test]
 fn false_reports_do_not_make_a_mesh_look_for_the_dead() {
     let mut world = grown(30, &Config::default());
@@ -266,12 +266,12 @@ fn false_reports_do_not_make_a_mesh_look_for_the_dead() {
     assert!(complete(&world), "they said that they are there");
     let before = audits(&world);
     world.run_for(600 * SECOND);
-    // Each looks at one other every five minutes, and once more for the alarm.
+    // Each node audits one member every five minutes, and one more because of the false reports.
     assert!(audits(&world) - before <= 30 * 4, "{}", audits(&world) - before);
 }
 
-/// Those who left had said more than anybody retains. While a hole in it is looked for, what comes behind
-/// the hole fills the hold-back. News that comes in its turn needs none of that.
+/// The departed members published more than any node retains. While the resulting hole is repaired, the
+/// messages after it fill the hold-back buffer. New in-order messages need no buffer space.
 #[test]
 fn a_flood_of_the_past_does_not_hold_up_the_present() {
     const NEWS: usize = 1400;
@@ -307,7 +307,7 @@ fn a_flood_of_the_past_does_not_hold_up_the_present() {
     }
 }
 
-/// As fast as it is taken.
+/// Publishes `count` messages as fast as the node accepts them.
 fn publish_all(world: &mut World, index: usize, mut count: usize) {
     let text = "x".repeat(8000);
     while count > 0 {

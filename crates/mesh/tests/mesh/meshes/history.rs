@@ -1,4 +1,4 @@
-//! History for late joiners: the last messages, cursors, and what nobody has any more.
+//! History for late joiners: the last messages, cursors, and messages that are no longer retained.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::world::{World, channel};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A subscription as a driver makes it: history first, then what came since it was asked for.
+/// A subscription as the driver implements it: history first, then the messages delivered since the request.
 struct Subscriber {
     member: usize,
     token: u64,
@@ -33,8 +33,7 @@ impl Subscriber {
         world.members[self.member].pasts.contains_key(&self.token)
     }
 
-    /// What the application read: texts, and gaps as `first..last`; how many of them are history;
-    /// and the cursor after that.
+    /// Returns the texts that the application read, the number of history items, and the resulting cursor.
     fn read(&self, world: &World) -> (Vec<String>, usize, Cursor) {
         let past = &world.members[self.member].pasts[&self.token];
         let mut reader = Reader::new(past.read.clone());
@@ -65,7 +64,7 @@ fn gaps(world: &World, subscriber: &Subscriber) -> Vec<(u64, u64, GapReason)> {
     past.items.iter().filter_map(gap).collect()
 }
 
-/// Members that know each other, and one more that is yet to join.
+/// Returns a fully connected mesh and one more member that has not started.
 fn world(members: usize, config: &Config) -> World {
     let mut world = World::full(members, config);
     world.run_for(3 * SECOND);
@@ -93,7 +92,7 @@ fn who_comes_late_gets_the_last_messages_once_while_publishing_goes_on() {
         let (texts, history, _) = subscriber.read(&world);
         assert!((1..=30).contains(&history), "{history} of history");
         assert!(texts.len() >= 300 + 25 && texts.len() < 400, "{} messages", texts.len());
-        // Of each author the last ones, in order, and none is missing.
+        // Each publisher's last messages arrive in order, with none missing.
         let mut authors: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for (author, number) in texts.iter().filter_map(|text| text.split_once(' ')) {
             authors.entry(author).or_default().push(number.parse().unwrap());
@@ -119,7 +118,8 @@ fn in_a_quiet_channel_it_is_exactly_the_last_and_in_order_of_time() {
     world.run_until(2 * SECOND, "history", |w| subscriber.has_history(w));
     let last: Vec<String> = (13..20).map(|n| n.to_string()).collect();
     assert_eq!(subscriber.read(&world).0, last);
-    // Whoever was there all the while asks nobody, and gets the same with its own among them.
+    // A member that was present throughout sends no request, and gets the same history including its own
+    // messages.
     let frames = world.frames();
     let old = Subscriber::new(&mut world, 0, History::Last(7));
     assert!(old.has_history(&world) && world.frames() == frames);
@@ -140,7 +140,7 @@ fn what_members_said_stays_when_they_are_gone() {
     let subscriber = Subscriber::new(&mut world, 3, History::Last(10));
     world.run_for(3 * SECOND);
     assert_eq!(subscriber.read(&world).0, ["remember me"]);
-    // Who got it keeps it for those who come after the others are gone too.
+    // The receiver retains the history and serves it after the other members have left.
     world.with(0, |node, now| node.leave(now));
     world.with(1, |node, now| node.leave(now));
     world.run_for(3 * SECOND);
@@ -168,7 +168,7 @@ fn a_subscriber_goes_on_from_its_cursor_after_a_restart() {
     let mut subscriber = Subscriber::new(&mut world, 3, History::Last(4));
     world.run_for(2 * SECOND);
     let mut all = Vec::new();
-    // It crashes three times, while an author comes that never published before.
+    // The subscriber crashes three times, and a new publisher appears during one outage.
     for round in 0..3 {
         publish(&mut world, 20);
         world.run_for(SECOND);
@@ -194,7 +194,7 @@ fn a_subscriber_goes_on_from_its_cursor_after_a_restart() {
     assert!(numbers.into_iter().eq(7..=10 + 3 * 45), "once each, none missing");
 }
 
-/// Of members that retain 64 KiB.
+/// Returns a configuration that retains 64 KiB.
 fn forgetful() -> Config {
     let mut config = Config::default();
     (config.retention_bytes, config.max_message) = (1 << 16, 4000);
@@ -202,7 +202,7 @@ fn forgetful() -> Config {
     config
 }
 
-/// Member 2 joins, subscribes, and crashes. Where it stood.
+/// Has member 2 join, subscribe and crash. Returns its cursor.
 fn look_in(world: &mut World) -> Cursor {
     world.start(2);
     let subscriber = Subscriber::new(world, 2, History::Last(0));
@@ -235,7 +235,7 @@ fn the_lost_beginning_of_a_stream_that_the_cursor_does_not_name_is_a_gap() {
     }
 }
 
-/// A cursor that names too many streams leaves out the oldest.
+/// A cursor with too many streams omits the oldest.
 #[test]
 fn of_a_stream_that_the_cursor_does_not_name_what_is_older_than_the_cursor_was_read() {
     let mut world = world(2, &Config::default());
@@ -251,7 +251,7 @@ fn of_a_stream_that_the_cursor_does_not_name_what_is_older_than_the_cursor_was_r
     assert_eq!((subscriber.read(&world).0, gaps(&world, &subscriber)), (vec!["new".to_owned()], vec![]));
 }
 
-/// Whoever takes them keeps more of each than its few bytes.
+/// The per-message overhead counts against the history limit, not only the payload.
 #[test]
 fn small_messages_beyond_what_a_history_may_take_are_a_gap() {
     let mut world = world(2, &Config::default());
@@ -324,7 +324,7 @@ fn a_filter_bars_serving_history() {
         world.publish(0, text);
         world.run_for(SECOND);
     }
-    // Of what another published, the filter here and there decides.
+    // Without a filter at the publisher, the filter of the serving node decides.
     world.with(0, |node, _| node.set_filter(None));
     world.publish(0, "secret of 0");
     world.run_for(SECOND);
@@ -352,7 +352,7 @@ fn another_neighbor_is_asked_if_the_first_is_old_or_gone() {
         world.start(3);
         let subscriber = Subscriber::new(&mut world, 3, History::Last(150));
         if old == 0 {
-            // In the middle of it.
+            // Crash a neighbor in the middle of the transfer.
             world.run_until(SECOND, "linked", |w| w.linked(3, 1) && w.linked(3, 2));
             world.run_for(Duration::from_millis(25));
             world.kill(1, SECOND / 100);
@@ -366,7 +366,7 @@ fn another_neighbor_is_asked_if_the_first_is_old_or_gone() {
 
 #[test]
 fn who_comes_late_begins_with_the_latest_value_of_each_key() {
-    // Little is retained, so that all that is said around the values is forgotten.
+    // Retention is small, so all messages other than the latest values are evicted.
     let mut config = Config::default();
     (config.max_message, config.retention_bytes) = (10_000, 131_072);
     (config.publish_window_bytes, config.held_alone_bytes) = (32_768, 32_768);
@@ -412,7 +412,7 @@ fn values_that_follow_each_other_are_handed_on_by_who_has_nothing_else() {
             node.publish_keyed(now, &channel("c"), key.to_string().into(), "x".into()).unwrap();
         }
     });
-    // The first is sent what was held; each of the others has the values from the one before.
+    // The first joiner receives the held messages. Each later one gets the values from its predecessor.
     for member in 1..=3 {
         world.add(&Config::default(), vec![member]);
         world.start(member);

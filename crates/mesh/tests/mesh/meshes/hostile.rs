@@ -1,5 +1,5 @@
-//! An admitted neighbor that sends anything at all: nothing panics, nothing grows without
-//! bound, and the others are not disturbed.
+//! An admitted neighbor sends arbitrary frames: nothing panics, memory stays bounded, and honest members are
+//! unaffected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Liar {
     }
 
     fn stream(&mut self) -> StreamId {
-        // In the first one honest members speak.
+        // Honest members publish on channel `c`.
         let name = if self.below(50) == 0 { "c".to_owned() } else { format!("c{}", self.below(600)) };
         let channel = ChannelName::new(&name).expect("valid");
         let epoch = Epoch::new(
@@ -232,7 +232,7 @@ impl Liar {
         TreeProbe { tree, root, round, distance_us: small(self.below(900)), limb }
     }
 
-    /// A large message, or a part of one that may be of another.
+    /// Returns the manifest of a large message, or a chunk that may belong to a different message.
     fn large(&mut self) -> DataFrame {
         let first = self.sequence().get().clamp(1, SEQUENCE_MAX);
         let (stream, sequence) = (self.stream(), Sequence::new(first).expect("in range"));
@@ -258,7 +258,7 @@ impl Liar {
         let more = self.below(4);
         let payloads =
             (0..=more).map(|n| Bytes::from(vec![b'y'; usize::try_from(n).expect("small")])).collect();
-        // The last number there can be has no next one.
+        // The batch must not run past the maximum sequence number.
         let first = self.sequence().get().clamp(1, SEQUENCE_MAX - more);
         let first = Sequence::new(first).expect("in range");
         let batch = UnsignedBatch::new(first, 0, payloads).expect("within limits").sign(None);
@@ -268,7 +268,7 @@ impl Liar {
     }
 }
 
-/// Of a member that joins again and again nobody tells more often than of one that renames itself.
+/// Records with a new epoch are rate-limited like any other update of a member's record.
 #[test]
 fn a_member_that_raises_its_epoch_without_end_is_not_passed_on_without_end() {
     let mut world = World::full(6, &Config::default());
@@ -286,11 +286,12 @@ fn a_member_that_raises_its_epoch_without_end_is_not_passed_on_without_end() {
         world.run_for(SECOND / 10);
     }
     let told = world.frames() - before;
-    // 45 times, by node 0 to four others, who tell each other; and the mesh's usual talk.
+    // 45 updates, each sent by node 0 to four others that forward it among themselves, plus background
+    // traffic.
     assert!(told < 45 * 24 + 600, "{told} frames");
 }
 
-/// A neighbor calls everybody failed, whatever their incarnation, again and again.
+/// A neighbor repeatedly doubts every member, at every incarnation.
 #[test]
 fn what_one_neighbor_doubts_costs_the_mesh_no_more_than_its_share() {
     let mut world = World::full(20, &Config::default());
@@ -312,14 +313,14 @@ fn what_one_neighbor_doubts_costs_the_mesh_no_more_than_its_share() {
         }
         world.run_for(11 * SECOND);
     }
-    // The share of eleven minutes is 84 and 185 more; each is heard by its member from several.
+    // The budget for eleven minutes is 84 plus 185 doubts. Each reaches its member over several links.
     let refuted = refuted(&world);
     assert!(refuted <= 19 * 300, "{refuted} refutations");
     let told: u64 = world.members.iter().map(|m| m.node.as_ref().unwrap().stats().overloads).sum();
     assert!(told > 0, "some were left out");
 }
 
-/// A neighbor asks about a suspect that nobody knows, a hundred times a second.
+/// A neighbor probes an unknown suspect a hundred times per second.
 #[test]
 fn what_one_neighbor_asks_costs_the_mesh_no_more_than_its_share() {
     let mut world = World::full(6, &Config::default());
@@ -331,12 +332,12 @@ fn what_one_neighbor_asks_costs_the_mesh_no_more_than_its_share() {
         world.input(0, Input::Control { link, frame });
         world.run_for(SECOND / 100);
     }
-    // Six thousand in five minutes, passed on to four others, who tell each other.
+    // Six thousand probes in five minutes, each sent to four others that forward it among themselves.
     let told = world.frames() - before;
     assert!((20_000..6200 * 24).contains(&told), "{told} frames");
 }
 
-/// A neighbor calls the node itself failed, whatever it answers.
+/// A neighbor keeps doubting the receiver itself, despite its refutations.
 #[test]
 fn a_node_that_is_called_failed_without_end_answers_once_a_second() {
     let mut world = World::full(3, &Config::default());
@@ -359,18 +360,17 @@ fn a_node_that_is_called_failed_without_end_answers_once_a_second() {
         world.run_for(SECOND / 10);
     }
     assert_eq!(changes(&world), before.1, "it never was away");
-    // 65 statements to two neighbors, who tell each other; and the usual talk.
+    // 65 statements to two neighbors that forward them to each other, plus background traffic.
     let told = world.frames() - before.0;
     assert!(told < 65 * 4 + 400, "{told} frames");
 }
 
-/// Frames of every kind with odd contents, on links in every state, against a node that also
-/// has an honest neighbor.
+/// Sends random frames of every kind, on links in every state, to a node that also has an honest neighbor.
 #[test]
 fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
     for seed in 0..150 {
         let mut config = Config::default();
-        // Without signatures a liar's contents get further; with them it can disturb nobody.
+        // Without signatures, forged frames reach more code. With them, honest members must be unaffected.
         config.origin_auth = seed % 2 == 0;
         config.channels_per_origin_max = 16;
         config.streams_max = 64;
@@ -394,7 +394,8 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
                     features: peerchannel_wire::Features::SUPPORTED,
                 };
                 world.input(0, Input::LinkOpened(opened));
-                // An honest beginning, most of the time, so that the rest is not refused at once.
+                // Usually start with a valid `Connect`, so that the following frames are not rejected
+                // immediately.
                 if liar.below(8) > 0 {
                     let mut member = liar.member();
                     let mut facts = member.record.facts().clone();
@@ -422,7 +423,7 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
                 _ if step % 7 == 0 => Input::LaneFinished { link },
                 _ => Input::Control { link, frame: liar.control() },
             };
-            // Bytes are what a liar sends: each frame goes through the codec first.
+            // An attacker can only send bytes, so each frame goes through the codec first.
             let input = match input {
                 Input::Control { link, frame } => Input::Control { link, frame: through_codec(&frame) },
                 other => other,
@@ -444,7 +445,7 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
     }
 }
 
-/// A neighbor has messages that were never published, and then has them no more.
+/// A neighbor announces messages that were never published, and then reports them as gone.
 #[test]
 fn nobody_can_use_up_the_numbers_of_another() {
     let mut world = World::full(4, &Config::default());
@@ -474,7 +475,7 @@ fn nobody_can_use_up_the_numbers_of_another() {
     }
 }
 
-/// Before Connect and Welcome nothing but the handshake is taken.
+/// Only handshake frames are accepted before `Connect` and `Welcome`.
 #[test]
 fn frames_before_the_handshake_close_the_link() {
     let mut world = World::full(1, &Config::default());

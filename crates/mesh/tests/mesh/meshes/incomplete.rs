@@ -1,4 +1,4 @@
-//! Possible loss that no gap can name is reported too.
+//! Reports of possible loss that cannot be expressed as an exact gap.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ fn messages_whose_only_source_crashed_are_reported() {
     world.input(0, Input::Control { link: world.link(0, 1), frame: announce(2) });
     world.kill(1, SECOND);
     world.run_for(5 * SECOND);
-    // A neighbor that is no further along changes nothing.
+    // An announcement of an earlier position changes nothing.
     world.input(0, Input::Control { link: world.link(0, 2), frame: announce(1) });
     world.run_for(100 * SECOND);
     assert_eq!(reports(&world, 0), [IncompleteReason::SourceLost]);
@@ -102,7 +102,7 @@ fn small_retention() -> Config {
     config.within(1 << 17)
 }
 
-/// Starts one more node, which begins with this history.
+/// Starts one more node that requests `history`, and returns its index.
 fn join_with(world: &mut World, history: History) -> usize {
     let index = world.members.len();
     world.add(&Config::default(), vec![0]);

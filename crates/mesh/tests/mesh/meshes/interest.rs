@@ -1,4 +1,4 @@
-//! Members that do not subscribe to a channel, and what the others notice of it: nothing.
+//! Members that opt out of a channel do not affect its subscribers.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::world::{World, channel};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Messages a second.
+/// Messages per second.
 const RATE: u32 = 20;
 
-/// A settled mesh in which one member in ten takes channel `c`, node 0 among them.
+/// Returns a settled mesh in which one member in ten subscribes to channel `c`, including node 0.
 fn mesh(count: usize, features: fn(usize) -> Features) -> World {
     let mut world = World::new(count, &Config::default());
     world.features = features;
@@ -26,7 +26,7 @@ fn mesh(count: usize, features: fn(usize) -> Features) -> World {
     world
 }
 
-/// Node 0 publishes the numbers of this range, of 1000 bytes each.
+/// Publishes each number at node 0 as a message of 1000 bytes.
 fn publish(world: &mut World, numbers: std::ops::Range<usize>) {
     for number in numbers {
         world.publish(0, &format!("{number:01000}"));
@@ -38,7 +38,7 @@ fn numbers(world: &World, index: usize) -> Vec<usize> {
     world.texts(index).iter().map(|text| text.parse().unwrap()).collect()
 }
 
-/// A member that does without the channel while the others publish.
+/// Publishes all numbers up to the end of `numbers`, and returns a member that received none in that range.
 fn spared(world: &mut World, numbers: std::ops::Range<usize>) -> usize {
     publish(world, 0..numbers.start);
     let bytes = |world: &mut World, index| world.node(index).stats().payload_bytes_in;
@@ -66,7 +66,7 @@ fn a_member_that_subscribes_late_gets_all_from_then_on_and_history_if_it_asks() 
         PastItem::Gap { .. } => panic!("{item:?}"),
     };
     let past: Vec<usize> = world.members[late].pasts[&token].items.iter().map(text).collect();
-    // Those that came after its last news of the channel were not history to it.
+    // Messages after the last position that the member had seen are delivered live, not as history.
     assert_eq!(past, (150..first).collect::<Vec<_>>());
     assert_eq!(world.gaps(), 0);
 }
@@ -100,7 +100,7 @@ fn subscribers_miss_nothing_when_a_third_of_the_mesh_crashes_between_them() {
     assert_eq!(world.gaps(), 0);
 }
 
-/// The world checks that nobody gets a message twice, or skips one while it subscribes.
+/// `World` checks that no member receives a message twice or skips one while subscribed.
 #[test]
 fn members_may_change_their_minds_at_any_time() {
     for seed in 1..4_usize {
@@ -124,7 +124,7 @@ fn members_may_change_their_minds_at_any_time() {
     }
 }
 
-/// Whoever joins may know nobody but members that do without.
+/// A joining node may know only members that opted out of the channel.
 #[test]
 fn a_newcomer_gets_the_same_history_whoever_its_first_neighbor_is() {
     let mut world = mesh(40, |_| Features::SUPPORTED);

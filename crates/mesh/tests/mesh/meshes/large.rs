@@ -1,4 +1,5 @@
-//! Large messages: in chunks, passed on before they are whole, and yet as any other message.
+//! Large messages are chunked and forwarded before they are complete, with the same guarantees as other
+//! messages.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use crate::world::{World, channel};
 
 const MIB: usize = 1 << 20;
 
-/// For messages up to so many bytes.
+/// Returns a configuration for messages of up to `largest` bytes.
 fn config(largest: usize) -> Config {
     let mut config = Config::default();
     config.max_message = largest;
@@ -37,7 +38,7 @@ fn bodies(world: &World, index: usize) -> Vec<Bytes> {
     world.members[index].delivered.iter().map(|delivery| delivery.payload.clone()).collect()
 }
 
-/// Everybody but the first has exactly these.
+/// Returns whether every running member but the first has delivered exactly `wanted`.
 fn all_have(world: &World, wanted: &[Bytes]) -> bool {
     (1..world.members.len())
         .filter(|index| world.members[*index].node.is_some())
@@ -77,7 +78,7 @@ fn a_relay_passes_chunks_on_before_it_has_the_rest() {
     world.run_for(Duration::from_secs(5));
     publish(&mut world, 0, "c", &body(10, 0));
     world.run_for(Duration::from_secs(5));
-    // A second for each of the two links.
+    // The message takes one second on each of the two links.
     world.throttle(1, MIB as u64);
     world.throttle(2, MIB as u64);
     let began = world.now;

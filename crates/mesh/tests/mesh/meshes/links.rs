@@ -103,7 +103,7 @@ fn a_node_that_lost_its_end_of_a_link_has_another_before_its_peer_notices() {
         }
         world.run_until(5 * SECOND, "complete", full_mesh);
         world.run_for(30 * SECOND);
-        // As after a change of address: the connection cannot follow, and the peer waits for it.
+        // As after an address change: the connection cannot migrate, and the peer has not timed out yet.
         world.lose_end(lost, other);
         let case = format!("{dials} dialed, {lost} lost its end");
         world.run_until(SECOND, &case, |w| w.link_to(lost, other).is_some() && full_mesh(w));
@@ -124,7 +124,7 @@ fn a_node_that_lost_its_end_of_a_link_has_another_before_its_peer_notices() {
 
 #[test]
 fn a_link_that_answers_outlives_one_that_was_long_under_way() {
-    // Which of the two links is slow, and which node dialed it.
+    // Vary which node dials the slow link.
     for first in [0, 1] {
         let mut world = World::new(2, &Config::default());
         world.slow.insert(0, Duration::from_millis(5500));
@@ -197,7 +197,7 @@ fn a_settled_mesh_sleeps() {
         world.start(index);
     }
     world.run_for(120 * SECOND);
-    // Whoever has its links does not look at candidates over and over.
+    // A node with enough links does not keep polling its candidates.
     let mut wakes = 0;
     let end = world.now + 60 * SECOND;
     while let Some(at) = world.node(3).poll_timeout().filter(|at| *at < end) {
@@ -275,7 +275,7 @@ fn a_crash_is_seen_as_failed_by_all() {
 fn a_node_that_restarts_replaces_its_stale_link_and_comes_back_with_a_new_epoch() {
     let mut world = World::full(3, &Config::default());
     world.run_until(5 * SECOND, "complete", full_mesh);
-    // The others notice nothing yet.
+    // The other nodes have not detected the crash yet.
     world.kill(1, 8 * SECOND);
     world.start(1);
     world.run_until(5 * SECOND, "back", full_mesh);
@@ -342,7 +342,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_eq!(run(), run());
 }
 
-/// Each pair hears of each other at the same time, and needs one link.
+/// The nodes of each pair discover each other simultaneously, but need only one link.
 #[test]
 fn a_small_mesh_makes_hardly_more_links_than_it_needs() {
     for count in [5, 9, 33] {
@@ -362,7 +362,7 @@ fn a_small_mesh_makes_hardly_more_links_than_it_needs() {
 
         world.start(last);
         world.run_until(5 * SECOND, "the newcomer has its links", full_mesh);
-        // Before it knows that the mesh is small it dials as many as in a large one.
+        // Until the joiner learns that the mesh is small, it dials as many nodes as in a large mesh.
         let more = world.links_made() - made;
         assert!(more <= last + 3, "{more} links made with one more node, {last} needed");
     }

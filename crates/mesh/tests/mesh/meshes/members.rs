@@ -1,4 +1,4 @@
-//! What members say of themselves, and what a table tells of them.
+//! Member names and metadata, and complete and sampled member tables.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn what_members_say_of_themselves_reaches_everybody_in_few_frames() {
     };
     world.run_until(SECOND, "told", |w| told(w, b"typing"));
     assert_eq!(known(&world), before + 1);
-    // One that flickers is passed on in turn, and its last word arrives.
+    // Rapid updates are rate-limited, and the last value arrives.
     let before = world.frames();
     for n in 0..100u8 {
         world.with(4, |node, now| node.set_metadata(now, Bytes::from(vec![n])).unwrap());
@@ -46,7 +46,7 @@ fn what_members_say_of_themselves_reaches_everybody_in_few_frames() {
 fn a_joining_node_is_told_when_it_knows_the_members() {
     for size in [2, 4, 12, 80] {
         let mut world = grown(size, &Config::default());
-        // Somebody was here until a moment ago, as commands are.
+        // The second node joins just after the first has left, as successive commands do.
         for index in [size, size + 1] {
             world.add(&Config::default(), vec![0]);
             world.start(index);
@@ -59,7 +59,7 @@ fn a_joining_node_is_told_when_it_knows_the_members() {
     }
 }
 
-/// The first neighbors of those that start together know as little.
+/// When nodes start together, their first neighbors have incomplete tables too.
 #[test]
 fn who_joins_with_many_others_does_not_take_the_first_few_for_all() {
     let mut world = World::new(40, &Config::default());
@@ -93,7 +93,7 @@ fn above_its_limit_the_table_is_a_sample_that_costs_little_and_estimates_the_res
             assert!(node.members().any(|m| m.node == neighbor.node), "neighbors are always in it");
         }
     }
-    // The mesh shrinks: the sample is of what is left.
+    // After the mesh shrinks, the estimate reflects the remaining members.
     for index in 40..150 {
         world.with(index, peerchannel_mesh::Node::leave);
         world.run_for(SECOND / 10);
@@ -120,7 +120,7 @@ mod full {
         let up: fn(&Event) -> bool = |e| matches!(e, Event::MemberUp { .. });
         assert!((0..60).all(|i| !world.node(i).members_complete()));
         assert_eq!(told(&world, |e| matches!(e, Event::MemberDown { .. })), 0, "nobody left");
-        // The mesh shrinks, and the samples take in more of it.
+        // As the mesh shrinks, the samples cover more of it.
         let (before, members) = (told(&world, up), world.node(3).members().count());
         for index in 80..200 {
             world.with(index, peerchannel_mesh::Node::leave);
@@ -130,13 +130,13 @@ mod full {
         let there = |m: &peerchannel_mesh::MemberView| m.status == MemberStatus::Alive && node_index(m) < 80;
         let now = world.node(3).members().filter(there).count();
         assert!(now > 48, "{members} and then {now} of 80");
-        // Nobody joined. Of thousands, one that a sample had dropped and that became a neighbor later is
-        // told of again.
+        // No node joined. A few of the thousands of entries are reported again, when a member that was
+        // dropped from a sample later becomes a neighbor.
         let again = told(&world, up) - before;
         assert!(again <= 5, "{again} of {before} again");
         let before = before + again;
         assert_eq!(failures(&world, |_| true), 0);
-        // Whoever joins is told, where it belongs to the sample.
+        // A real join is reported wherever the new member falls within the sample.
         world.add(&config, vec![7]);
         world.start(200);
         world.run_for(20 * SECOND);

@@ -20,7 +20,7 @@ fn numbers(range: std::ops::Range<usize>) -> Vec<String> {
 fn pair() -> World {
     let mut world = World::full(2, &Config::default());
     world.run_until(5 * SECOND, "linked", |w| w.linked(0, 1) && w.linked(1, 0));
-    // Both dialed: until one of the two links is dropped, best effort may fail.
+    // Both nodes dialed. Best-effort messages may be lost until the duplicate link is closed.
     world.run_for(SECOND / 2);
     world
 }
@@ -43,7 +43,7 @@ fn who_joins_together_on_a_network_where_nodes_answer_one_by_one_takes_nothing_o
     world.run_for(5 * SECOND);
     world.publish(0, "before you came");
     world.run_for(SECOND);
-    // At first they only hear of each other.
+    // At first the two joiners discover only each other.
     world.add(&Config::default(), vec![3]);
     world.add(&Config::default(), vec![2]);
     for index in [2, 3] {
@@ -68,12 +68,12 @@ fn what_members_that_are_long_gone_published_is_history_to_those_who_come_later(
     world.publish(3, "before you came");
     world.run_for(SECOND);
     world.with(3, |node, now| node.leave(now));
-    // The first newcomer learns of the stream, but not any more who published it.
+    // The first joiner learns of the stream, but no longer of its publisher.
     world.run_for(90 * SECOND);
     world.add(&Config::default(), vec![0, 1, 2]);
     world.start(4);
-    // The old ones forget the stream meanwhile. The second newcomer is told by one of these where
-    // streams stand, and compares positions with the first.
+    // The original members expire the stream meanwhile. The second joiner gets its baseline from one of them,
+    // and exchanges digests with the first joiner.
     world.run_for(120 * SECOND);
     world.add(&Config::default(), vec![0]);
     world.start(5);
@@ -83,8 +83,8 @@ fn what_members_that_are_long_gone_published_is_history_to_those_who_come_later(
     assert!(world.texts(5).is_empty());
 }
 
-/// Above `members_max` a node does not know of most others whether they left: it goes on to
-/// compare their streams long after those who do know forgot them.
+/// Above `members_max`, a node does not learn of most departures. It keeps comparing those members' streams
+/// long after other nodes have expired them.
 #[test]
 fn it_is_history_too_where_tables_are_samples() {
     for (gone, length) in (4..9).flat_map(|gone| [(gone, 1), (gone, 9000)]) {
@@ -104,7 +104,7 @@ fn it_is_history_too_where_tables_are_samples() {
         }
         world.run_for(SECOND);
         world.with(gone, |node, now| node.leave(now));
-        // Node 0 knows that it left, and forgets the stream.
+        // Node 0 knows that the publisher left, and expires the stream.
         world.run_for(900 * SECOND);
         world.add(&sampled, vec![0]);
         world.start(9);
@@ -128,7 +128,7 @@ fn what_was_published_alone_is_held_for_the_first_neighbor() {
     world.start(1);
     world.run_for(2 * SECOND);
     assert_eq!(world.texts(1), numbers(0..5));
-    // Who comes later gets what is published later: the rest is history.
+    // A later joiner gets only new messages. The earlier ones are history.
     world.members[2].knows = vec![1];
     world.start(2);
     world.run_for(3 * SECOND);
@@ -188,7 +188,7 @@ fn what_a_dying_link_swallowed_still_arrives_once_and_in_order() {
         world.publish(1, &text);
     }
     world.run_for(SECOND);
-    // The cable to node 2 dies unnoticed, and so does the one to node 0; 200 messages go nowhere.
+    // The links to nodes 2 and 0 fail silently, and 200 messages are lost in transit.
     world.swallow(1, 2);
     world.swallow(1, 0);
     for text in numbers(200..400) {
@@ -198,7 +198,7 @@ fn what_a_dying_link_swallowed_still_arrives_once_and_in_order() {
     assert_eq!(world.texts(2).len(), 200);
     world.break_link(1, 2);
     world.break_link(1, 0);
-    // `swallow` marked the wires dead, so tell the ends by hand.
+    // `swallow` marked the wires dead, so their ends must be notified explicitly.
     world.notice_dead();
     world.run_for(20 * SECOND);
     for index in [0, 2, 3] {
@@ -261,7 +261,7 @@ fn what_nobody_retains_is_an_exact_gap() {
     world.publish(0, "first");
     world.run_for(SECOND);
     world.queue_level(1, 2, true);
-    // Twice what anybody retains passes by, once the last member is waited for no more.
+    // Publish twice the retention limit, which completes once the last member is treated as a straggler.
     let began = world.now;
     for _ in 0..20 {
         while !world.try_publish(0, &"x".repeat(8000)) {
@@ -421,7 +421,7 @@ fn a_direct_message_reaches_its_member_only_linked_or_not() {
     assert_eq!(world.neighbors(0), 1, "the link for the direct message was not a neighbor's");
 }
 
-/// A line, so that the ends are members and no neighbors.
+/// Returns a line of four, whose end nodes are not neighbors.
 fn ends_of_a_line() -> World {
     let mut world = World::line(4, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2) && w.linked(2, 3));
@@ -456,7 +456,7 @@ fn a_direct_message_to_a_member_that_is_gone_fails_at_once_until_it_is_back() {
 #[test]
 fn a_direct_message_that_waits_for_a_link_fails_as_soon_as_its_member_is_gone() {
     let mut world = ends_of_a_line();
-    // The link takes long, the goodbye does not.
+    // The dial is slow, so the news of the departure arrives first.
     world.distance.extend([((0, 3), 4 * SECOND), ((3, 0), 4 * SECOND)]);
     let now = world.now;
     let sent = world.node(0).send_direct(now, node_id(3), Bytes::from_static(b"x")).unwrap();
@@ -534,8 +534,7 @@ fn an_idle_pair_is_quiet() {
     let before = world.frames();
     world.run_for(60 * SECOND);
     let frames = world.frames() - before;
-    // One of the two compares and measures about every 30 s: a digest and a ping in one packet, a
-    // pong.
+    // About every 30 s, one node sends a digest and a ping in one packet, and the other sends a pong.
     assert!(frames <= 16, "{frames} frames in an idle minute");
 }
 
@@ -548,20 +547,20 @@ fn two_quiet_neighbors_take_turns_to_compare() {
     let before = world.frames();
     world.run_for(600 * SECOND);
     let frames = world.frames() - before;
-    // A turn is a digest, a ping and a pong, and it would be forty of them if each end took all
-    // of its own; the rest compares member tables.
+    // A round is a digest, a ping and a pong. There would be forty rounds if both ends ran their own. The
+    // remaining frames compare member tables.
     assert!((60..=100).contains(&frames), "{frames} frames in ten minutes");
-    // What one of them publishes is compared as soon as ever.
+    // The backoff does not delay a new message.
     world.publish(1, "another");
     world.run_for(SECOND);
     assert_eq!(world.texts(0), ["another"]);
 }
 
-/// Where everybody is everybody's neighbor, the origin sends each message to each of them.
+/// In a fully connected mesh, the origin sends each message directly to every member.
 #[test]
 fn in_a_small_mesh_each_member_receives_each_message_once() {
     let mut world = World::full(6, &Config::default());
-    world.run_for(20 * SECOND); // to newcomers what they may miss is passed on
+    world.run_for(20 * SECOND); // messages are forwarded to new neighbors at first
     let copies = |world: &mut World| -> u64 { (0..6).map(|i| world.node(i).stats().duplicates).sum() };
     let before = copies(&mut world);
     for index in 0..6 {
@@ -577,7 +576,7 @@ fn in_a_small_mesh_each_member_receives_each_message_once() {
     assert_eq!(copies(&mut world), before);
 }
 
-/// Forty members with eight neighbors each: a flood over every link would be six copies too many.
+/// With forty members of eight neighbors each, flooding every link would deliver six duplicates per member.
 #[test]
 fn in_a_large_mesh_messages_come_along_a_tree() {
     let mut world = World::full(40, &Config::default());
@@ -588,7 +587,7 @@ fn in_a_large_mesh_messages_come_along_a_tree() {
             world.run_for(SECOND / 5);
         }
     };
-    publish(&mut world, 20); // its tree grows
+    publish(&mut world, 20); // builds the tree
     let copies = |world: &mut World| -> u64 { (0..40).map(|i| world.node(i).stats().duplicates).sum() };
     let before = copies(&mut world);
     publish(&mut world, 100);
@@ -598,7 +597,7 @@ fn in_a_large_mesh_messages_come_along_a_tree() {
     assert_eq!(world.gaps(), 0);
 }
 
-/// It knows nobody but its first neighbor, and must not take that one for everybody.
+/// The joiner knows only its first neighbor, and must not assume that the mesh is fully connected.
 #[test]
 fn what_a_newcomer_publishes_at_once_reaches_a_large_mesh_as_fast_as_anything() {
     let mut world = World::full(40, &Config::default());
@@ -613,7 +612,7 @@ fn what_a_newcomer_publishes_at_once_reaches_a_large_mesh_as_fast_as_anything() 
     }
 }
 
-/// A relay may bring a message before the origin itself does, and is no parent for it.
+/// A forwarder that delivers a message sooner than the origin does not become the parent.
 #[test]
 fn a_member_with_a_slow_link_to_the_origin_keeps_it() {
     let mut world = World::new(6, &Config::default());
@@ -632,7 +631,7 @@ fn a_member_with_a_slow_link_to_the_origin_keeps_it() {
     }
 }
 
-/// Where everybody is a neighbor, others notice a dead link long before the connection does.
+/// In a fully connected mesh, announcements reveal a dead link long before the connection times out.
 #[test]
 fn a_dead_link_of_a_small_mesh_delays_messages_by_a_fraction_of_a_second() {
     let mut world = World::full(6, &Config::default());
@@ -650,7 +649,7 @@ fn a_dead_link_of_a_small_mesh_delays_messages_by_a_fraction_of_a_second() {
 mod full {
     use super::*;
 
-    /// In a large mesh most members know nothing of an origin but its messages.
+    /// In a large mesh, most members know an origin only from its messages.
     #[test]
     fn who_was_silent_for_a_day_outside_of_a_sample_is_heard_again() {
         let mut config = Config::default();

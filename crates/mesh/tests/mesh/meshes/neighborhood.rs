@@ -13,7 +13,7 @@ use crate::world::{World, address, node_id, sign};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Nodes in two places, 40 ms apart: even ones here, odd ones there.
+/// Returns a mesh at two sites with a round trip of 40 ms: even nodes at one, odd nodes at the other.
 fn two_places(count: usize, config: &Config) -> World {
     let mut world = World::new(count, config);
     for a in 0..count {
@@ -46,14 +46,14 @@ fn degrees_are_within(world: &World, config: &Config) {
     assert_eq!(outside, [], "(node, neighbors)");
 }
 
-/// Nodes with fewer neighbors than the low limit or more than the high one.
+/// Returns the nodes with fewer neighbors than the low limit or more than the high limit.
 fn degrees_outside(world: &World, config: &Config) -> Vec<(usize, usize)> {
     let limits = config.neighbors_low..=config.neighbors_high;
     let degrees = (0..world.members.len()).map(|index| (index, world.neighbors(index)));
     degrees.filter(|(_, degree)| !limits.contains(degree)).collect()
 }
 
-/// Mean round-trip time of the links that are not far, in ms.
+/// Returns the mean round-trip time of near links, in ms.
 fn near_ms(world: &World) -> f64 {
     let near: Vec<f64> = (0..world.members.len())
         .flat_map(|index| links(world, index))
@@ -97,13 +97,13 @@ fn a_settled_mesh_stops_swapping() {
             let degree = world.neighbors(index);
             *seen.entry(degree).or_insert(0) += 1;
             *below = if degree < 8 { *below + 5 } else { 0 };
-            // One link less than wanted is made up for after a minute, two more if the first dial
-            // was in vain, and four more after the second (protocol.md section 3.4).
+            // One missing link is replaced after a minute, after two more if that dial fails, and after four
+            // more if the second fails too (protocol.md section 3.4).
             assert!(*below <= 530, "node {index} has {degree} links, too few for {below} s");
         }
     }
     let made = total(&world, |s| s.links_made) - before;
-    // A rotation each 10 minutes, and for some of them one more link in consequence.
+    // Each node rotates once in 10 minutes, and some rotations cause one more link.
     assert!(made <= 30 * 4, "{made} links made in ten quiet minutes by 30 nodes");
     let sum: usize = seen.iter().map(|(degree, times)| degree * times).sum();
     assert!((30 * 120 * 8..=30 * 120 * 9).contains(&sum), "{seen:?}");
@@ -122,13 +122,13 @@ fn shuffles_are_relayed_over_a_few_links_and_end() {
 fn without_the_feature_nothing_new_is_said_and_the_mesh_still_holds() {
     let config = Config::default();
     let mut world = World::new(30, &config);
-    // The world would refuse to encode nothing; it is the core that must not send it.
+    // `World` encodes any frame, so the core itself must not send unsupported ones.
     world.features = |index| if index % 2 == 0 { Features::NONE } else { Features::SUPPORTED };
     join_one_by_one(&mut world, 30);
     world.run_for(120 * SECOND);
     assert!(!world.spoke_without_feature, "a shuffle, a coordinate or a balance on an old link");
-    // Older nodes cannot say whether they lack links, so each is let in above the high limit; one
-    // goes again within the pause that is left to it there.
+    // Older nodes cannot set `lacking`, so each is accepted above the high limit. Wait for the excess link to
+    // be pruned.
     for _ in 0..5 {
         if !degrees_outside(&world, &config).is_empty() {
             world.run_for(SECOND);
@@ -184,7 +184,7 @@ fn a_node_that_cannot_be_dialed_has_enough_links_by_its_own_dials() {
 fn above_the_high_limit_only_who_lacks_links_is_taken_in() {
     let config = Config::default();
     let mut world = World::new(40, &config);
-    // One in four can be dialed: these carry the links of all others.
+    // One node in four is dialable. These carry the links of all others.
     for index in (0..40).filter(|index| index % 4 != 0) {
         for other in 0..40 {
             world.cut.insert((other, index));
@@ -238,7 +238,7 @@ fn far_links_are_rotated_and_anchors_remembered() {
     assert!(rotations >= 48, "about one and a half each in half an hour, {rotations} in twice that");
     let anchors = world.node(5).anchors();
     assert_eq!(anchors.len(), 2);
-    // With nobody but its anchors, a restarted node is back in the mesh.
+    // A restarted node rejoins through its anchors alone.
     world.kill(5, Duration::ZERO);
     world.members[5].knows = Vec::new();
     world.start(5);
@@ -264,8 +264,8 @@ fn half_of_a_mesh_dies_and_the_rest_repairs_itself_at_once() {
     }
 }
 
-/// Rule 2 of docs/protocol.md section 3.4, and what of the others holds there: below ten members
-/// nobody prunes, swaps, rotates, shuffles or tells far from near; the high limit holds.
+/// Rule 2 of docs/protocol.md section 3.4: below ten members, no node prunes, swaps, rotates, shuffles or
+/// distinguishes far from near links. The high limit still applies.
 #[test]
 fn with_the_peer_channel_preset_meshes_of_four_to_nine_only_keep_their_limits() {
     let config = Config::peer_channel();

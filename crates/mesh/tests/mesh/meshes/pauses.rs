@@ -1,4 +1,4 @@
-//! Sleep, stopped processes and changes of network: a node that was away accuses nobody.
+//! Sleep, stopped processes and network changes: a node that was paused reports no false failures.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
     assert_eq!(failures(&world, |i| i != 4), 0, "it accuses nobody for its own sleep");
 }
 
-/// A hundred that sleep together would else ask everybody about eight hundred neighbors, twice.
+/// Otherwise a hundred nodes that wake together would flood probes for eight hundred neighbors, twice.
 #[test]
 fn a_node_that_slept_asks_nobody_about_the_links_it_lost_by_that() {
     let mut world = grown(30, &Config::default());
@@ -52,7 +52,7 @@ fn the_last_neighbor_of_a_node_that_slept_is_missed_all_the_same() {
     world.run_for(30 * SECOND);
     world.cont(0);
     world.input(0, Input::Resumed { paused: 38 * SECOND });
-    // A node that was late waits eight times as long before it accuses.
+    // After a missed deadline, a node waits eight times as long before it reports a failure.
     world.run_for(40 * SECOND);
     assert_eq!(statuses(&world, 0)[1].0, MemberStatus::Failed);
 }
@@ -78,7 +78,7 @@ fn a_clock_that_slept_too_does_not_hide_dead_links() {
     for other in linked.iter().skip(2) {
         world.swallow(3, *other);
     }
-    // Of eight hours its clock saw three seconds.
+    // The monotonic clock advances only three seconds during eight hours of sleep.
     world.stop(3);
     world.run_for(3 * SECOND);
     world.cont(3);

@@ -1,5 +1,5 @@
-//! An origin hears from all members, not from its neighbors alone: it slows down to those that
-//! keep up, and can tell how many have a message.
+//! End-to-end receipts: an origin paces itself to all members that keep up, not only its neighbors, and can
+//! count the members that have a message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::world::{World, channel};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Bytes of each message.
+/// Message size in bytes.
 const SIZE: usize = 8 * 1024;
 
-/// Messages published before a test begins.
+/// Number of warm-up messages published before a test begins.
 const WARM: usize = 16;
 
-/// A node in which little has room: what is lost by haste is lost after a moment.
+/// Returns a configuration with small buffers, so that publishing too fast soon causes gaps.
 fn small() -> Config {
     let mut config = Config::default();
     config.max_message = SIZE;
@@ -27,7 +27,7 @@ fn small() -> Config {
     config
 }
 
-/// A settled mesh, and a member that is as far from node 0 as any.
+/// Returns a settled mesh and the member with the most hops from node 0.
 fn settled(count: usize, config: &Config) -> (World, usize) {
     let mut world = World::new(count, config);
     for index in 0..count {
@@ -45,7 +45,7 @@ fn settled(count: usize, config: &Config) -> (World, usize) {
     }
     assert_eq!(far.len(), count, "one mesh");
     assert!(!world.linked(0, last), "it is no neighbor");
-    // Until its tree stands an origin's messages come over every link.
+    // An origin floods every link until its tree is established.
     for _ in 0..WARM {
         world.publish(0, "hello");
         world.run_for(SECOND / 2);
@@ -53,7 +53,7 @@ fn settled(count: usize, config: &Config) -> (World, usize) {
     (world, last)
 }
 
-/// Node 0 publishes so many messages as fast as it may. Returns how long that took.
+/// Publishes `count` messages at node 0 as fast as it accepts them. Returns the elapsed time.
 fn publish_all(world: &mut World, size: usize, count: usize) -> Duration {
     let (began, text) = (world.now, "x".repeat(size));
     for _ in 0..count {
@@ -75,7 +75,7 @@ fn gaps(world: &World, index: usize) -> u64 {
 #[test]
 fn an_origin_slows_down_to_a_member_far_away_that_keeps_the_least_rate() {
     let (mut world, far) = settled(60, &small());
-    // 3 MiB at 400 KiB/s take 8 s, and what is asked for because it is late comes twice.
+    // 3 MiB at 400 KiB/s take 8 s, and late messages that are pulled arrive twice.
     world.throttle(far, 400 << 10);
     let took = publish_all(&mut world, SIZE, 384);
     assert!(took > 6 * SECOND, "it did not wait: {took:?}");
@@ -87,10 +87,10 @@ fn an_origin_slows_down_to_a_member_far_away_that_keeps_the_least_rate() {
     assert_eq!(left, 0);
 }
 
-/// Those behind it cannot know at first whose line is slow.
+/// At first, the children of the slow forwarder cannot distinguish its uplink from their own downlink.
 #[test]
 fn a_member_that_sends_slowly_is_replaced_by_others_on_the_way() {
-    // Runs are deterministic, so the inner nodes of the tree in this one are those of the others.
+    // Runs are deterministic, so the tree has the same inner nodes in the runs below.
     let (mut world, _) = settled(40, &small());
     let forwarded =
         |world: &mut World| (0..40).map(|index| world.node(index).stats().forwarded).collect::<Vec<_>>();
@@ -114,14 +114,14 @@ fn a_member_that_sends_slowly_is_replaced_by_others_on_the_way() {
     }
 }
 
-/// Each could fill a good part of what the others retain.
+/// Each origin alone could fill a large part of the retention.
 #[test]
 fn eight_busy_origins_slow_down_to_the_slowest_together() {
     let (mut world, far) = settled(60, &small());
     world.throttle(far, 1600 << 10);
     let (text, origins) = ("x".repeat(SIZE), (0..60).filter(|index| *index != far).take(8));
     let mut left: BTreeMap<usize, usize> = origins.map(|origin| (origin, 96)).collect();
-    // They begin one after another: each has to see the others before it has a full window on its way.
+    // Stagger the starts: each origin must see the others before it has a full window in flight.
     let began = world.now;
     while !left.is_empty() {
         let started = 1 + usize::try_from(world.now.since(began).as_millis() / 200).unwrap();
@@ -156,7 +156,7 @@ fn a_member_that_stalls_holds_up_the_origin_for_ten_seconds_and_alone_has_gaps()
     assert_eq!(told, WARM as u64 + 384, "each is delivered or told as missing");
 }
 
-/// What it lacks was said long ago all the time, and once it takes nothing for a moment.
+/// The member's backlog is always old, and it stops receiving once for a few seconds.
 #[test]
 fn a_slow_member_that_keeps_up_is_never_left_behind_though_it_pauses() {
     for count in [50, 62, 66] {
@@ -166,7 +166,7 @@ fn a_slow_member_that_keeps_up_is_never_left_behind_though_it_pauses() {
         world.stop(far);
         world.run_for(3 * SECOND);
         world.cont(far);
-        // More than retention covers.
+        // Publish more than the retention holds.
         let took = publish_all(&mut world, SIZE, 256);
         assert!(took > 4 * SECOND, "nobody waited for it: {took:?}");
         world.run_for(30 * SECOND);
@@ -177,7 +177,7 @@ fn a_slow_member_that_keeps_up_is_never_left_behind_though_it_pauses() {
     }
 }
 
-/// It looks for faster neighbors, and each of those would wait for it as long as the first did.
+/// The straggler moves to faster neighbors, which must not each wait as long as the first did.
 #[test]
 fn a_member_that_stalls_costs_its_next_neighbors_two_seconds_each() {
     for count in [50, 62, 66] {
@@ -190,7 +190,7 @@ fn a_member_that_stalls_costs_its_next_neighbors_two_seconds_each() {
     }
 }
 
-/// Five members that are all neighbors, where node 0 sends 8 MiB/s in all.
+/// Returns five fully connected members, of which node 0 has an uplink of 8 MiB/s.
 fn five(config: &Config) -> World {
     let mut world = World::full(5, config);
     world.run_for(30 * SECOND);
@@ -225,7 +225,7 @@ fn a_frozen_member_is_waited_for_before_retention_evicts_what_it_lacks() {
         }
         world.run_for(SECOND / 100);
     }
-    // The far window alone is 48 messages, and retention holds some 120.
+    // The end-to-end window alone is 48 messages, and retention holds about 120.
     assert!((80..120).contains(&published), "{published} messages");
     world.cont(far);
     publish_all(&mut world, SIZE, 384 - published);
@@ -233,7 +233,7 @@ fn a_frozen_member_is_waited_for_before_retention_evicts_what_it_lacks() {
     assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + 384, 0));
 }
 
-/// Asks how many have the last message of node 0; the answer is in the events.
+/// Starts counting the members that have the last message of node 0. The result arrives as an event.
 fn ask(world: &mut World, within: Duration) -> (u64, Sequence) {
     let (mut token, now) = (0, world.now);
     let last = world.sequence(0);
@@ -274,7 +274,7 @@ fn an_origin_can_tell_when_everybody_has_a_message() {
     }
 }
 
-/// Links break, members come, stop and go: an answer may be too low, never too high.
+/// While links break and members join and pause, a count may be too low but never too high.
 #[test]
 fn no_answer_counts_more_members_than_have_the_message() {
     let mut world = World::new(0, &Config::default());
@@ -295,7 +295,7 @@ fn no_answer_counts_more_members_than_have_the_message() {
             1 => world.stop(1 + round % 29),
             2 => world.cont(1 + (round - 1) % 29),
             3 if round % 2 == 1 => {
-                // What was published before is history to it.
+                // Earlier messages are history to the new member.
                 world.add(&Config::default(), vec![0, 1, 2]);
                 world.start(world.members.len() - 1);
             }
@@ -320,7 +320,7 @@ fn no_answer_counts_more_members_than_have_the_message() {
 mod full {
     use super::*;
 
-    /// Its line has room for everything once, and for little more.
+    /// The member's bandwidth suffices for one copy of each message and little more.
     #[test]
     fn a_member_on_a_slow_line_is_sent_few_copies_and_waited_for() {
         for (count, rate, size, messages) in [

@@ -1,4 +1,4 @@
-//! Revoked tickets: everybody hears of them, also who was not there.
+//! Ticket revocations reach every member, including those that were offline.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// After the end of the tests: the clocks of their world begin a thousand seconds after 1970.
+/// An expiry time after the end of the tests, whose wall clocks start a thousand seconds after 1970.
 const LATER: u64 = 100_000_000;
 
 fn revocation(number: u128, expires_ms: u64) -> Revocation {
@@ -30,7 +30,7 @@ fn everybody_hears_of_a_revocation_once_also_who_comes_later() {
     world.run_for(SECOND);
     assert!((0..4).all(|index| heard(&world, index, gone) == 1));
 
-    // The last of the line is cut off, and hears of the next one when it is back.
+    // The last node of the line is partitioned, and learns of the next revocation when it reconnects.
     world.cut.extend([(2, 3), (3, 2)]);
     world.break_link(2, 3);
     world.run_for(SECOND);

@@ -138,7 +138,7 @@ fn joining_nodes_with_enough_links_to_each_other_still_dial_members_discovered_l
     (10..18).for_each(|joiner| assert_members_known(&mut world, joiner, 18, 3 * SECOND));
 }
 
-/// One member that stays, after `count` short-lived nodes have joined and left.
+/// Returns one remaining member, after `count` short-lived nodes have joined and left.
 fn after_visitors(count: usize) -> World {
     let mut world = grown(1, &Config::default());
     for _ in 0..count {

@@ -8,7 +8,7 @@ use crate::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Nodes 0 and 1 are linked. Nodes 2 and up start between two messages of node 0, and know nobody.
+/// Links nodes 0 and 1, and starts the other nodes without peers between two messages of node 0.
 fn late_link(count: usize, publisher_clock_ms: u64) -> World {
     let mut world = World::new(count, &Config::default());
     world.members[0].clock_ms = publisher_clock_ms;

@@ -1,6 +1,6 @@
-//! How many bytes to others a byte of a hostile neighbor causes.
+//! Traffic amplification: the bytes sent to other neighbors per byte received from a hostile one.
 //!
-//! What a node answers to the neighbor itself is not counted: that is bounded by what it takes.
+//! Replies to the hostile neighbor are not counted, because they are bounded by the rate at which it reads.
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input};
@@ -13,13 +13,13 @@ use crate::stage::{Did, SECOND, Stage, id};
 
 const LIAR: u16 = 1;
 
-/// What a packet adds to a frame: IP, UDP, QUIC and its seal.
+/// Per-packet overhead in bytes: IP, UDP and QUIC headers, and the AEAD tag.
 const PACKET: usize = 55;
 
-/// The most that is allowed for each byte.
+/// Maximum amplification factor.
 const LIMIT: f64 = 8.0;
 
-/// Bytes on the network of the control frames that the node sent to its other neighbors.
+/// Returns the wire bytes of the control frames that the node sent to its honest neighbors.
 fn told(stage: &Stage) -> usize {
     let to_others = stage.log.iter().filter(|(_, peer, _)| *peer != LIAR);
     to_others
@@ -27,11 +27,12 @@ fn told(stage: &Stage) -> usize {
         .sum()
 }
 
-/// What the liar sent in a minute, and what it caused beyond what the node says anyway.
+/// Returns the bytes that the attacker sent in a minute, and the bytes that this added to the node's normal
+/// traffic.
 fn caused(frames_sent: u32, mut make: impl FnMut(u64) -> ControlFrame) -> (usize, usize) {
     let run = |frames: &mut dyn FnMut(u64) -> Option<ControlFrame>| {
         let mut stage = Stage::without_audits(Config::default());
-        // As many as there usually are at most: each of them hears of what is passed on.
+        // Use the usual maximum of neighbors, each of which receives the forwarded frames.
         stage.near(1..=12);
         stage.run_for(10 * SECOND);
         let (before, mut sent) = (told(&stage), 0);
@@ -51,7 +52,7 @@ fn caused(frames_sent: u32, mut make: impl FnMut(u64) -> ControlFrame) -> (usize
     (sent, all.saturating_sub(usual))
 }
 
-/// Bytes to others for each of the liar's.
+/// Returns the bytes sent to other neighbors per byte from the attacker.
 fn factor(frames: u32, what: &str, make: &mut dyn FnMut(u64) -> ControlFrame) -> f64 {
     let (sent, caused) = caused(frames, make);
     let factor = caused as f64 / sent as f64;
@@ -67,7 +68,7 @@ fn nothing_that_a_neighbor_says_costs_the_others_more_than_eight_times_as_much()
     let mut check_at = |frames: u32, what: &str, make: &mut dyn FnMut(u64) -> ControlFrame| {
         worst = worst.max(factor(frames, what, make));
     };
-    // As many as are passed on.
+    // Send introductions at the highest rate that is still forwarded.
     for (what, frames, caller) in [("introductions", 60, LIAR), ("introductions of others", 250, 99)] {
         check_at(frames, what, &mut |nonce| {
             let seen = Some(([192, 0, 2, 1], 4000).into());
@@ -117,7 +118,7 @@ fn nothing_that_a_neighbor_says_costs_the_others_more_than_eight_times_as_much()
     assert!(worst <= LIMIT, "{worst:.2} bytes to others for each of the neighbor's");
 }
 
-/// As messages are, which members are there to pass on.
+/// These frames are broadcasts, which are forwarded like messages.
 #[test]
 fn what_is_for_all_members_costs_each_other_neighbor_as_much_as_it_cost_its_sender() {
     let revoked = factor(1000, "revoked tickets", &mut |number| {

@@ -1,5 +1,4 @@
-//! Whom a node knows, tells of and asks: docs/protocol.md sections 3.8 and 3.9, seen from one
-//! node.
+//! Candidates, shuffles and resolver queries of one node: docs/protocol.md sections 3.8 and 3.9.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +25,7 @@ fn shuffle(stage: &mut Stage, by: u16, hops_left: u32, nodes: impl IntoIterator<
     stage.control(link, ControlFrame::Shuffle(Shuffle::new(hops_left, nodes)));
 }
 
-/// The shuffles that the node sent: when, to whom, and of whom they tell.
+/// Returns the time, recipient and content of each shuffle that the node sent.
 fn shuffles(stage: &Stage) -> Vec<(Time, u16, Shuffle)> {
     let sent = stage.log.iter().filter_map(|(at, n, did)| match did {
         Did::Send(ControlFrame::Shuffle(shuffle)) => Some((*at, *n, shuffle.clone())),
@@ -35,12 +34,12 @@ fn shuffles(stage: &Stage) -> Vec<(Time, u16, Shuffle)> {
     sent.collect()
 }
 
-/// Section 3.8, rule 2: the pauses that are stated.
+/// Section 3.8, rule 2: the documented delay for each outcome of a dial.
 #[test]
 fn each_failure_has_its_own_pause() {
     let refused = |reason, retry_after| Answer::Fail(DialFailure::Refused { reason, retry_after });
     let ask = |secs| Some(Duration::from_secs(secs));
-    // What the dialed node does, and how long it is left alone then, in thousandths of a second.
+    // The dialed node's response, and the minimum and maximum backoff in ms.
     let cases = [
         (Answer::Shut, 1_000, 1_100),
         (Answer::Refuse(RefuseReason::StaleEpoch), 10_000, 10_200),
@@ -66,8 +65,8 @@ fn each_failure_has_its_own_pause() {
     }
 }
 
-/// Section 3.8, rule 2: from 0.5 s, doubling to 60 s, jittered by a quarter; whoever refuses may
-/// ask for more, not for less.
+/// Section 3.8, rule 2: the backoff doubles from 0.5 s to 60 s, jittered by a quarter. A refusing peer can
+/// lengthen it but not shorten it.
 #[test]
 fn pauses_between_failed_dials_double_to_a_minute() {
     let at_once = Some(Duration::from_millis(1));
@@ -92,8 +91,7 @@ fn pauses_between_failed_dials_double_to_a_minute() {
 #[test]
 fn a_shuffle_tells_of_the_node_itself_of_two_that_it_dialed_and_of_three_that_can_be_dialed() {
     let mut stage = linked(&quiet(), 2, |_| ());
-    // Four that it dials; six of which a shuffle told; six of which nobody knows whether they can
-    // be dialed.
+    // Four dialed neighbors, six candidates from a shuffle, and six members not known to be dialable.
     stage.answers.extend((20..24).map(|n| (n, Answer::Welcome)));
     stage.name(20..24);
     stage.run_for(30 * SECOND);
@@ -101,7 +99,7 @@ fn a_shuffle_tells_of_the_node_itself_of_two_that_it_dialed_and_of_three_that_ca
     shuffle(&mut stage, 1, 0, 30..36);
     stage.addressed.extend(50..56);
     stage.teach(1, 50..56);
-    // Nobody is needed: nobody is dialed.
+    // The node has enough neighbors, so it does not dial.
     let (before, dialed) = (stage.now, stage.dials().len());
     stage.run_for(8 * MINUTE);
     assert_eq!(stage.dials().len(), dialed);
@@ -119,13 +117,13 @@ fn a_shuffle_tells_of_the_node_itself_of_two_that_it_dialed_and_of_three_that_ca
     }
     assert!((30..36).all(|n| told.contains(&n)), "{told:?}");
     assert!(told.iter().all(|n| (20..36).contains(n)), "none that perhaps cannot be dialed: {told:?}");
-    // Who was not heard of for more than ten minutes is not told.
+    // Candidates last seen more than ten minutes ago are omitted.
     stage.run_for(5 * MINUTE);
     let (.., last) = shuffles(&stage).pop().unwrap();
     assert_eq!(last.nodes().len(), 3);
 }
 
-/// Section 3.8, rule 4: a node that nobody dialed does not tell of itself.
+/// Section 3.8, rule 4: a node lists itself only after it has been dialed.
 #[test]
 fn a_node_that_nobody_dialed_does_not_tell_of_itself() {
     let mut stage = Stage::new(&quiet());
@@ -140,7 +138,7 @@ fn a_node_that_nobody_dialed_does_not_tell_of_itself() {
     assert!(sent.iter().all(|(.., shuffle)| shuffle.nodes().iter().all(|node| node.address.node() != ME)));
 }
 
-/// Section 3.8, rule 4: every 10 s, by up to a half more or less, and after two minutes every 30 s.
+/// Section 3.8, rule 4: every 10 s, plus or minus half, and every 30 s after two minutes.
 #[test]
 fn shuffles_go_every_ten_seconds_at_first_and_then_every_thirty() {
     let mut stage = linked(&quiet(), 8, |_| ());
@@ -159,7 +157,7 @@ fn shuffles_go_every_ten_seconds_at_first_and_then_every_thirty() {
 /// Section 3.8, rule 5.
 #[test]
 fn a_relay_takes_in_two_of_a_shuffle_and_the_end_of_the_walk_all() {
-    // Links it may still travel, whether there is a link to go on by, and how many are taken in.
+    // Remaining hops, number of links, and the expected number of new candidates.
     for (hops_left, links, taken) in [(3, 4, 2), (1, 4, 2), (0, 4, 6), (3, 1, 6)] {
         let mut stage = linked(&quiet(), links, |_| ());
         for n in 2..=links {
@@ -176,7 +174,7 @@ fn a_relay_takes_in_two_of_a_shuffle_and_the_end_of_the_walk_all() {
         } else {
             assert!(onward.is_empty());
         }
-        // With so few links it dials whomever it knows.
+        // With so few links, the node dials every candidate.
         stage.run_for(4 * SECOND);
         let dialed: BTreeSet<u16> = stage.dials().into_iter().map(|(_, n)| n).collect();
         assert_eq!(dialed.len(), taken, "{hops_left} hops left, {links} links: {dialed:?}");
@@ -231,7 +229,7 @@ fn without_the_feature_no_shuffle_is_sent_and_one_that_comes_is_a_violation() {
     assert_eq!(drops, [(2, DisconnectReason::ProtocolViolation)]);
 }
 
-/// Pauses between questions to resolvers, an answer of 10 ms left out.
+/// Returns the intervals between resolver queries, excluding the response time of 10 ms.
 fn pauses(stage: &Stage, from: Time) -> Vec<Duration> {
     let times: Vec<Time> = stage.resolved.iter().copied().filter(|at| *at >= from).collect();
     times.windows(2).map(|pair| pair[1].since(pair[0]).saturating_sub(SECOND / 100)).collect()
@@ -241,10 +239,10 @@ fn about(pause: Duration, usual: Duration) -> bool {
     (usual * 3 / 4..=usual * 5 / 4).contains(&pause)
 }
 
-/// Section 3.9: how often resolvers are asked.
+/// Section 3.9: the interval between resolver queries.
 #[test]
 fn resolvers_are_asked_every_thirty_seconds_alone_every_minute_in_need_and_else_every_five() {
-    // Neighbors, other members, and the longest pause in seconds.
+    // Neighbors, other members, and the longest interval in seconds.
     let cases = [(0, 0, 30), (1, 8, 60), (5, 39, 60), (6, 39, 300), (8, 39, 300), (1, 1, 300), (4, 4, 300)];
     for (neighbors, members, most) in cases {
         let mut stage = Stage::new(&quiet());
@@ -255,7 +253,7 @@ fn resolvers_are_asked_every_thirty_seconds_alone_every_minute_in_need_and_else_
         stage.run_for(60 * MINUTE);
         let pauses = pauses(&stage, Time::ZERO);
         for (index, pause) in pauses.iter().enumerate() {
-            // After its join they grow from a second.
+            // After the join, the interval grows from one second.
             let usual = Duration::from_secs((1 << index.min(12)).min(most));
             assert!(about(*pause, usual), "{neighbors} of {members}, {index}: {pause:?}, not {usual:?}");
         }
@@ -263,7 +261,7 @@ fn resolvers_are_asked_every_thirty_seconds_alone_every_minute_in_need_and_else_
     }
 }
 
-/// Section 3.9: it begins so whenever its last neighbor is gone.
+/// Section 3.9: the resolver backoff restarts whenever the last neighbor is lost.
 #[test]
 fn who_lost_its_last_neighbor_asks_resolvers_at_once_and_again_after_a_second() {
     let mut stage = Stage::new(&quiet());
@@ -279,7 +277,7 @@ fn who_lost_its_last_neighbor_asks_resolvers_at_once_and_again_after_a_second() 
     }
 }
 
-/// Section 3.9: whoever had enough neighbors may just have asked.
+/// Section 3.9: the loss may come just after a query that scheduled the long interval.
 #[test]
 fn who_lost_some_of_its_neighbors_asks_resolvers_within_a_minute() {
     let mut stage = Stage::new(&quiet());
@@ -295,8 +293,8 @@ fn who_lost_some_of_its_neighbors_asks_resolvers_within_a_minute() {
     assert!(stage.resolved.iter().any(|at| *at > lost), "{:?}", stage.resolved.last());
 }
 
-/// Section 3.9: each candidate after 0.5 s, growing to 5 s with up to ten candidates and to 30 s
-/// with sixty and more; anchors first.
+/// Section 3.9: the backoff per candidate grows from 0.5 s to 5 s with up to ten candidates, and to 30 s with
+/// sixty or more. Anchors are dialed first.
 #[test]
 fn alone_each_candidate_is_tried_within_five_seconds_or_thirty_where_there_are_many() {
     for (candidates, most) in [(1, 5), (10, 5), (20, 10), (60, 30), (100, 30)] {
@@ -313,7 +311,7 @@ fn alone_each_candidate_is_tried_within_five_seconds_or_thirty_where_there_are_m
     }
 }
 
-/// Section 3.8: whoever names addresses could otherwise have a node dial its own machine.
+/// Section 3.8: otherwise a peer could make a node dial its own machine.
 #[test]
 fn a_loopback_address_by_hearsay_is_dialed_by_those_who_are_on_one_themselves() {
     let dialed = |own: [u8; 4], neighbor: [u8; 4]| {

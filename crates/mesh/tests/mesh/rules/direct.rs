@@ -1,4 +1,4 @@
-//! The rules of docs/protocol.md section 5.6: a direct message outlives a link that ends in good order.
+//! docs/protocol.md section 5.6: a direct message survives the graceful close of its link.
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, DirectError, Event, Input, Lane, LinkId};
@@ -6,7 +6,7 @@ use peerchannel_wire::{ControlFrame, DisconnectReason};
 
 use crate::stage::{Answer, GREATER, SECOND, Stage, goodbye, id};
 
-/// The node dialed peer 1 and sent it a message, which is not acknowledged yet.
+/// Returns a node that dialed peer 1 and has one unacknowledged message to it, with the link and the nonce.
 fn with_message_in_flight() -> (Stage, LinkId, u64) {
     let mut stage = Stage::of(GREATER, &Config::default(), 1);
     stage.answers.insert(1, Answer::Welcome);

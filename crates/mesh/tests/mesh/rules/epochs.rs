@@ -1,4 +1,4 @@
-//! What a node believes about other joins of its identity (docs/protocol.md section 3.12).
+//! How a node handles claims about other epochs of its identity (docs/protocol.md section 3.12).
 
 use peerchannel_mesh::{Config, Event, Input, Output};
 use peerchannel_wire::limits::SEQUENCE_MAX;

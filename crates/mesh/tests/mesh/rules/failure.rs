@@ -1,5 +1,4 @@
-//! Who is asked about, checked and remembered: docs/protocol.md sections 3.10 and 3.11, seen from
-//! one node.
+//! Probes, audits and the reservoir of one node: docs/protocol.md sections 3.10 and 3.11.
 
 use std::time::Duration;
 
@@ -13,7 +12,8 @@ use crate::stage::{Answer, SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Section 3.10: asked about again after 12 s and after 5 min; after three answers it must speak.
+/// Section 3.10: a suspect is probed again after 12 s and after 5 min. After three answers it must refute a
+/// doubt itself.
 #[test]
 fn a_suspect_for_whom_others_answer_is_asked_about_after_twelve_seconds_and_five_minutes() {
     let mut stage = linked(&quiet(), 8, |_| ());
@@ -36,7 +36,7 @@ fn a_suspect_for_whom_others_answer_is_asked_about_after_twelve_seconds_and_five
     assert!(stage.told_failed(8), "it said nothing");
 }
 
-/// Section 3.10: if nothing else was heard of it.
+/// Section 3.10: probes are repeated only if nothing else was heard from the suspect.
 #[test]
 fn a_suspect_that_speaks_is_not_asked_about_again() {
     for speaks_after in [5, 100] {
@@ -44,7 +44,7 @@ fn a_suspect_that_speaks_is_not_asked_about_again() {
         stage.lose(8);
         stage.run_for(speaks_after * SECOND);
         let asked = stage.questions(1, 8).len();
-        // It joins anew, and finds other neighbors.
+        // The suspect rejoins through other neighbors.
         let record = stage.record(8, 2);
         let member = Member { status: MemberStatus::Alive, record };
         let link = stage.link(1);
@@ -54,10 +54,10 @@ fn a_suspect_that_speaks_is_not_asked_about_again() {
     }
 }
 
-/// Section 3.10: how long answers are waited for.
+/// Section 3.10: the probe timeout.
 #[test]
 fn a_verdict_takes_eight_round_trips_of_the_slowest_link_or_four_where_all_are_neighbors() {
-    // Whether all members are neighbors, the slowest link in ms, and the wait in ms.
+    // Whether the mesh is fully connected, the slowest round trip in ms, and the timeout in ms.
     let cases = [
         (false, 10, 1000),
         (false, 200, 1600),
@@ -83,7 +83,7 @@ fn a_verdict_takes_eight_round_trips_of_the_slowest_link_or_four_where_all_are_n
     }
 }
 
-/// Section 3.10: a node without any neighbor asks nobody, and waits 3 s.
+/// Section 3.10: a node without neighbors sends no probe and waits 3 s.
 #[test]
 fn without_a_neighbor_a_verdict_takes_three_seconds() {
     let mut stage = Stage::new(&quiet());
@@ -96,11 +96,11 @@ fn without_a_neighbor_a_verdict_takes_three_seconds() {
     assert!(stage.told_failed(1));
 }
 
-/// A settled node in a mesh of which twenty others can be dialed.
+/// Returns a settled node in a mesh with twenty dialable members.
 fn auditing(config: &Config, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = linked(config, 6, |stage| {
         stage.addressed.extend(101..121);
-        // One goes for each that comes by rotation.
+        // Peers have spare links, so that each rotation drops one.
         let spare = Balance { spare: 2, surplus: 0 };
         stage.balance.extend((101..121).map(|n| (n, spare)));
         stage.answers.extend((101..121).map(|n| (n, Answer::Welcome)));
@@ -111,7 +111,7 @@ fn auditing(config: &Config, change: impl FnOnce(&mut Stage)) -> Stage {
     stage
 }
 
-/// Section 3.10: every 5 min, jittered, a random member without a link is checked.
+/// Section 3.10: every 5 min, jittered, a random member without a link is audited.
 #[test]
 fn every_five_minutes_a_random_member_is_dialed_and_let_go_if_it_answers() {
     let mut stage = auditing(&Config::default(), |_| ());
@@ -123,7 +123,7 @@ fn every_five_minutes_a_random_member_is_dialed_and_let_go_if_it_answers() {
         |at: Time, n: u16| connects.iter().any(|(then, peer, _)| *peer == n && *then == at + SECOND / 100);
     let audited: Vec<(Time, u16)> =
         stage.dials().into_iter().filter(|(at, n)| *at > before && !became_neighbor(*at, *n)).collect();
-    // Every other look is at one that can be dialed, and most others are rolled away.
+    // Every second audit dials a member, and most of the rest are skipped at random.
     let looks = 6 * 60 / 5;
     assert!((looks / 2..=looks).contains(&audited.len()), "{} of {looks}", audited.len());
     for pair in audited.windows(2) {
@@ -139,7 +139,7 @@ fn every_five_minutes_a_random_member_is_dialed_and_let_go_if_it_answers() {
     assert_eq!(stage.neighbors().len(), neighbors.len());
 }
 
-/// Section 3.10: such a member is suspected if nobody answers, by one question.
+/// Section 3.10: a member that does not answer the audit's dial is probed once.
 #[test]
 fn a_member_that_answers_no_audit_is_asked_about_and_fails_if_nobody_knows_it() {
     for vouch in [true, false] {
@@ -155,7 +155,7 @@ fn a_member_that_answers_no_audit_is_asked_about_and_fails_if_nobody_knows_it() 
     }
 }
 
-/// Section 3.8 rule 1: it would dial its own machine.
+/// Section 3.8, rule 1: otherwise the node would dial its own machine.
 #[test]
 fn a_member_that_says_it_is_on_this_machine_is_not_looked_for_there() {
     let mut config = Config::default();
@@ -172,7 +172,7 @@ fn a_member_that_says_it_is_on_this_machine_is_not_looked_for_there() {
     assert_eq!(stage.dials(), []);
 }
 
-/// A node that knew others, 20 and up, which a neighbor calls gone.
+/// Returns a node with former neighbors, numbered from 20, that a neighbor has reported with `status`.
 fn remembering(neighbors: u16, others: u16, status: MemberStatus) -> Stage {
     let past = 20..20 + others;
     let mut stage = linked(&quiet(), neighbors, |stage| stage.addressed.extend(past.clone()));
@@ -184,8 +184,8 @@ fn remembering(neighbors: u16, others: u16, status: MemberStatus) -> Stage {
     stage
 }
 
-/// Section 3.11: one that is not known as alive is dialed, with pauses from 20 s to an hour, until
-/// it failed nineteen times on end.
+/// Section 3.11: a reservoir entry that is not alive is dialed with a backoff from 20 s to an hour, until
+/// nineteen consecutive dials have failed.
 #[test]
 fn a_member_of_the_past_is_dialed_ever_more_seldom_and_nineteen_times() {
     let mut stage = remembering(2, 1, MemberStatus::Failed);
@@ -195,12 +195,12 @@ fn a_member_of_the_past_is_dialed_ever_more_seldom_and_nineteen_times() {
     for (index, pair) in dials.windows(2).enumerate() {
         let own = Duration::from_secs((20 << index).min(3600));
         let pause = pair[1].since(pair[0]);
-        // Looked at every 30 s.
+        // The reservoir is checked every 30 s.
         assert!(pause >= own * 3 / 4 && pause <= own * 5 / 4 + 40 * SECOND, "{index}: {pause:?}");
     }
 }
 
-/// Section 3.11: it is dialed as a far neighbor, which says that it heals.
+/// Section 3.11: a reservoir entry is dialed as a far neighbor, with `healing` set.
 #[test]
 fn a_member_of_the_past_that_answers_becomes_a_far_neighbor_again() {
     let mut stage = remembering(8, 1, MemberStatus::Failed);
@@ -213,7 +213,7 @@ fn a_member_of_the_past_that_answers_becomes_a_far_neighbor_again() {
     assert_eq!(healing.len(), 1);
 }
 
-/// Section 3.11: its own goodbye.
+/// Section 3.11: a member's own `LeavingMesh` removes it from the reservoir.
 #[test]
 fn a_member_that_said_goodbye_itself_is_never_dialed_again() {
     let mut stage = linked(&quiet(), 2, |stage| stage.addressed.extend([20]));
@@ -223,7 +223,7 @@ fn a_member_that_said_goodbye_itself_is_never_dialed_again() {
     assert_eq!(stage.dials_of(20), []);
 }
 
-/// Section 3.11: what others say of it is not signed.
+/// Section 3.11: third-party reports are unsigned.
 #[test]
 fn a_member_of_which_only_others_say_that_it_left_is_looked_for() {
     let mut stage = remembering(2, 1, MemberStatus::Left);
@@ -231,7 +231,7 @@ fn a_member_of_which_only_others_say_that_it_left_is_looked_for() {
     assert!(stage.dials_of(20).len() >= 5, "{:?}", stage.dials_of(20));
 }
 
-/// Section 3.11: while a split is suspected, or without neighbors, nobody is given up.
+/// Section 3.11: no reservoir entry is removed while a partition is suspected or the node has no neighbor.
 #[test]
 fn without_a_neighbor_a_member_of_the_past_is_dialed_without_end() {
     let mut stage = remembering(8, 1, MemberStatus::Failed);
@@ -246,7 +246,8 @@ fn without_a_neighbor_a_member_of_the_past_is_dialed_without_end() {
     }
 }
 
-/// Section 3.11: every 2 s for half an hour, each after 20 s at most, and nobody is given up.
+/// Section 3.11: one dial every 2 s for half an hour, with a backoff of at most 20 s per entry. No entry is
+/// removed.
 #[test]
 fn while_a_split_is_suspected_members_of_the_past_are_dialed_every_two_seconds() {
     let mut stage = remembering(8, 8, MemberStatus::Failed);
@@ -254,14 +255,14 @@ fn while_a_split_is_suspected_members_of_the_past_are_dialed_every_two_seconds()
     stage.run_for(10 * MINUTE);
     let before = stage.dials().len();
     assert!((15..=25).contains(&before), "one in half a minute: {before}");
-    // A quarter of the links, and two.
+    // Lose at least a quarter of the links, and at least two.
     for n in 6..=8 {
         stage.lose(n);
     }
     let suspected = stage.now;
     stage.run_for(29 * MINUTE);
     let dials = stage.dials().split_off(before);
-    // Each of eight after some 20 s.
+    // Each of the eight entries is dialed about every 20 s.
     assert!(dials.len() > 29 * 60 / 20 * 6, "{}", dials.len());
     for pair in dials.windows(2) {
         assert!(pair[1].0.since(pair[0].0) >= 2 * SECOND * 3 / 4, "{pair:?}");
@@ -275,7 +276,7 @@ fn while_a_split_is_suspected_members_of_the_past_are_dialed_every_two_seconds()
     }
 }
 
-/// Section 5.4: a neighbor that is outside of the sample is kept for its link, and no longer.
+/// Section 5.4: a neighbor outside the sample stays in the table only while it has a link.
 #[test]
 fn a_coarser_sample_keeps_nobody_whose_link_was_lost() {
     let mut config = Config::default();
@@ -292,8 +293,8 @@ fn a_coarser_sample_keeps_nobody_whose_link_was_lost() {
     assert!(stats.members <= 4 + 1 + 1, "{} members are known, of which 4 may be", stats.members);
 }
 
-/// What is told of member 20 while neighbors say these things of it: after how many seconds which
-/// status, epoch and incarnation. `true` stands for up.
+/// Feeds the node statements about member 20, each as delay in seconds, status, epoch and incarnation.
+/// Returns the time of each resulting event, with `true` for `MemberUp`.
 fn told(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
     let mut stage = linked(&quiet(), 8, |_| ());
     let begun = stage.now;
@@ -320,7 +321,7 @@ fn told(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
     told
 }
 
-/// Section 3.10: who failed is told to be back after 10 s at the earliest.
+/// Section 3.10: the return of a failed member is reported no earlier than 10 s after its failure.
 #[test]
 fn a_crash_is_told_once_though_the_last_words_come_late() {
     use MemberStatus::{Alive, Failed};

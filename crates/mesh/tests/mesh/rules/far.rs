@@ -14,10 +14,10 @@ use crate::stage::{Answer, SECOND, Stage, id, number};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Its peer stays above its low limit without the link, and would miss it.
+/// The balance of a peer that can lose the link without falling below its low limit, but has no surplus.
 const SPARE: Balance = Balance { spare: 2, surplus: 0 };
 
-/// A node with so many near links that others opened, numbers 1 and up, in a mesh of forty.
+/// Returns a node with `count` inbound near links, from peers 1 and up, in a mesh of forty.
 fn linked(count: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     linked_by(1, count, change)
 }
@@ -38,8 +38,8 @@ fn far_dials(stage: &Stage) -> Vec<u16> {
     far.map(|(_, n, _)| n).collect()
 }
 
-/// Section 3.5, rule 2: a quarter of the target first; the rest of the half a minute after the
-/// join.
+/// Section 3.5, rule 2: a quarter of the target is dialed as far links first, and the rest of the far half
+/// one minute after the join.
 #[test]
 fn of_the_links_it_dials_the_first_two_are_far_and_the_rest_of_the_half_after_a_minute() {
     let mut stage = linked(1, |_| ());
@@ -52,7 +52,7 @@ fn of_the_links_it_dials_the_first_two_are_far_and_the_rest_of_the_half_after_a_
     assert!(early[..2].iter().all(is_far), "{early:?}");
     assert!(!early[2..].iter().any(is_far), "others open far links to it meanwhile: {early:?}");
     stage.run_for(20 * SECOND);
-    // Near ones leave: far ones are dialed in their place, up to half of the target.
+    // Departing near neighbors are replaced by far ones, up to half of the target.
     for _ in 0..6 {
         let near = stage.node.neighbors().find(|link| !link.far).map(|link| number(link.node));
         if let Some(near) = near {
@@ -64,7 +64,7 @@ fn of_the_links_it_dials_the_first_two_are_far_and_the_rest_of_the_half_after_a_
     assert_eq!(stage.own_far().len(), 4);
 }
 
-/// Section 3.5, rule 2: far links of others count to the half, but not to the quarter.
+/// Section 3.5, rule 2: inbound far links count toward the far half, but not toward the outbound quarter.
 #[test]
 fn a_node_to_which_others_opened_far_links_still_dials_two_of_its_own() {
     let mut stage = Stage::new(&quiet());
@@ -78,14 +78,14 @@ fn a_node_to_which_others_opened_far_links_still_dials_two_of_its_own() {
     stage.run_for(10 * MINUTE);
     assert_eq!(stage.own_far().len(), 2, "although it has its target of links");
     assert_eq!(stage.connects().len(), 2);
-    // A lost one is made up for, above the target too.
+    // A lost outbound far link is replaced, even above the target.
     let lost = stage.own_far()[0];
     stage.leaves(lost, DisconnectReason::LeavingMesh);
     stage.run_for(10 * MINUTE);
     assert_eq!((stage.own_far().len(), far_dials(&stage).len()), (2, 3));
 }
 
-/// Section 3.5, rule 2: at its limit one at a time, and another link goes for it.
+/// Section 3.5, rule 2: a node at its limit dials far links one at a time, and drops another link for each.
 #[test]
 fn at_its_limit_a_node_dials_one_far_link_at_a_time_and_another_goes_for_it() {
     let mut config = quiet();
@@ -95,7 +95,7 @@ fn at_its_limit_a_node_dials_one_far_link_at_a_time_and_another_goes_for_it() {
     stage.teach(1, 101..140);
     stage.near(2..=12);
     welcoming(&mut stage, 20..60);
-    // Each answer takes its time.
+    // Make the peers slow to answer.
     stage.rtt.extend((20..60).map(|n| (n, 5 * SECOND)));
     stage.name(20..60);
     stage.run_for(10 * MINUTE);
@@ -106,7 +106,7 @@ fn at_its_limit_a_node_dials_one_far_link_at_a_time_and_another_goes_for_it() {
     assert!(gone.len() == 2 && gone.iter().all(|n| *n <= 12), "{gone:?}");
 }
 
-/// A node whose target is 16, half of it far, that settled; peers 20 to 39 have these addresses.
+/// Returns a settled node with a target of 16, half of it far. Peers 20 to 39 get their IPs from `address`.
 fn far_networks(seed: u8, address: impl Fn(u16) -> [u8; 4]) -> Stage {
     let mut config = quiet();
     (config.neighbors_target, config.neighbors_high) = (16, 20);
@@ -126,14 +126,14 @@ fn far_networks(seed: u8, address: impl Fn(u16) -> [u8; 4]) -> Stage {
 #[test]
 fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else() {
     for seed in 0..20 {
-        // Half of them are of one network.
+        // Half of the candidates share one subnet.
         let crowd = |n: u16| n < 30;
         let [_, low] = 7u16.to_be_bytes();
         let mut stage = far_networks(seed, |n| {
             let [_, host] = n.to_be_bytes();
             if crowd(n) { [8, 8, low, host] } else { [8, host, low, 1] }
         });
-        // A private address before the others hides none of them.
+        // A leading private address does not hide the global ones.
         let named = (20..40).map(|n| {
             let mut candidate = stage.candidate(n);
             candidate.addresses.insert(0, ([10, 0, 0, 1], 5000).into());
@@ -154,7 +154,7 @@ fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else(
         }
         assert!(checked >= 3, "seed {seed}");
     }
-    // Where all are of one network, or addresses say nothing, it has its far links all the same.
+    // The node still gets its far links if all addresses are in one subnet or private.
     for network in [[8, 8, 7], [10, 1, 2]] {
         let mut stage = far_networks(1, |n| {
             let [_, host] = n.to_be_bytes();
@@ -166,8 +166,8 @@ fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else(
     }
 }
 
-/// A node with two far links of its own, to 20 and 21, and others' near ones, half an hour before
-/// its rotation, with candidates.
+/// Returns a node with outbound far links to 20 and 21, inbound near links and further candidates, before its
+/// first rotation.
 fn before_rotation(seed: u8, near: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = linked_by(seed, near, change);
     welcoming(&mut stage, 20..40);
@@ -180,7 +180,7 @@ fn before_rotation(seed: u8, near: u16, change: impl FnOnce(&mut Stage)) -> Stag
 /// Section 3.5, rule 6.
 #[test]
 fn every_twenty_minutes_another_far_link_is_dialed_and_the_youngest_that_can_be_spared_goes_for_it() {
-    // Near links of others, and who can be spared.
+    // The number of inbound near links, and the far peers that have a spare link.
     let cases: [(u16, &[u16]); 5] = [(7, &[20, 21]), (7, &[20]), (7, &[21]), (7, &[]), (12, &[20, 21])];
     for (seed, (near, spares)) in (1..).zip(cases) {
         let mut stage = before_rotation(seed, near, |stage| {
@@ -197,7 +197,7 @@ fn every_twenty_minutes_another_far_link_is_dialed_and_the_youngest_that_can_be_
     }
 }
 
-/// Section 3.5, rule 6: unless the node is full.
+/// Section 3.5, rule 6: a full node does not rotate.
 #[test]
 fn a_full_node_rotates_nothing() {
     let mut stage = before_rotation(1, 7, |_| ());
@@ -208,7 +208,7 @@ fn a_full_node_rotates_nothing() {
     assert_eq!(stage.dials().len(), before);
 }
 
-/// Section 3.5, rule 4: a slot whose node left begins anew, so nobody dials it.
+/// Section 3.5, rule 4: a sampler slot is reset when its node leaves.
 #[test]
 fn who_left_is_never_dialed_as_a_far_neighbor() {
     let mut stage = linked(3, |stage| stage.addressed.extend(20..24));
@@ -220,8 +220,8 @@ fn who_left_is_never_dialed_as_a_far_neighbor() {
     assert_eq!(stage.dials(), []);
 }
 
-/// A node in the middle of a circle of 20 ms whose links are as many as it wants, the first of them
-/// slow, and that hears of a node nearby. Says when it tries it.
+/// Returns a node at its target, centered among peers 20 ms away. Only the link to peer 1 is replaceable, and
+/// peer 50 is 5 ms away.
 fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let around = [(0, 20), (20, 0), (0, -20), (-20, 0), (14, 14), (-14, 14), (14, -14), (-14, -14)];
     let mut stage = linked(links, |stage| {
@@ -235,7 +235,7 @@ fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
         stage.rtt.insert(50, SECOND * 5 / 1000);
         change(stage);
     });
-    // It has far links of its own: it does not look for any.
+    // Give the node its outbound far links, so that it dials no more of them.
     welcoming(&mut stage, [20, 21]);
     stage.name([20, 21]);
     stage.run_until(5 * MINUTE, "its far links", |s| s.own_far().len() == 2);
@@ -243,7 +243,7 @@ fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     stage
 }
 
-/// A shuffle tells of a node somewhere near this one.
+/// Sends a shuffle that lists peer `n` at a predicted distance of `ms`.
 fn tell_of(stage: &mut Stage, n: u16, ms: i32) {
     let me = stage.ping(1).coordinate.unwrap();
     let coordinate = Some(Coordinate::new(me.x() + ms * 1000, me.y(), 0, 50));
@@ -273,7 +273,7 @@ fn a_nearer_node_is_tried_and_takes_the_place_of_the_slowest_that_can_be_spared(
     assert!(stage.is_neighbor(50));
 }
 
-/// Section 3.7, rules 1 and 5: what keeps a trial from being made.
+/// Section 3.7, rules 1 and 5: conditions that prevent a trial.
 #[test]
 fn nobody_is_tried_where_nothing_is_to_be_gained_or_nobody_may_go() {
     let check = |what: &str, links: u16, change: &dyn Fn(&mut Stage), ms: i32| {
@@ -297,10 +297,10 @@ fn nobody_is_tried_where_nothing_is_to_be_gained_or_nobody_may_go() {
     check("the slow link was not measured", 6, &|stage| _ = stage.mute.insert(1), 4);
 }
 
-/// Section 3.7, rule 3: the measured time decides, not the promised one.
+/// Section 3.7, rule 3: the measured round-trip time decides, not the predicted one.
 #[test]
 fn a_trial_that_is_slower_than_it_promised_goes_again() {
-    // Measured in ms, and who goes.
+    // The measured round-trip time in ms, and the peer that is dropped.
     for (ms, goes) in [(5, 1), (16, 1), (17, 50), (60, 50)] {
         let mut stage = trial(6, |stage| _ = stage.rtt.insert(50, SECOND * ms / 1000));
         tell_of(&mut stage, 50, 4);
@@ -324,6 +324,6 @@ fn refused_trials_are_made_ever_more_seldom_down_to_one_in_ten_minutes() {
     let pauses: Vec<Duration> = times.windows(2).map(|pair| pair[1].since(pair[0])).collect();
     assert!(pauses.windows(2).take(3).all(|pair| pair[1] >= pair[0] * 6 / 5), "{pauses:?}");
     assert!((5..=10).contains(&times.len()), "{times:?}");
-    // Two pauses, if after the first no further trial is earned yet.
+    // Allow two intervals, since the trial budget may still be empty after the first.
     assert!(pauses.iter().all(|pause| *pause <= 20 * MINUTE * 5 / 4 + SECOND), "{pauses:?}");
 }

@@ -1,4 +1,4 @@
-//! What a propagation filter bars leaves the node by no way.
+//! Messages that a propagation filter blocks are never forwarded or served.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use peerchannel_wire::{ControlFrame, DataFrame, Flood, Sequence, StreamRange};
 
 use crate::stage::{SECOND, Stage};
 
-/// A node with three neighbors and a small hold-back that passes on nothing which begins with `s`.
+/// Returns a node with three neighbors, a small hold-back buffer, and a filter that forwards no payload
+/// starting with `s`.
 fn stage() -> Stage {
     let mut config = Config::default();
     (config.origin_auth, config.max_message, config.hold_back_bytes) = (false, 30_000, 65_536);

@@ -20,7 +20,7 @@ fn range(origin: u16, first: u64, last: u64) -> StreamRange {
     StreamRange::new(stream, Sequence::new(first).unwrap(), Sequence::new(last).unwrap()).unwrap()
 }
 
-/// Messages of an origin, as they come by a link.
+/// Returns a flood frame with messages of `origin`.
 fn flood(origin: u16, first: u64, payloads: Vec<Bytes>, route: Route) -> DataFrame {
     let batch = UnsignedBatch::new(Sequence::new(first).unwrap(), 1000 + first, payloads).unwrap();
     let stream = range(origin, 1, 1).stream().clone();
@@ -28,7 +28,7 @@ fn flood(origin: u16, first: u64, payloads: Vec<Bytes>, route: Route) -> DataFra
     DataFrame::Flood(Flood { stream, hops: 1, route, batch: Arc::new(batch.sign(Some(signature))) })
 }
 
-/// A node that neighbors 1 and 2 know, and which knows its baseline.
+/// Returns a node with neighbors 1 and 2 whose baseline is established.
 fn stage() -> Stage {
     let mut stage = Stage::new(&Config::default());
     stage.near([1, 2]);
@@ -36,7 +36,7 @@ fn stage() -> Stage {
     stage
 }
 
-/// The frames sent to a neighbor that `pick` takes.
+/// Returns the frames sent to a neighbor, filtered and mapped by `pick`.
 fn sent<T>(stage: &Stage, to: u16, pick: impl Fn(&ControlFrame) -> Option<T>) -> Vec<T> {
     let frame = |(_, peer, did): &(_, u16, Did)| match did {
         Did::Send(frame) if *peer == to => pick(frame),
@@ -78,13 +78,13 @@ fn what_is_served_at_a_time_is_bounded_and_waits_for_what_is_said_now() {
     assert_eq!(served, 9, "256 KiB and the rest of a batch");
     let later = HistoryAnswer { nonce: 5, later: vec![range(50, 10, 30)], ..HistoryAnswer::default() };
     assert_eq!(answers(&stage, 2), [later]);
-    // What is not here yet may come; what is too much waits for a free link.
+    // Messages that have not arrived yet are deferred, as is any pull while the queue is high.
     stage.control(two, pull(20));
     assert_eq!(answers(&stage, 2)[1].later, [range(50, 21, 30)]);
     stage.input(Input::QueueHigh { link: two, lane: Lane::Data });
     stage.control(two, pull(1));
     assert_eq!(answers(&stage, 2)[2].later, [range(50, 1, 30)]);
-    // Of a stream that nobody heard of there is nothing.
+    // An unknown stream is reported as gone.
     stage.input(Input::QueueDrained { link: two, lane: Lane::Data });
     stage.control(two, ControlFrame::HistoryPull(HistoryPull { nonce: 6, ranges: vec![range(51, 1, 9)] }));
     assert_eq!(answers(&stage, 2)[3].gone, [range(51, 1, 9)]);
@@ -113,8 +113,8 @@ fn what_was_not_pulled_is_not_taken() {
     assert!(stage.is_neighbor(1), "it may come late");
 }
 
-/// Neighbor 1 claims a long stream, and `then` it does this with what it is asked for. Neighbor 2
-/// has two messages. Gives the history, and how long it took.
+/// Neighbor 1 lists a long stream and handles pulls with `then`. Neighbor 2 has two messages. Returns the
+/// history and its duration in seconds.
 fn with_a_liar(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
     let mut stage = stage();
     let (now, began) = (stage.now, stage.now);
@@ -177,7 +177,7 @@ fn a_neighbor_that_lies_can_neither_hide_nor_invent_nor_delay_for_long() {
     assert!(puts_off.1 <= 3, "{} s", puts_off.1);
 }
 
-/// The next cursor is younger than these messages: nobody would speak of them again.
+/// The next cursor is newer than these messages, so they would never be listed again.
 #[test]
 fn after_a_cursor_what_is_listed_and_never_sent_is_a_gap() {
     let mut stage = stage();
@@ -206,8 +206,8 @@ fn of_a_full_batch_only_what_is_wanted_counts_against_a_small_history() {
     assert_eq!(stage.pasts[0].items.len(), 1);
 }
 
-/// A busy neighbor sends 300 messages, one in a quarter of a second, and puts off every other pull. How
-/// many the history has.
+/// A busy neighbor sends 300 messages, four per second, and defers every second pull. Returns the length of
+/// the history.
 fn from_a_busy_neighbor(bytes: usize) -> usize {
     let mut stage = Stage::without_audits(Config::default());
     stage.near([1]);
@@ -321,7 +321,7 @@ fn a_value_that_does_not_come_is_a_gap_unless_who_listed_it_takes_it_back() {
     }
 }
 
-/// Two restarted nodes may meet each other before they meet the author.
+/// Two restarted nodes may meet each other before they meet the publisher.
 #[test]
 fn a_cursor_keeps_the_youngest_streams_that_no_neighbor_knows() {
     let mut stage = stage();

@@ -1,4 +1,4 @@
-//! Section 5.11 of docs/protocol.md, seen from one node: members that nobody can dial are asked to.
+//! Introductions to members that cannot be dialed, as seen from one node: docs/protocol.md section 5.11.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use peerchannel_wire::{ControlFrame, Features, Introduce, Introduced, NodeAddres
 
 use crate::stage::{Answer, Did, ME, SECOND, Stage, id};
 
-/// A node with four neighbors, which knows some more members.
+/// Returns a node with four neighbors that knows further members.
 fn stage() -> Stage {
     let mut stage = Stage::without_audits(Config::default());
     stage.near(1..=4);
@@ -18,7 +18,7 @@ fn stage() -> Stage {
     stage
 }
 
-/// Where callers are said to be.
+/// Returns an observed public address with the given port.
 fn place(port: u16) -> SocketAddr {
     ([203, 0, 113, 2], port).into()
 }
@@ -38,7 +38,7 @@ fn answer(stage: &mut Stage, by: u16, nonce: u64, node: u16, ports: &[u16]) {
     stage.control(link, ControlFrame::Introduced(Introduced { nonce, node }));
 }
 
-/// The questions that it sent since the last look: to whom, and where the caller is.
+/// Clears the log, and returns the recipient and observed caller address of each `Introduce` in it.
 fn passed(stage: &mut Stage) -> Vec<(u16, SocketAddr)> {
     let log = std::mem::take(&mut stage.log);
     let questions = log.into_iter().filter_map(|(_, to, did)| match did {
@@ -50,7 +50,7 @@ fn passed(stage: &mut Stage) -> Vec<(u16, SocketAddr)> {
     passed
 }
 
-/// The answers that it sent since the last look: to whom, and where the wanted one is.
+/// Clears the log, and returns the recipient and target addresses of each `Introduced` in it.
 fn answered(stage: &mut Stage) -> Vec<(u16, Vec<SocketAddr>)> {
     let log = std::mem::take(&mut stage.log);
     let answers = log.into_iter().filter_map(|(_, to, did)| match did {
@@ -105,7 +105,7 @@ fn who_has_a_link_to_the_wanted_one_tells_it_and_says_where_it_is_now() {
     let log = stage.log.len();
     let asked = passed(&mut stage);
     assert!(log == 2 && asked.len() == 1 && asked[0].0 == 3, "it is told, and nobody else: {asked:?}");
-    // QUIC found it at another address.
+    // The QUIC connection migrates to another address.
     let link = stage.link(3);
     stage.input(Input::Moved { link, address: place(9) });
     ask(&mut stage, 1, question(8, id(3), 1, 1));
@@ -133,7 +133,7 @@ fn answers_go_back_to_who_asked_for_ten_seconds_and_no_neighbor_silences_another
     assert_eq!(answered(&mut stage), [], "too late");
 }
 
-/// That costs the one who is there less than it cost whoever names a false address.
+/// A hole punch costs the host at a spoofed address less than it cost the attacker.
 #[test]
 fn the_wanted_one_lets_members_in_where_they_are_seen() {
     let mut stage = stage();
@@ -204,7 +204,7 @@ fn without_the_feature_these_frames_are_a_violation() {
     }
 }
 
-/// The nonces of its own questions so far, as one neighbor gets them.
+/// Returns the nonces of the `Introduce` frames sent to neighbor 2.
 fn own_questions(stage: &Stage) -> Vec<u64> {
     let questions = stage.log.iter().filter_map(|(_, to, did)| match did {
         Did::Send(ControlFrame::Introduce(question)) if *to == 2 => Some(question.nonce),
@@ -240,7 +240,7 @@ fn nobody_is_dialed_who_is_not_wanted_any_more() {
     assert_eq!(stage.dials(), []);
 }
 
-/// It may have had no neighbor that could answer for it.
+/// The target may have had no neighbor that could answer for it.
 #[test]
 fn a_member_that_is_not_found_is_asked_for_again_while_something_waits_for_it() {
     let mut stage = stage();
@@ -252,7 +252,7 @@ fn a_member_that_is_not_found_is_asked_for_again_while_something_waits_for_it() 
     assert!((5..=7).contains(&asked), "every three seconds for seventeen, not {asked} times");
 }
 
-/// For a stream no dial of the core's is under way, which could end in vain.
+/// For a byte stream the core has no pending dial whose failure could trigger a retry.
 #[test]
 fn a_member_that_is_wanted_for_a_stream_is_asked_for_again_too() {
     let mut stage = stage();
@@ -261,7 +261,7 @@ fn a_member_that_is_wanted_for_a_stream_is_asked_for_again_too() {
     assert!((3..=4).contains(&own_questions(&stage).len()), "{:?}", own_questions(&stage));
 }
 
-/// It is asked for a second later, whatever becomes of that dial.
+/// An introduction is requested after one second, regardless of the pending dial.
 #[test]
 fn a_message_to_a_member_that_is_just_being_dialed_does_not_depend_on_that() {
     let mut stage = stage();
@@ -279,7 +279,7 @@ fn a_message_to_a_member_that_is_just_being_dialed_does_not_depend_on_that() {
     assert_eq!(own_questions(&stage).len(), 1);
 }
 
-/// Whoever has enough neighbors may still take a message.
+/// A member with enough neighbors may still accept a direct link.
 #[test]
 fn a_member_that_refuses_to_be_a_neighbor_is_dialed_for_the_message() {
     let mut stage = Stage::without_audits(Config::default());
@@ -287,7 +287,7 @@ fn a_member_that_refuses_to_be_a_neighbor_is_dialed_for_the_message() {
     stage.addressed.insert(50);
     stage.answers.insert(50, Answer::Refuse(RefuseReason::NodeBusy));
     stage.teach(1, [50]);
-    // The node looks for neighbors, and dials it as one.
+    // The node needs neighbors, and dials the member as one.
     stage.run_until(30 * SECOND, "a dial", |stage| !stage.dials_of(50).is_empty());
     stage.node.send_direct(stage.now, id(50), "psst".into()).unwrap();
     stage.drain();

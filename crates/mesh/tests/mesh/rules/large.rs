@@ -37,7 +37,7 @@ fn chunk(sequence: u64, index: u32, fill: u8) -> DataFrame {
     DataFrame::Chunk(Chunk { stream: stream(), sequence: seq(sequence), index, data })
 }
 
-/// A node with neighbors 1 to `count`, which knows its baseline.
+/// Returns a node with neighbors 1 to `count` whose baseline is established.
 fn stage(count: u16, config: &Config) -> Stage {
     let mut stage = Stage::new(config);
     stage.near(1..=count);
@@ -51,7 +51,7 @@ fn data(stage: &mut Stage, by: u16, frame: DataFrame) {
     stage.input(Input::Data { link, frame });
 }
 
-/// How many chunks the node asked whom for, in order.
+/// Returns the recipient and chunk count of each `ChunkPull`, in order.
 fn pulls(stage: &Stage) -> Vec<(u16, usize)> {
     let pull = |(_, to, did): &(_, u16, Did)| match did {
         Did::Send(ControlFrame::ChunkPull(pull)) => Some((*to, pull.chunks.len())),
@@ -73,7 +73,7 @@ fn one_neighbor_is_asked_and_each_chunk_goes_on_as_it_comes() {
     data(&mut stage, 1, manifest(&large, Supply::Asked));
     data(&mut stage, 2, manifest(&large, Supply::Asked));
     assert_eq!(pulls(&stage), [(1, 4)], "the second has it too, and is not asked");
-    // The third was told, and wants it.
+    // Neighbor 3 received the manifest, and pulls the chunks.
     let told = |(to, frame): &(u16, DataFrame)| matches!(frame, DataFrame::Large(_)).then_some(*to);
     assert!(stage.large.iter().filter_map(told).any(|to| to == 3));
     let three = stage.link(3);
@@ -117,7 +117,7 @@ fn whoever_sends_a_wrong_chunk_of_its_own_manifest_is_dropped_and_nobody_else() 
     let mut stage = stage(3, &Config::default());
     let (large, other) = (batch(1, 4, 9), batch(1, 4, 8));
     data(&mut stage, 1, manifest(&large, Supply::Follows));
-    // The origin told the second something else: that is not the neighbor's fault.
+    // The origin signed a conflicting manifest, which is not the fault of neighbor 2.
     data(&mut stage, 2, manifest(&other, Supply::Follows));
     data(&mut stage, 2, chunk(1, 0, 8));
     assert_eq!(dropped(&stage), []);
@@ -147,7 +147,7 @@ fn memory_is_bounded_and_what_stands_still_makes_room() {
     data(&mut stage, 1, manifest(&batch(2, 30, 9), Supply::Follows));
     assert_eq!(pulls(&stage), [(1, 30), (1, 0)], "there is no room for two");
     assert!(stage.events.iter().any(|event| matches!(event, Event::Overloaded(_))));
-    // An origin that sends manifests and no chunks does not keep the room.
+    // An origin that sends manifests but no chunks loses its buffer space.
     stage.run_for(3 * SECOND);
     stage.log.clear();
     let elsewhere = StreamId { origin: id(ORIGIN + 1), ..stream() };
@@ -191,7 +191,7 @@ fn three_are_served_at_a_time_and_the_next_when_one_has_all() {
     assert_eq!(announced(&stage), [5], "it is told, and may have it from another by now");
     pull(&mut stage, 5, 20);
     assert_eq!(served(&stage), [2, 3, 4, 5].into());
-    // Those that never say so hold up nobody for long.
+    // Neighbors that never report completion do not block the others for long.
     stage.run_for(2 * SECOND);
     assert_eq!(announced(&stage), [5, 6]);
 }
@@ -209,7 +209,7 @@ fn what_is_not_retained_any_more_is_gone() {
     assert!(stage.log.iter().any(gone));
 }
 
-/// Each stands for a gap until its turn comes.
+/// Each oversized message is held back as a gap marker until it is next in order.
 #[test]
 fn messages_that_are_too_large_take_no_more_than_the_hold_back() {
     let mut config = Config::default();

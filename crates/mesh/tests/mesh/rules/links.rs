@@ -12,7 +12,7 @@ fn at(duration: Duration) -> Time {
     Time::ZERO + duration
 }
 
-/// Section 3.1: both must come within 10 s.
+/// Section 3.1: `Connect` and `Welcome` must arrive within 10 s.
 #[test]
 fn who_sends_no_connect_or_welcome_within_ten_seconds_is_closed() {
     let mut stage = Stage::new(&Config::default());
@@ -29,8 +29,7 @@ fn who_sends_no_connect_or_welcome_within_ten_seconds_is_closed() {
     assert!(closes.contains(&(late, 2, CloseCause::TooLate)), "no Welcome: {closes:?}");
 }
 
-/// Section 3.1: a link for direct messages does not count as a neighbor's, and section 7: others
-/// may open 32 of them.
+/// Section 3.1: a direct link does not count as a neighbor. Section 7: a node accepts 32 of them.
 #[test]
 fn a_node_takes_in_thirty_two_links_for_direct_messages_beside_its_neighbors() {
     let mut stage = Stage::new(&Config::default());
@@ -57,7 +56,7 @@ fn a_link_for_direct_messages_is_dropped_when_it_is_idle_and_not_before() {
     assert_eq!(stage.drops(), [(at(110 * SECOND), 1, DisconnectReason::Idle)]);
 }
 
-/// Section 3.1: a direct link carries nothing else.
+/// Section 3.1: a direct link carries only direct messages.
 #[test]
 fn a_flood_on_a_link_for_direct_messages_is_a_violation() {
     let mut stage = Stage::new(&Config::default());
@@ -68,7 +67,7 @@ fn a_flood_on_a_link_for_direct_messages_is_a_violation() {
     assert_eq!(stage.drops(), [(Time::ZERO, 2, DisconnectReason::ProtocolViolation)]);
 }
 
-/// Section 3.1: the record must be of the node at the other end and of the epoch stated.
+/// Section 3.1: the record must match the peer's id and the stated epoch.
 #[test]
 fn a_record_of_another_node_or_epoch_is_a_violation() {
     let mut stage = Stage::new(&Config::default());
@@ -79,7 +78,7 @@ fn a_record_of_another_node_or_epoch_is_a_violation() {
     assert_eq!(closes, [(1, CloseCause::Violation), (2, CloseCause::Violation)]);
 }
 
-/// Section 3.2: of two that test the older link, the one that is up first stays.
+/// Section 3.2: of two links that wait for the liveness test of an older one, the first is kept.
 #[test]
 fn a_third_link_that_came_up_during_a_test_stays_if_both_were_dialed_by_one_side() {
     let mut stage = Stage::new(&Config::default());
@@ -97,15 +96,15 @@ fn a_third_link_that_came_up_during_a_test_stays_if_both_were_dialed_by_one_side
     assert_eq!(stage.drops().len(), 1, "the one that was silent");
 }
 
-/// Section 3.2: a third link that this node had dialed is compared with the newer; the one that
-/// was dialed by the larger id is closed.
+/// Section 3.2: an outbound third link is compared with the newer inbound one, and the link dialed by the
+/// larger id is closed.
 #[test]
 fn a_third_link_that_came_up_during_a_test_is_compared_with_the_newer() {
     for (me, own_stays) in [(ME, true), (GREATER, false)] {
         let mut stage = Stage::of(me, &Config::default(), 1);
         stage.mute.insert(1);
         stage.answers.insert(1, Answer::Welcome);
-        // The node's own dial is under way for long, and arrives while the older link is tested.
+        // The node's own dial is slow, and completes while the older link is being tested.
         stage.rtt.insert(1, 10 * SECOND);
         stage.name([1]);
         stage.rtt.insert(1, SECOND / 100);
@@ -120,7 +119,7 @@ fn a_third_link_that_came_up_during_a_test_is_compared_with_the_newer() {
     }
 }
 
-/// Section 3.1: a later join of the same node is known.
+/// Section 3.1: the node already knows a later epoch of the peer.
 #[test]
 fn a_connect_of_an_earlier_join_is_refused_as_stale() {
     let mut stage = Stage::new(&Config::default());
@@ -131,7 +130,7 @@ fn a_connect_of_an_earlier_join_is_refused_as_stale() {
     assert_eq!(stage.neighbors(), [1]);
 }
 
-/// Section 3.3: the receiver does not take what it is sent on the control lane.
+/// Section 3.3: the peer does not read its control lane.
 #[test]
 fn a_full_control_queue_ends_the_link_as_too_slow_and_a_full_data_queue_does_not() {
     for (lane, drops) in [(Lane::Data, vec![]), (Lane::Control, vec![DisconnectReason::NodeTooSlow])] {
@@ -145,7 +144,7 @@ fn a_full_control_queue_ends_the_link_as_too_slow_and_a_full_data_queue_does_not
     }
 }
 
-/// Section 7: "a neighbor that violates the protocol is disconnected with a reason", and remembered.
+/// Section 7: a neighbor that violates the protocol is disconnected with a reason, and refused for a while.
 #[test]
 fn who_broke_the_protocol_is_let_in_again_only_where_there_is_nobody_else() {
     let mut stage = Stage::new(&Config::default());

@@ -19,7 +19,8 @@ fn message(stream: StreamId, sequence: u64) -> StreamRange {
     StreamRange::new(stream, sequence, sequence).unwrap()
 }
 
-/// A node whose neighbor 1 told it in its baseline of so many streams of each origin, with one message each.
+/// Returns a node whose baseline from neighbor 1 has the given number of streams per origin, with one message
+/// each.
 fn following(origins: &[(u16, usize)]) -> Stage {
     let mut stage = Stage::new(&Config::default());
     stage.near([1]);

@@ -1,4 +1,4 @@
-//! What one node does, rule by rule of docs/protocol.md: the test plays everybody else.
+//! Tests of one node against scripted peers, following the rules of docs/protocol.md.
 
 mod amplification;
 mod candidates;

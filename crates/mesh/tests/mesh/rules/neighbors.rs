@@ -1,5 +1,4 @@
-//! How many neighbors a node has, and which ones go: docs/protocol.md section 3.4, seen from
-//! one node.
+//! Neighbor limits and pruning, as seen from one node: docs/protocol.md section 3.4.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ const PLENTY: Balance = Balance { spare: 4, surplus: 2 };
 const SPARE_ONLY: Balance = Balance { spare: 2, surplus: 0 };
 const NONE: Balance = Balance { spare: 0, surplus: 0 };
 
-/// A node with so many near links that others opened, in a mesh of forty.
+/// Returns a node with `count` inbound near links in a mesh of forty.
 fn linked(count: u16) -> Stage {
     linked_as(count, |stage| stage)
 }
@@ -34,7 +33,8 @@ fn gone(stage: &Stage) -> Vec<u16> {
     stage.drops().into_iter().map(|(_, n, _)| n).collect()
 }
 
-/// Rule 5, with its preset of 2, 3 and 7, among nine: up to seven links, whoever asks.
+/// Rule 5 with the preset limits of 2, 3 and 7, in a mesh of nine: at most seven links, regardless of
+/// `lacking`.
 #[test]
 fn with_the_peer_channel_preset_a_node_takes_in_seven() {
     let mut stage = Stage::without_audits(Config::peer_channel());
@@ -45,7 +45,7 @@ fn with_the_peer_channel_preset_a_node_takes_in_seven() {
     assert_eq!(stage.refusals(), [(8, RefuseReason::NodeBusy)]);
 }
 
-/// Rule 3: several in parallel, at most 16; one that nobody answered for 2 s is not counted on.
+/// Rule 3: at most 16 dials run in parallel, and one that is unanswered for 2 s no longer counts as pending.
 #[test]
 fn dials_that_nobody_answers_are_not_counted_on_and_no_more_than_sixteen() {
     let mut stage = Stage::without_audits(Config::default());
@@ -59,7 +59,8 @@ fn dials_that_nobody_answers_are_not_counted_on_and_no_more_than_sixteen() {
     assert_eq!(stage.dials().len(), 16);
 }
 
-/// Rules 3 and 4: one less than *low* in the first 6 s, *low* then, and the rest without haste.
+/// Rules 3 and 4: a node dials up to *low* minus one in the first 6 s, then up to *low*, and the rest with
+/// delays.
 #[test]
 fn below_its_low_limit_a_node_dials_at_once_and_above_it_now_and_then() {
     let mut stage = linked(1);
@@ -75,7 +76,7 @@ fn below_its_low_limit_a_node_dials_at_once_and_above_it_now_and_then() {
     assert_eq!((since.len(), stage.neighbors().len()), (2, 8), "the target, and no more");
     let about = |pause: Duration, usual: Duration| pause >= usual * 3 / 4 && pause <= usual * 5 / 4 + SECOND;
     assert!(about(since[0], 10 * SECOND) && about(since[1], 60 * SECOND), "{since:?}");
-    // It loses three at once: those below the limit are made up for at once.
+    // After three simultaneous losses, the links below the low limit are replaced immediately.
     let lost = stage.now;
     for n in stage.neighbors().into_iter().take(3) {
         stage.leaves(n, DisconnectReason::LeavingMesh);
@@ -85,7 +86,7 @@ fn below_its_low_limit_a_node_dials_at_once_and_above_it_now_and_then() {
     assert_eq!(dials, [lost]);
 }
 
-/// Rule 4: twice to eight times that after dials that brought no neighbor.
+/// Rule 4: the delay grows two to eight times after dials that yielded no neighbor.
 #[test]
 fn dials_in_vain_above_the_low_limit_are_made_ever_more_seldom() {
     let mut stage = linked(6);
@@ -101,7 +102,7 @@ fn dials_in_vain_above_the_low_limit_are_made_ever_more_seldom() {
     assert!(dials.len() >= 7, "{dials:?}");
 }
 
-/// Peers on a circle 20 ms around this node; it learns that it is in the middle.
+/// Returns a node whose coordinate has converged at the center of peers 20 ms away.
 fn in_the_middle(count: u16) -> Stage {
     let around = [(0, 20), (20, 0), (0, -20), (-20, 0), (14, 14), (-14, 14), (14, -14), (-14, -14)];
     let mut stage = linked_as(count, |mut stage| {
@@ -119,7 +120,8 @@ fn in_the_middle(count: u16) -> Stage {
 /// Rule 7.
 #[test]
 fn a_trial_is_refused_by_a_node_with_two_links_above_its_target_unless_it_looks_nearer() {
-    // Links, how far away the sender says it is in ms, its error, and whether it is let in.
+    // The number of links, the sender's distance in ms and coordinate error, and whether the trial is
+    // accepted.
     let cases = [
         (9, None, true),
         (10, None, false),
@@ -137,7 +139,7 @@ fn a_trial_is_refused_by_a_node_with_two_links_above_its_target_unless_it_looks_
         let theirs = place.map(|(ms, error)| Coordinate::new(me.x() + ms * 1000, me.y(), 0, error));
         stage.opens(50, |connect| (connect.kind, connect.coordinate) = (LinkKind::Trial, theirs));
         assert_eq!(stage.is_neighbor(50), let_in, "{links} links, at {place:?}");
-        // Whoever wants a neighbor is let in.
+        // A link that is not a trial is accepted.
         stage.opens(51, |connect| connect.coordinate = theirs);
         assert!(stage.is_neighbor(51));
     }
@@ -146,8 +148,8 @@ fn a_trial_is_refused_by_a_node_with_two_links_above_its_target_unless_it_looks_
 /// Rule 8 (a).
 #[test]
 fn a_link_too_many_goes_after_thirty_seconds_and_above_the_high_limit_after_three() {
-    // Links beside the one that may go, how long it lives at least, and how long until one is
-    // looked at.
+    // The number of other links, the minimum age of the prunable link, and the maximum further delay, both in
+    // seconds.
     for (others, lived, within) in [(9, 30, 7), (11, 30, 4), (12, 3, 2), (16, 3, 1)] {
         let mut stage = linked(others);
         stage.run_for(60 * SECOND);
@@ -161,7 +163,7 @@ fn a_link_too_many_goes_after_thirty_seconds_and_above_the_high_limit_after_thre
     }
 }
 
-/// Rule 8: every 10 s, 5 s above *high*, divided by how many there are too many.
+/// Rule 8: one link is pruned every 10 s (5 s above *high*), divided by the number of excess links.
 #[test]
 fn links_too_many_go_one_by_one_and_sooner_the_more_there_are() {
     let mut stage = linked_as(20, |mut stage| {
@@ -173,10 +175,10 @@ fn links_too_many_go_one_by_one_and_sooner_the_more_there_are() {
     assert_eq!(times.len(), 12, "down to the target, and no further");
     for (index, pair) in times.windows(2).enumerate() {
         let pause = pair[1].since(pair[0]);
-        // Between 20 - index links and one less.
+        // This interval starts with `20 - index` links and ends with one fewer.
         let before = 20 - u32::try_from(index).unwrap();
         let base = |have: u32| if have > 12 { 5 * SECOND } else { 10 * SECOND } / (have - 8);
-        // Who was asked last may have become too young to go below the limit: it lives 30 s there.
+        // At the high limit the minimum age rises to 30 s, so the chosen link may be too young to prune.
         if before == 13 {
             continue;
         }
@@ -188,8 +190,8 @@ fn links_too_many_go_one_by_one_and_sooner_the_more_there_are() {
 /// Rule 8 (b).
 #[test]
 fn between_target_and_high_limit_only_what_may_be_replaced_goes() {
-    // Links, how many of them others opened as far ones, what the near ones' peers can lose, and
-    // how many are left.
+    // The number of links, how many are inbound far links, the balance of near peers, and the links that
+    // remain.
     let cases = [
         (10, 8, PLENTY, 8),
         (9, 9, PLENTY, 8),
@@ -214,7 +216,7 @@ fn between_target_and_high_limit_only_what_may_be_replaced_goes() {
     }
 }
 
-/// Rule 8 (c): a peer with just its target would dial another in place of the link.
+/// Rule 8 (c): a peer that is exactly at its target would dial a replacement.
 #[test]
 fn a_link_goes_only_if_its_peer_has_a_surplus_and_above_the_high_limit_a_spare() {
     for (links, balance, left) in [
@@ -234,7 +236,7 @@ fn a_link_goes_only_if_its_peer_has_a_surplus_and_above_the_high_limit_a_spare()
     }
 }
 
-/// Rule 8 (c): asked by a ping just before.
+/// Rule 8 (c): the balance is queried by a ping just before pruning.
 #[test]
 fn what_a_peer_says_when_it_is_asked_counts_and_not_what_it_said_before() {
     let mut stage = linked_as(10, |mut stage| {
@@ -242,14 +244,14 @@ fn what_a_peer_says_when_it_is_asked_counts_and_not_what_it_said_before() {
         stage
     });
     stage.run_for(20 * SECOND);
-    // All have said that they can do without the link. Since then they lost others.
+    // All peers have reported a surplus, but have since lost other links.
     stage.balance.extend((1..=10).map(|n| (n, SPARE_ONLY)));
     stage.run_for(100 * SECOND);
     assert_eq!(stage.drops(), []);
 }
 
-/// Rule 8: above *high* who said that it has none is asked again, once a minute when it was asked
-/// eight times.
+/// Rule 8: above *high*, a peer that reported no spare link is asked again, once a minute after eight
+/// replies.
 #[test]
 fn above_the_high_limit_who_could_spare_no_link_is_asked_again() {
     let mut stage = linked(14);
@@ -260,7 +262,7 @@ fn above_the_high_limit_who_could_spare_no_link_is_asked_again() {
     assert_eq!(stage.drops().len(), 2);
 }
 
-/// Who of two goes, 2 or 3, if all others must stay and one of the two is slow.
+/// Returns the peers that are pruned when only 2 and 3 are eligible and `slow` has the longer round trip.
 fn first_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
     let mut stage = linked_as(9, |mut stage| {
         stage.balance.extend([(2, PLENTY), (3, PLENTY)]);
@@ -272,13 +274,13 @@ fn first_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
     gone(&stage)
 }
 
-/// Rule 9: of several first those that brought few first copies, of these the slowest.
+/// Rule 9: links with few first copies are pruned first, and among those the slowest.
 #[test]
 fn the_slowest_of_two_goes_first_unless_it_is_the_more_useful() {
     assert_eq!(first_of_two(2, |_| ()), [2]);
     assert_eq!(first_of_two(3, |_| ()), [3]);
-    // First copies and further ones that the slow one brought: of 64 or more, more than a quarter
-    // is useful.
+    // First copies and duplicates from the slow peer. A link is useful if more than a quarter of at least 64
+    // copies were first.
     for (first, further, goes) in
         [(64, 1, 3), (17, 47, 3), (16, 48, 2), (62, 1, 2), (101, 299, 3), (100, 300, 2)]
     {
@@ -291,7 +293,7 @@ fn the_slowest_of_two_goes_first_unless_it_is_the_more_useful() {
     }
 }
 
-/// Rule 9: above the high limit, where others' far links go too, near ones go before them.
+/// Rule 9: above the high limit inbound far links are eligible too, but near links are pruned first.
 #[test]
 fn a_near_link_goes_before_a_slower_far_one() {
     let mut stage = linked(11);
@@ -301,16 +303,16 @@ fn a_near_link_goes_before_a_slower_far_one() {
     stage.balance.extend([(20, PLENTY), (21, PLENTY)]);
     stage.run_for(20 * SECOND);
     assert_eq!(gone(&stage), [21]);
-    // The far one alone above the limit goes too.
+    // The far link is pruned once it is the only eligible link above the limit.
     stage.opens(22, |_| ());
     stage.run_for(20 * SECOND);
     assert_eq!(gone(&stage), [21, 20]);
 }
 
-/// Rule 9: first those whose peer said that it can do without, before those that may have changed.
+/// Rule 9: peers that reported a spare link are pruned before those that would have to be asked again.
 #[test]
 fn who_said_that_it_can_do_without_goes_before_a_slower_one_that_did_not() {
-    // Each is asked again after 5 s: whenever it was asked last.
+    // Each peer is asked again after 5 s, so try every phase of that interval.
     for seconds in 60..70 {
         let mut stage = linked_as(13, |mut stage| {
             stage.rtt.insert(2, SECOND / 10);
@@ -324,8 +326,8 @@ fn who_said_that_it_can_do_without_goes_before_a_slower_one_that_did_not() {
     }
 }
 
-/// Rule 9: above the limit in force those go last that this node chose itself, and before them the
-/// far ones of others; first the one with the least share of first copies, of equals the newest.
+/// Rule 9: above the current limit, outbound far links are dropped last, and inbound far links before them.
+/// Within a class, the lowest share of first copies goes first, and the newest link on a tie.
 #[test]
 fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_for_safety_last() {
     let mut config = Config::default();
@@ -333,7 +335,7 @@ fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_fo
     let mut stage = Stage::without_audits(config);
     stage.near([3]);
     stage.teach(3, 101..140);
-    // Who has no other neighbor gets a place that is kept for far links of the node's own.
+    // Urgent peers may use the slots that are reserved for outbound far links.
     for n in 4..=14 {
         stage.opens(n, |connect| {
             connect.kind = if n == 11 { LinkKind::Far } else { LinkKind::Near };
@@ -342,11 +344,11 @@ fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_fo
         stage.run_for(SECOND / 10);
     }
     assert_eq!(stage.neighbors().len(), 12);
-    // The newest two, and one that was there before, bring all messages.
+    // The two newest neighbors and the oldest deliver all messages.
     for (index, n) in [13, 14, 3].into_iter().enumerate() {
         stage.floods(n, 1 + 100 * u64::try_from(index).unwrap(), 100);
     }
-    // Now it finds those that it lacks: they come on top.
+    // The node now finds candidates for its far links, which take it above the limit.
     stage.answers.extend([(1, Answer::Welcome), (2, Answer::Welcome)]);
     stage.name([1, 2]);
     stage.run_until(300 * SECOND, "far links of its own", |stage| stage.own_far().len() == 2);
@@ -354,8 +356,8 @@ fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_fo
     assert!([1, 2, 3, 11, 13, 14].iter().all(|n| stage.is_neighbor(*n)));
 }
 
-/// Rules 8 and 9: what others open to mend a split comes above the limit; after its time it goes
-/// before all others, the newest first, whatever it is worth.
+/// Rules 8 and 9: inbound healing links are accepted above the limit. After their grace period they are
+/// dropped first, newest first, regardless of usefulness.
 #[test]
 fn those_that_came_to_mend_a_split_go_first_when_their_time_is_over() {
     let mut config = Config::default();
@@ -381,7 +383,7 @@ fn those_that_came_to_mend_a_split_go_first_when_their_time_is_over() {
     assert!(gone.contains(&16) && (1..=10).all(|n| stage.is_neighbor(n)), "{gone:?}");
 }
 
-/// Section 3.11: anyone can say so, and a node with few others must find some.
+/// Section 3.11: any peer can set `healing`, so a node with few other links must still dial.
 #[test]
 fn those_that_came_to_mend_a_split_do_not_stand_for_neighbors() {
     let mut stage = linked(2);
@@ -399,7 +401,7 @@ fn those_that_came_to_mend_a_split_do_not_stand_for_neighbors() {
     assert_eq!(stage.sent(20, lacking).len(), 1, "{:?}", stage.connects());
 }
 
-/// Section 3.11: anyone can say that it mends a split.
+/// Section 3.11: any peer can set `healing`.
 #[test]
 fn a_member_that_comes_again_and_again_to_mend_a_split_is_refused_by_a_full_node() {
     let mut config = Config::default();
@@ -431,17 +433,17 @@ fn a_member_that_comes_again_and_again_to_mend_a_split_is_refused_by_a_full_node
     assert!(stage.is_neighbor(20));
 }
 
-/// Rule 10: how long a node that was dropped, or that refused, is not dialed.
+/// Rule 10: the backoff after a prune or a disconnect.
 #[test]
 fn who_was_dropped_or_refused_is_dialed_after_a_minute_and_in_need_after_ten_seconds() {
     let drops = |stage: &mut Stage| {
-        // Nine links: the ninth goes.
+        // The ninth link exceeds the target and is pruned.
         stage.balance.insert(20, PLENTY);
         stage.run_until(60 * SECOND, "it is dropped", |s| !s.drops().is_empty());
     };
     let is_dropped = |stage: &mut Stage| stage.leaves(20, NOT_USEFUL);
     let other_goodbye = |stage: &mut Stage| stage.leaves(20, DisconnectReason::NodeTooSlow);
-    // How it ended, links left, and when it is dialed in seconds.
+    // How the link ended, the remaining links, and the earliest and latest redial in seconds.
     let cases = [
         ("this node dropped it", drops as fn(&mut Stage), 6, 60, 130),
         ("this node dropped it", drops, 5, 10, 12),
@@ -467,7 +469,7 @@ fn who_was_dropped_or_refused_is_dialed_after_a_minute_and_in_need_after_ten_sec
     }
 }
 
-/// Rule 10, for one that refused as busy.
+/// Rule 10: the backoff after a refusal as busy.
 #[test]
 fn who_refused_as_busy_is_dialed_after_a_minute_and_in_need_after_ten_seconds() {
     for (links, earliest, latest) in [(6, 60, 140), (5, 10, 12)] {
@@ -483,7 +485,7 @@ fn who_refused_as_busy_is_dialed_after_a_minute_and_in_need_after_ten_seconds() 
     }
 }
 
-/// Rule 2: of rule 10 a small mesh has only the ten seconds.
+/// Rule 2: in a small mesh, only the ten-second backoff of rule 10 applies.
 #[test]
 fn in_a_small_mesh_nobody_is_left_out_for_a_minute() {
     let mut stage = Stage::without_audits(Config::default());
@@ -503,13 +505,13 @@ fn a_pong_tells_how_many_links_its_sender_could_lose() {
         let mut stage = linked(links);
         assert_eq!(stage.ping(1).balance, Some(Balance { spare, surplus }), "{links} links");
     }
-    // Below ten members a node wants as many as it may have.
+    // Below ten members, the target is the maximum number of links.
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target) = (2, 3);
     let mut stage = Stage::without_audits(config);
     stage.near(1..=8);
     assert_eq!(stage.ping(1).balance, Some(Balance { spare: 6, surplus: 0 }));
-    // Older releases are told nothing.
+    // Older releases are sent no balance.
     let mut stage = Stage::without_audits(Config::default());
     stage.features = Features::NONE;
     stage.near(1..=8);

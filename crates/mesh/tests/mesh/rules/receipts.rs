@@ -12,7 +12,7 @@ use peerchannel_wire::{
 
 use crate::stage::{Did, ME, SECOND, Stage, id};
 
-/// An origin that is no neighbor.
+/// An origin that is not a neighbor.
 const ORIGIN: u16 = 0x7000;
 
 fn seq(n: u64) -> Sequence {
@@ -23,7 +23,7 @@ fn stream() -> StreamId {
     StreamId { origin: id(ORIGIN), epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() }
 }
 
-/// A node with neighbors 1 to `count`, in a mesh of many, that checks no signatures.
+/// Returns a node with neighbors 1 to `count` in a large mesh, with origin authentication off.
 fn stage(count: u16) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -37,7 +37,7 @@ fn stage(count: u16) -> Stage {
     stage
 }
 
-/// A neighbor pushes one message of the origin.
+/// Has neighbor `by` push one message of the origin.
 fn push(stage: &mut Stage, by: u16, sequence: u64) {
     let batch = UnsignedBatch::new(seq(sequence), 0, vec![Bytes::from_static(b"x")]).unwrap().sign(None);
     let flood = Flood { stream: stream(), hops: 1, route: Route::AllLinks, batch: Arc::new(batch) };
@@ -45,7 +45,7 @@ fn push(stage: &mut Stage, by: u16, sequence: u64) {
     stage.input(Input::Data { link, frame: DataFrame::Flood(flood) });
 }
 
-/// A neighbor passes a call on.
+/// Has neighbor `by` forward a roll call.
 fn call(stage: &mut Stage, by: u16, nonce: u64, first: u64, last: u64) {
     let messages = StreamRange::new(stream(), seq(first), seq(last)).unwrap();
     let link = stage.link(by);
@@ -59,7 +59,7 @@ fn answer(stage: &mut Stage, by: u16, nonce: u64, position: u64, members: u32, c
     stage.control(link, ControlFrame::Receipt(receipt));
 }
 
-/// What was answered since the last look: to whom, which call, position, members, complete.
+/// Clears the log, and returns its receipts as recipient, nonce, position, members and whether complete.
 fn answers(stage: &mut Stage) -> Vec<(u16, u64, u64, u32, bool)> {
     let log = std::mem::take(&mut stage.log);
     let receipts = log.into_iter().filter_map(|(_, to, did)| match did {
@@ -69,7 +69,7 @@ fn answers(stage: &mut Stage) -> Vec<(u16, u64, u64, u32, bool)> {
     receipts.collect()
 }
 
-/// Who was asked since the last look, and by which call.
+/// Clears the log, and returns the recipient and nonce of each roll call in it.
 fn asked(stage: &mut Stage) -> Vec<(u16, u64)> {
     let log = std::mem::take(&mut stage.log);
     let calls = log.into_iter().filter_map(|(_, to, did)| match did {
@@ -98,7 +98,7 @@ fn a_call_goes_on_and_comes_back_as_one_sum() {
     assert_eq!(answers(&mut stage), [], "it is answered for good");
 }
 
-/// Two neighbors that ask each other wait for nothing, and no member is counted twice.
+/// Two neighbors that ask each other must not deadlock, and no member is counted twice.
 #[test]
 fn who_asks_later_is_told_that_there_is_nothing_to_add() {
     let mut stage = stage(3);
@@ -128,7 +128,7 @@ fn a_call_that_overtakes_its_messages_waits_for_them() {
     assert_eq!(answers(&mut stage), [(1, 7, 2, 1, true)]);
 }
 
-/// It counts once the neighbor has it that keeps it for it.
+/// A member that opted out counts once the neighbor that retains the stream for it has the message.
 #[test]
 fn who_does_without_a_message_is_not_counted_before_this_node_has_it() {
     let mut stage = stage(2);
@@ -142,7 +142,7 @@ fn who_does_without_a_message_is_not_counted_before_this_node_has_it() {
     assert_eq!(answers(&mut stage), [(1, 7, 1, 2, true)]);
 }
 
-/// A position tells what a node is done with. What it has is less.
+/// A position advances past gaps, so it does not prove that the node has the messages.
 #[test]
 fn a_gap_is_passed_and_not_counted() {
     let mut stage = stage(1);
@@ -188,7 +188,7 @@ fn what_a_neighbor_counted_stays_when_its_link_breaks() {
     assert_eq!(answers(&mut stage), [(1, 7, 1, 6, true)]);
 }
 
-/// The node publishes, and asks how many have it.
+/// Publishes a message and starts counting the members that have it. Returns the token of the count.
 fn count(stage: &mut Stage, within: Duration) -> u64 {
     let channel = ChannelName::new("c").unwrap();
     let published = stage.node.publish(stage.now, &channel, Bytes::from_static(b"x")).unwrap();

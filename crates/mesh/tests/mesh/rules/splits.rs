@@ -1,4 +1,4 @@
-//! How a mesh that fell apart finds together: docs/protocol.md section 3.11, seen from one node.
+//! Partition healing, as seen from one node: docs/protocol.md section 3.11.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::stage::{SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A node in a mesh of fifty that has all the twelve neighbors it may have.
+/// Returns a node at its limit of twelve neighbors in a mesh of fifty.
 fn full() -> Stage {
     let mut config = quiet();
     config.dialable_high = 12;
@@ -27,19 +27,19 @@ fn full() -> Stage {
     stage
 }
 
-/// A peer opens a link to mend a split.
+/// Has peer `n` open a healing link.
 fn heals(stage: &mut Stage, n: u16) {
     stage.opens(n, |connect| (connect.healing, connect.kind) = (true, LinkKind::Far));
 }
 
-/// Whom the node dialed lately, and forgets that it did.
+/// Clears the log, and returns the peers that were dialed in it.
 fn dialed(stage: &mut Stage) -> BTreeSet<u16> {
     let dialed = stage.dials().into_iter().map(|(_, n)| n).collect();
     stage.log.clear();
     dialed
 }
 
-/// Section 3.11: a record may name more of them.
+/// Section 3.11: a record may list more than four addresses.
 #[test]
 fn of_a_member_of_the_past_four_addresses_are_dialed() {
     let mut stage = Stage::new(&quiet());
@@ -51,7 +51,7 @@ fn of_a_member_of_the_past_four_addresses_are_dialed() {
     stage.opens(20, |connect| connect.member = record.sign(Signature::from_bytes([7; 64])));
     stage.leaves(20, DisconnectReason::NodeTooSlow);
     stage.report(1, [20], MemberStatus::Failed);
-    // The stage does not write down where somebody is dialed.
+    // `Stage` does not log dialed addresses, so poll the node directly.
     let dialed = (0..1000).find_map(|_| {
         stage.node.handle(stage.node.poll_timeout().unwrap(), Input::Timeout);
         std::iter::from_fn(|| stage.node.poll_output()).find_map(|output| match output {
@@ -63,7 +63,7 @@ fn of_a_member_of_the_past_four_addresses_are_dialed() {
     assert_eq!((dialed.node, &dialed.addresses[..]), (Some(id(20)), &addresses[..4]));
 }
 
-/// Section 3.11: others of a large mesh look for the rest.
+/// Section 3.11: in a large mesh, other nodes dial the entries outside the sample.
 #[test]
 fn of_the_past_only_members_of_the_sample_are_dialed_unless_the_node_is_alone() {
     let mut config = quiet();
@@ -87,7 +87,7 @@ fn of_the_past_only_members_of_the_sample_are_dialed_unless_the_node_is_alone() 
     assert_eq!(dialed(&mut stage), past.collect());
 }
 
-/// Section 3.11: a quarter of the links, or of the members.
+/// Section 3.11: a partition is suspected when a quarter of the links or of the members are lost.
 #[test]
 fn resolvers_are_asked_as_soon_as_a_split_is_suspected() {
     type Loss = fn(&mut Stage);
@@ -110,14 +110,14 @@ fn resolvers_are_asked_as_soon_as_a_split_is_suspected() {
     }
 }
 
-/// Section 3.11: more would drop others when they come up.
+/// Section 3.11: further healing links would displace neighbors.
 #[test]
 fn a_node_with_four_links_above_its_limit_dials_nobody_of_the_past() {
     for (above, dials) in [(3, true), (4, false)] {
         let mut stage = full();
         stage.addressed.extend(20..30);
         stage.teach(1, 20..30);
-        // So many that a split is suspected: one is dialed every two seconds.
+        // Enough members fail that a partition is suspected, and one is dialed every two seconds.
         stage.report(1, (20..30).chain(101..120), MemberStatus::Failed);
         for n in 41..41 + above {
             heals(&mut stage, n);
@@ -130,7 +130,7 @@ fn a_node_with_four_links_above_its_limit_dials_nobody_of_the_past() {
     }
 }
 
-/// Section 3.11: there was no split between them.
+/// Section 3.11: a member that is listed as alive was not partitioned from this node.
 #[test]
 fn a_member_that_is_known_as_alive_gets_no_place_above_the_limit_to_mend_a_split() {
     let mut stage = full();

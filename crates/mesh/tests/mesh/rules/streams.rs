@@ -14,7 +14,7 @@ use peerchannel_wire::{
 
 use crate::stage::{Did, SECOND, Stage, id};
 
-/// Neighbors say that they had five messages of a stream, and serve none. Returns the gaps.
+/// Neighbors advertise five messages of a stream and serve none. Returns the number of gaps.
 fn gaps_of_what_nobody_has(members_max: usize, origin: u16, epoch: u64) -> usize {
     let mut config = Config::default();
     config.members_max = members_max;
@@ -45,7 +45,7 @@ fn gaps_of_what_nobody_has(members_max: usize, origin: u16, epoch: u64) -> usize
     stage.events.iter().filter(|event| matches!(event, Event::Gap { .. })).count()
 }
 
-/// Baseline: what lies before is history, never a gap.
+/// Messages before the baseline are history, never a gap.
 #[test]
 fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_node() {
     let sample = 16;
@@ -59,7 +59,7 @@ fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_
     );
 }
 
-/// A node that joined a second ago, and has an empty baseline from the custodians 1 and 2.
+/// Returns a node that joined a second ago and has an empty baseline from the custodians 1 and 2.
 fn newcomer(config: &Config) -> Stage {
     let mut stage = Stage::with(config, 1, |me| me.wall_ms = 10_000_000);
     stage.near([1, 2]);
@@ -146,7 +146,7 @@ fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_
         let first = Sequence::new(1).unwrap();
         let announce = ControlFrame::Announce(vec![StreamRange::new(stream.clone(), first, first).unwrap()]);
         for _ in 0..15 {
-            // It is dropped in the end, for unanswered pulls.
+            // The neighbor is eventually dropped for unanswered pulls.
             if stage.is_neighbor(1) {
                 stage.control(stage.link(1), announce.clone());
             }
@@ -158,7 +158,8 @@ fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_
     }
 }
 
-/// A member of a large mesh, past its first seconds, that pulls a stream whose timeline has not come.
+/// Returns a member of a large mesh, past its first seconds, that pulls a stream whose timeline has not
+/// arrived.
 fn pulling_an_undated_stream() -> (Stage, StreamRange) {
     let mut config = Config::default();
     (config.members_max, config.origin_auth) = (16, false);
@@ -187,7 +188,7 @@ fn a_batch_dated_before_the_join_is_delivered_only_if_its_timeline_says_that_it_
     }
 }
 
-/// How a neighbor shows messages that predate the join.
+/// How a neighbor offers messages that predate the join.
 #[derive(Debug, Clone, Copy)]
 enum Offer {
     Batch,
@@ -195,7 +196,7 @@ enum Offer {
     AnnouncementThenGone,
 }
 
-/// What the node knew of the stream before.
+/// The node's prior knowledge of the stream.
 #[derive(Debug, Clone, Copy)]
 enum Prior {
     Nothing,
@@ -286,7 +287,7 @@ fn a_stream_that_was_presumed_to_be_history_is_not_dated_for_others() {
     assert_eq!((extensions(&stage), stage.node.stats().gaps), (before, 0));
 }
 
-/// Whoever kept signed messages could otherwise say them once more to each newcomer.
+/// Otherwise a node that stored signed messages could replay them to every joiner.
 #[test]
 fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
     let joined_ms = 10_000_000;
@@ -315,8 +316,8 @@ fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
     assert_eq!(delivered(2, 1000), 1, "of a member whose clock may be wrong");
 }
 
-/// Neighbors 1 to 4; the first tells of each message and sends none, though it is asked. Another does,
-/// after half a second. Returns when the first was dropped.
+/// Of neighbors 1 to 4, the first announces each message but ignores pulls. The second sends the message half
+/// a second later. Returns when the first was dropped.
 fn dropped_for_silence(crowd: u16, speaks: bool) -> Option<Time> {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -350,7 +351,7 @@ fn dropped_for_silence(crowd: u16, speaks: bool) -> Option<Time> {
     dropped
 }
 
-/// Nobody has a message, and everybody has the next one: nobody can be blamed for that.
+/// Every neighbor has message 2 and none has message 1, so none is at fault.
 #[test]
 fn no_neighbor_is_dropped_for_a_message_that_none_has() {
     let mut config = Config::default();
@@ -371,7 +372,7 @@ fn no_neighbor_is_dropped_for_a_message_that_none_has() {
     assert_eq!(stage.drops(), []);
 }
 
-/// "A neighbor that leaves four questions open within two seconds or more is dropped."
+/// A neighbor that leaves four pulls unanswered over at least two seconds is dropped.
 #[test]
 fn a_neighbor_that_tells_of_messages_and_sends_none_is_dropped_where_there_are_others() {
     let dropped = dropped_for_silence(60, true).expect("it is of no use");
@@ -380,7 +381,7 @@ fn a_neighbor_that_tells_of_messages_and_sends_none_is_dropped_where_there_are_o
     assert_eq!(dropped_for_silence(60, false), None, "who says nothing at all may sleep");
 }
 
-/// A node to which neighbor 1 pushes the messages of a stranger.
+/// Returns a node whose parent in the tree of a remote origin is neighbor 1.
 fn fed_by_its_parent() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -418,7 +419,7 @@ fn pulls(stage: &Stage) -> usize {
     (1..=3).map(|n| stage.sent(n, |frame| matches!(frame, ControlFrame::Pull(_))).len()).sum()
 }
 
-/// Whether a neighbor was asked for everything up to a message, and not just tried with one.
+/// Returns whether a neighbor was sent a pull that ends at `last`, as opposed to a one-message sample.
 fn was_asked_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     let reaches = |ranges: &[StreamRange]| ranges.iter().any(|range| range.last().get() == last);
     stage.log.iter().any(|(_, to, did)| {
@@ -426,7 +427,7 @@ fn was_asked_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     })
 }
 
-/// Asked for, it would come twice: once from the queue it waits in, and once more.
+/// A pulled message would arrive twice, because it is already in the parent's queue.
 #[test]
 fn many_messages_at_the_end_are_not_asked_for_while_the_stream_flows() {
     for (ahead, bytes, at_once) in
@@ -445,7 +446,7 @@ fn many_messages_at_the_end_are_not_asked_for_while_the_stream_flows() {
     }
 }
 
-/// They are not on their way.
+/// Messages that the parent only announced are not in flight.
 #[test]
 fn what_the_parent_only_tells_of_is_asked_for_at_once() {
     let mut stage = fed_by_its_parent();
@@ -458,7 +459,7 @@ fn what_the_parent_only_tells_of_is_asked_for_at_once() {
     assert_eq!(pulls(&stage), 1);
 }
 
-/// Whoever keeps messages back could send old ones for ever.
+/// A withholding parent could otherwise resend old messages forever.
 #[test]
 fn copies_do_not_make_a_stream_flow() {
     let mut stage = fed_by_its_parent();
@@ -471,7 +472,7 @@ fn copies_do_not_make_a_stream_flow() {
     assert!(was_asked_through(&stage, 2, 99));
 }
 
-/// Whoever passes on one message now and then could hold back all others for ever.
+/// A parent that forwards an occasional message could otherwise delay all others forever.
 #[test]
 fn another_is_asked_if_messages_come_one_by_one_and_late() {
     let mut stage = fed_by_its_parent();
@@ -481,7 +482,7 @@ fn another_is_asked_if_messages_come_one_by_one_and_late() {
     for sequence in 2..16 {
         for _ in 0..40 {
             stage.run_for(SECOND / 200);
-            // It is tried with one message, and sends that at once.
+            // Neighbor 2 is sampled with a pull for one message, and answers immediately.
             if !answered && was_asked_through(&stage, 2, sequence) {
                 answered = true;
                 push_by(&mut stage, 2, sequence, 4096);
@@ -492,7 +493,7 @@ fn another_is_asked_if_messages_come_one_by_one_and_late() {
     assert!(was_asked_through(&stage, 2, 99));
 }
 
-/// Whoever is asked and sends old messages instead is not waited for until they are a gap.
+/// A source that answers a pull with old messages is replaced before the repair times out.
 #[test]
 fn another_is_asked_if_only_copies_come() {
     let mut stage = fed_by_its_parent();
@@ -508,7 +509,7 @@ fn another_is_asked_if_only_copies_come() {
     assert!(was_asked_through(&stage, 2, 99));
 }
 
-/// A position is nobody's word but the neighbor's, and goes with it.
+/// A position is only a neighbor's claim, and is discarded with its link.
 #[test]
 fn what_a_neighbor_made_up_and_took_along_is_not_waited_for() {
     let mut stage = fed_by_its_parent();
@@ -537,7 +538,7 @@ fn a_parent_that_began_a_long_queue_and_sends_only_copies_is_not_waited_for() {
     assert!(was_asked_through(&stage, 2, 99));
 }
 
-/// A child asks for each announcement of a parent whose queue is long, every few milliseconds.
+/// A child pulls each announcement of a congested parent, every few milliseconds.
 #[test]
 fn many_pulls_in_a_row_are_all_served_once_the_queue_has_room() {
     let mut stage = fed_by_its_parent();
@@ -555,7 +556,8 @@ fn many_pulls_in_a_row_are_all_served_once_the_queue_has_room() {
     assert_eq!(stage.node.stats().served, 1000);
 }
 
-/// Messages that queue behind a burst teach a node to be patient. A hole is in no such queue.
+/// Messages that queue behind a burst lengthen the pull delay. That delay does not apply to a hole, which is
+/// not queued.
 #[test]
 fn a_hole_on_an_own_tree_is_pulled_soon_however_late_messages_have_been() {
     let mut config = Config::default();

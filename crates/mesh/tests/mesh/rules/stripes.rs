@@ -19,7 +19,7 @@ fn stream_of(origin: NodeId) -> StreamId {
     StreamId { origin, epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() }
 }
 
-/// A node whose neighbors are all members, and no longer newcomers.
+/// Returns a node in a fully connected mesh whose neighbors are no longer new.
 fn mesh() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -58,7 +58,7 @@ fn take_pushed(stage: &mut Stage) -> Vec<u16> {
     stage.pushed.drain(..).map(|(to, _)| to).collect()
 }
 
-/// Each message that was pulled, and from whom.
+/// Returns the source and sequence number of each pulled message.
 fn pulled(stage: &Stage) -> Vec<(u16, u64)> {
     let mut pulled = Vec::new();
     for (_, from, did) in &stage.log {
@@ -88,7 +88,8 @@ fn a_forwarder_passes_a_batch_on_once_whether_it_or_its_notice_comes_first() {
     assert_eq!(take_pushed(&mut stage), [], "another member's stripe");
 }
 
-/// Messages 2 and 5 are to come by neighbor 2, and 3 by neighbor 3. Only 4 has come.
+/// Returns a node that expects messages 2 and 5 from neighbor 2, and 3 from neighbor 3. Only message 4 has
+/// arrived.
 fn waiting() -> Stage {
     let mut stage = member();
     for (sequence, forwarder) in [(2, id(2)), (3, id(3)), (4, ME), (5, id(2))] {
@@ -202,7 +203,7 @@ fn only_the_publisher_assigns_forwarders() {
 
 const BATCHES: u64 = 100;
 
-/// A node that has accepted more than its uplink carries.
+/// Returns a publisher that has accepted more than its uplink can carry.
 fn publisher() -> Stage {
     let mut stage = mesh();
     for n in 1..=RELEASED {
@@ -222,14 +223,14 @@ fn acknowledge(stage: &mut Stage, by: impl IntoIterator<Item = u16>, through: u6
     by.into_iter().for_each(|n| stage.control(stage.link(n), ControlFrame::Ack(vec![position.clone()])));
 }
 
-/// A publisher that has begun to stripe, and what its neighbors have acknowledged.
+/// Returns a publisher that has begun to stripe, and the position that its neighbors have acknowledged.
 fn striping() -> (Stage, u64) {
     let mut stage = publisher();
     let through = (1..BATCHES).find(|through| {
         acknowledge(&mut stage, 1..=RELEASED, *through);
         stage.node.stats().batches_striped > 0
     });
-    // The larger window fills.
+    // Let the larger window fill.
     stage.run_for(SECOND / 10);
     (stage, through.unwrap())
 }

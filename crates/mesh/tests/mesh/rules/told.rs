@@ -1,4 +1,4 @@
-//! Sections 3.5 and 3.8: networks that far links go to, and what shuffles tell.
+//! Sections 3.5 and 3.8: subnet diversity of far links, and the contents of shuffles.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn linked(seed: u8, count: u16) -> Stage {
     stage
 }
 
-/// Section 3.5, rule 5: also where several far links are dialed at once.
+/// Section 3.5, rule 5 also applies to far links that are dialed in parallel.
 #[test]
 fn of_the_far_links_that_a_node_opens_at_once_two_go_to_one_network() {
     let mut wrong = Vec::new();
@@ -63,7 +63,7 @@ fn telling() -> Stage {
     stage
 }
 
-/// Section 3.8, rule 4: two neighbors and three candidates, to another than these.
+/// Section 3.8, rule 4: a shuffle lists two neighbors and three candidates, none of which is its recipient.
 #[test]
 fn a_shuffle_names_nobody_twice_and_not_the_one_it_goes_to() {
     let mut stage = telling();
@@ -78,7 +78,7 @@ fn a_shuffle_names_nobody_twice_and_not_the_one_it_goes_to() {
     assert_eq!((twice.count(), receiver.count()), (0, 0), "of {} shuffles", sent.len());
 }
 
-/// `ShuffledNode::age_s`: seconds since it was last known to be there.
+/// `ShuffledNode::age_s` is the number of seconds since the node was last known to be alive.
 #[test]
 fn what_was_heard_of_long_ago_does_not_grow_young_on_its_way() {
     let mut stage = telling();

@@ -12,7 +12,7 @@ use peerchannel_wire::{
 
 use crate::stage::{Did, ME, SECOND, Stage, id};
 
-/// An origin that is no neighbor.
+/// An origin that is not a neighbor.
 const ORIGIN: u16 = 0x7000;
 
 fn tree() -> Tree {
@@ -27,7 +27,7 @@ fn shared(root: NodeId, round: u64) -> TreeProbe {
     TreeProbe { tree: Tree::Shared(3), root, round, distance_us: 1000, limb: 1 }
 }
 
-/// A node with neighbors 1 to `count`, in a mesh of many, that checks no signatures.
+/// Returns a node with neighbors 1 to `count` in a large mesh, with origin authentication off.
 fn stage(count: u16) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -55,7 +55,7 @@ fn push(stage: &mut Stage, by: u16, sequence: u64, route: Route) {
     stage.input(Input::Data { link, frame: flood(ORIGIN, sequence, route) });
 }
 
-/// What was sent of these frames since the last look, and to whom.
+/// Clears the log, and returns the recipient and value of each sent frame that `which` selects.
 fn sent<T>(stage: &mut Stage, which: impl Fn(&ControlFrame) -> Option<T>) -> Vec<(u16, T)> {
     let log = std::mem::take(&mut stage.log);
     let frames = log.into_iter().filter_map(|(_, to, did)| match did {
@@ -75,7 +75,7 @@ fn cuts(stage: &mut Stage) -> Vec<u16> {
     frames.into_iter().map(|(to, ())| to).collect()
 }
 
-/// To whom messages were pushed since the last look.
+/// Returns the recipients of the messages pushed since the last call.
 fn pushed(stage: &mut Stage) -> Vec<u16> {
     let mut to: Vec<u16> = std::mem::take(&mut stage.pushed).into_iter().map(|(to, _)| to).collect();
     to.sort_unstable();
@@ -120,8 +120,8 @@ fn messages_go_to_those_who_grafted_themselves_and_to_nobody_else() {
     assert_eq!(pushed(&mut stage), [2, 3, 4]);
 }
 
-/// Where messages are many, the next one shows which of the two parents is faster. Copies of what the
-/// old one brought would speak for that one.
+/// On a busy tree, the next message shows which parent is faster. Resending what the old parent delivered
+/// would bias that race in its favor.
 #[test]
 fn a_new_round_of_a_busy_tree_leaves_the_old_parent_until_the_next_message() {
     for (messages, left, sent_after) in [(63, vec![1], vec![3]), (64, vec![], vec![])] {
@@ -141,11 +141,11 @@ fn a_new_round_of_a_busy_tree_leaves_the_old_parent_until_the_next_message() {
     }
 }
 
-/// It forgot the tree, or never heard of it, and has the messages all the same.
+/// The node has expired the tree or never saw its probe, but still receives its messages.
 #[test]
 fn whoever_grafts_itself_is_served_without_a_probe() {
     let mut stage = stage(4);
-    stage.run_for(11 * SECOND); // nobody is a newcomer
+    stage.run_for(11 * SECOND); // no neighbor is new any more
     let link = stage.link(3);
     stage.control(link, ControlFrame::Graft(vec![Tree::Own(id(1))]));
     let link = stage.link(1);
@@ -176,7 +176,7 @@ fn a_copy_too_many_cuts_its_link_from_the_tree() {
     assert_eq!(cuts(&mut stage), [2]);
     push(&mut stage, 2, 1, Route::OwnTree);
     assert_eq!(cuts(&mut stage), [], "once for what is on its way");
-    // One that pushes as well, and sooner than the parent, takes its place.
+    // A neighbor that pushes a message sooner than the parent replaces it.
     push(&mut stage, 3, 2, Route::OwnTree);
     push(&mut stage, 1, 2, Route::OwnTree);
     let said = sent(&mut stage, |frame| match frame {
@@ -189,8 +189,7 @@ fn a_copy_too_many_cuts_its_link_from_the_tree() {
     assert_eq!(cuts(&mut stage), [], "what goes over every link comes more than once");
 }
 
-/// Those that a probe came by at a shorter distance, or from another limb of the tree, cannot
-/// depend on this node.
+/// A neighbor that is nearer to the root, or on another branch, cannot depend on this node.
 #[test]
 fn whoever_loses_its_parent_takes_a_neighbor_that_does_not_depend_on_it() {
     let mut stage = stage(5);
@@ -213,7 +212,7 @@ fn whoever_loses_its_parent_takes_a_neighbor_that_does_not_depend_on_it() {
     assert_eq!(cuts(&mut stage), [2], "the first to bring a message is the parent");
 }
 
-/// Whoever finds no other parent itself asks those behind it, too: they may know one.
+/// A node without a backup parent also grafts to its children, which may have one.
 #[test]
 fn whoever_is_asked_by_its_parent_looks_for_another() {
     let mut stage = stage(4);
@@ -255,7 +254,7 @@ fn the_lower_of_two_roots_stays_and_is_told_of() {
     assert_eq!(answers, [(3, low)]);
 }
 
-/// Messages of a shared tree are few: the old parent is told at once, and not by a copy too many.
+/// A shared tree carries few messages, so the old parent is cut immediately instead of after a duplicate.
 #[test]
 fn whoever_takes_a_new_parent_in_a_shared_tree_leaves_the_old_one() {
     let mut stage = stage(3);
@@ -268,7 +267,7 @@ fn whoever_takes_a_new_parent_in_a_shared_tree_leaves_the_old_one() {
         ControlFrame::TreeProbes(_) => Some("probe"),
         _ => None,
     });
-    // The old parent may follow the probe, and become a child: the cut comes before that.
+    // The old parent may become a child in response to the probe, so the cut must precede the probe.
     assert_eq!(said, [(2, "graft"), (1, "cut"), (1, "probe"), (3, "probe")]);
     tell(&mut stage, 2, shared(id(ORIGIN), 3));
     assert_eq!(cuts(&mut stage), [], "the parent stays");
@@ -335,8 +334,7 @@ fn an_origin_probes_when_it_becomes_active_and_shares_a_tree_until_then() {
     assert_eq!(routes, expected, "each tree has two seconds to grow");
 }
 
-/// Who passes a message on first could mark it as something that nobody has to pass on.
-/// Programs publish as soon as they have joined.
+/// Applications publish as soon as they have joined.
 #[test]
 fn an_origin_that_published_before_it_had_neighbors_has_a_tree_all_the_same() {
     let mut stage = Stage::without_audits(Config::default());
@@ -369,12 +367,12 @@ fn an_origin_that_published_before_it_had_neighbors_has_a_tree_all_the_same() {
 #[test]
 fn a_tree_that_nobody_knows_stops_no_message_of_a_stranger() {
     let mut stage = stage(4);
-    stage.run_for(11 * SECOND); // nobody is a newcomer
+    stage.run_for(11 * SECOND); // no neighbor is new any more
     push(&mut stage, 2, 1, Route::OwnTree);
     assert_eq!(pushed(&mut stage), [1, 3, 4]);
 }
 
-/// A neighbor may ask for a tree that does not stand yet: the others are no less in it.
+/// A neighbor may graft to a tree that is not established yet, which must not exclude the other neighbors.
 #[test]
 fn whoever_asks_for_the_tree_of_an_origin_early_is_not_alone_in_it() {
     let mut config = Config::default();
@@ -404,11 +402,11 @@ fn links_without_the_feature_are_part_of_every_tree() {
     assert!(!stage.is_neighbor(3), "it never offered to speak of trees");
 }
 
-/// If a link of the tree is dead, others say soon what should have come by it.
+/// If a tree link is dead, other neighbors soon announce the missing messages.
 #[test]
 fn who_hears_of_what_its_parent_did_not_send_takes_another() {
     let mut stage = stage(6);
-    stage.run_for(6 * SECOND); // no neighbor tells where streams stand: they begin here
+    stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
     tell(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
     stage.run_for(Duration::from_millis(150));
@@ -427,11 +425,11 @@ fn who_hears_of_what_its_parent_did_not_send_takes_another() {
     assert_eq!(said, [(4, "pull"), (4, "graft")]);
 }
 
-/// A parent with a hole in what it pushes is faster than any that would have to take its place.
+/// A parent that skips a message but keeps pushing is still faster than any replacement.
 #[test]
 fn who_pulls_what_its_parent_lacks_keeps_it_while_it_goes_on() {
     let mut stage = stage(4);
-    stage.run_for(6 * SECOND); // no neighbor tells where streams stand: they begin here
+    stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
     tell(&mut stage, 4, probe(1, 5000, 7));
     for sequence in [1, 2, 5, 6] {
         push(&mut stage, 4, sequence, Route::OwnTree);
@@ -450,11 +448,11 @@ fn who_pulls_what_its_parent_lacks_keeps_it_while_it_goes_on() {
     assert_eq!(said, [(1, "pull")]);
 }
 
-/// It could leave out messages for ever.
+/// Otherwise the parent could omit messages forever.
 #[test]
 fn a_parent_with_many_holes_is_left() {
     let mut stage = stage(4);
-    stage.run_for(6 * SECOND); // no neighbor tells where streams stand: they begin here
+    stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
     tell(&mut stage, 4, probe(1, 5000, 7));
     push(&mut stage, 4, 1, Route::OwnTree);
     stage.log.clear();
@@ -491,7 +489,7 @@ fn a_new_child_is_sent_what_it_may_lack_once_and_only_if_that_is_little() {
     }
 }
 
-/// Where everybody is the origin's neighbor, each tells every newcomer, which wants it once.
+/// In a fully connected mesh every member forwards to a new neighbor, which needs only one copy.
 #[test]
 fn a_newcomer_that_has_the_messages_says_so() {
     let mut stage = stage(4);
@@ -525,7 +523,7 @@ fn while_its_own_tree_grows_an_origin_uses_any_that_stands() {
     assert_eq!(routes, [Route::SharedTree(3), Route::SharedTree(3), Route::SharedTree(number)]);
 }
 
-/// Neighbors of the first release send everything over every link, and may well be faster.
+/// Neighbors of the first release flood every link, and may be faster than the tree.
 #[test]
 fn nothing_about_trees_is_said_on_links_without_the_feature() {
     let mut stage = stage(2);
@@ -546,7 +544,7 @@ fn nothing_about_trees_is_said_on_links_without_the_feature() {
     assert_eq!(said, []);
 }
 
-/// Section 4.12: what a neighbor does without is withheld on the origin's tree alone.
+/// Section 4.12: an unwanted stream is suppressed only on the origin's own tree.
 #[test]
 fn what_is_rare_or_has_a_key_goes_also_to_those_who_do_without_the_stream() {
     let mut stage = stage(2);

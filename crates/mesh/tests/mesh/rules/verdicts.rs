@@ -1,5 +1,4 @@
-//! Who is asked, how long for, and when a node does not trust itself: docs/protocol.md section 3.10,
-//! seen from one node.
+//! Probe forwarding, probe timeouts, local health and audits of one node: docs/protocol.md section 3.10.
 
 use std::time::Duration;
 
@@ -12,31 +11,31 @@ use crate::stage::{Answer, SECOND, Stage, id};
 const MINUTE: Duration = Duration::from_secs(60);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// The same a minute later. Nobody vouches for anybody.
+/// Returns a settled node with `count` neighbors, none of which vouches for a suspect.
 fn unvouched(count: u16) -> Stage {
     let mut stage = linked(&quiet(), count, |stage| stage.vouch = false);
     stage.run_for(MINUTE);
     stage
 }
 
-/// The node meets its next deadline so late.
+/// Fires the node's next timer late, with a delay of `by`.
 fn oversleep(stage: &mut Stage, by: Duration) {
     stage.now = stage.node.poll_timeout().unwrap() + by;
     stage.input(Input::Timeout);
 }
 
-/// A neighbor passes on the question of somebody.
+/// Has neighbor `by` forward a probe for the suspect `about`.
 fn asks(stage: &mut Stage, by: u16, about: u16) {
     let link = stage.link(by);
     stage.control(link, ControlFrame::Probe { node: id(about), nonce: 7, spread: true });
 }
 
-/// How often a neighbor was told that somebody has a link to the one it asked about.
+/// Returns the number of positive probe results sent to a neighbor.
 fn answers(stage: &Stage, to: u16) -> usize {
     stage.sent(to, |frame| *frame == ControlFrame::ProbeResult { nonce: 7, answers: true }).len()
 }
 
-/// Section 3.10: a question is passed on once, and its copies are answered with it.
+/// Section 3.10: a probe is forwarded once, and its duplicates receive the same answer.
 #[test]
 fn every_neighbor_that_brought_a_copy_of_a_question_is_told_the_answer() {
     let mut stage = unvouched(4);
@@ -61,7 +60,7 @@ fn who_makes_a_link_to_a_suspect_while_a_question_is_open_answers_it() {
     assert_eq!(answers(&stage, 2), 1);
 }
 
-/// Section 3.10: also where it is the first, and nobody could be asked before.
+/// Section 3.10: this also holds for a node that had no neighbor to probe before.
 #[test]
 fn a_neighbor_that_comes_while_a_question_is_open_is_asked_and_waited_for() {
     for neighbors in [8, 1] {
@@ -77,11 +76,12 @@ fn a_neighbor_that_comes_while_a_question_is_open_is_asked_and_waited_for() {
     }
 }
 
-/// Section 3.10, local health: one point for a deadline met more than 500 ms late, one more for each
-/// whole second, and ten quiet seconds for each of them.
+/// Section 3.10, local health: a timer that is more than 500 ms late adds one point, plus one per whole
+/// second. Ten quiet seconds subtract one.
 #[test]
 fn a_node_that_is_late_waits_longer_before_it_accuses_but_no_longer_than_a_question_lives() {
-    // How often it was late, by how many ms, seconds of quiet, and the wait in seconds.
+    // The number of late timers, their delay in ms, the quiet time in seconds, and the probe timeout in
+    // seconds.
     let cases = [
         (1, 400, 0, 1),
         (1, 600, 0, 2),
@@ -104,7 +104,7 @@ fn a_node_that_is_late_waits_longer_before_it_accuses_but_no_longer_than_a_quest
     }
 }
 
-/// Section 3.10: an answer may have come while the node was late.
+/// Section 3.10: an answer may have arrived while the node was stalled.
 #[test]
 fn a_verdict_that_falls_due_while_the_node_is_late_is_asked_for_again() {
     for (late, asked) in [(400, 1), (600, 2)] {
@@ -118,10 +118,10 @@ fn a_verdict_that_falls_due_while_the_node_is_late_is_asked_for_again() {
     }
 }
 
-/// Section 3.10: whether the node notices the pause by a deadline or is told of it.
+/// Section 3.10: the pause is either detected by a late timer or reported by the driver.
 #[test]
 fn after_a_pause_of_two_seconds_or_more_nobody_is_suspected_for_two_seconds() {
-    /// How it is paused, and for how many seconds nobody is suspected then.
+    /// A label, the way to pause the node, and the seconds for which probes are then suppressed.
     type Case = (&'static str, fn(&mut Stage), u32);
     let cases: [Case; 4] = [
         ("1.9 s", |stage| oversleep(stage, 1900 * MILLISECOND), 0),
@@ -152,7 +152,7 @@ fn a_node_that_wakes_up_or_changes_its_network_asks_its_resolvers_at_once() {
     }
 }
 
-/// A node whose first audit met with this, one second later.
+/// Returns a node one second after the dial of its first audit, which ends in `failure`.
 fn audited(failure: &DialFailure) -> Stage {
     let mut stage = linked(&Config::default(), 8, |stage| {
         stage.addressed.extend(101..140);
@@ -163,12 +163,12 @@ fn audited(failure: &DialFailure) -> Stage {
     stage
 }
 
-/// Questions about anybody.
+/// Returns the number of probes sent to neighbor 1, for any suspect.
 fn all_questions(stage: &Stage) -> usize {
     stage.sent(1, |frame| matches!(frame, ControlFrame::Probe { .. })).len()
 }
 
-/// Section 3.10, audit: whoever refuses is there.
+/// Section 3.10, audit: a refusal proves that the member is alive.
 #[test]
 fn a_member_is_asked_about_if_nobody_answers_its_audit_or_somebody_else_does() {
     let refused = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: None };
@@ -183,7 +183,7 @@ fn a_member_is_asked_about_if_nobody_answers_its_audit_or_somebody_else_does() {
     }
 }
 
-/// Section 3.10, audit: whoever lost a link asks by itself.
+/// Section 3.10, audit: a node that loses a link to the member sends its own probes.
 #[test]
 fn one_answer_to_the_question_of_an_audit_is_enough() {
     let mut stage = audited(&DialFailure::Unreachable(String::new()));
@@ -192,7 +192,7 @@ fn one_answer_to_the_question_of_an_audit_is_enough() {
     assert_eq!(all_questions(&stage), 1, "who lost a link asks again after twelve seconds");
 }
 
-/// Section 3.10, audit: as many times more seldom as the mesh is larger than the sample.
+/// Section 3.10, audit: the interval is multiplied by the ratio of mesh size to sample size.
 #[test]
 fn a_node_that_keeps_a_sample_of_the_mesh_audits_more_seldom() {
     let audits = |members_max| {
@@ -205,7 +205,7 @@ fn a_node_that_keeps_a_sample_of_the_mesh_audits_more_seldom() {
         stage.teach(1, 101..301);
         stage.near(2..=8);
         stage.run_for(4 * 60 * MINUTE);
-        // Itself, its neighbors, and the sample.
+        // The member count includes the node itself, its neighbors and the sample.
         (stage.node.stats().audits, stage.node.stats().members)
     };
     let (all, everybody) = audits(1000);

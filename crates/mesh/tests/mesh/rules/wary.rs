@@ -1,4 +1,4 @@
-//! The rules of docs/protocol.md section 4.5 about neighbors that keep messages back, seen from one node.
+//! Withholding neighbors and the eager-push fallback, as seen from one node: docs/protocol.md section 4.5.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use peerchannel_wire::{
 
 use crate::stage::{Did, ME, SECOND, Stage, id, number};
 
-/// An origin that is no neighbor.
+/// An origin that is not a neighbor.
 const ORIGIN: u16 = 0x7000;
 
 fn stream() -> StreamId {
@@ -33,15 +33,15 @@ fn announce(stage: &mut Stage, by: u16, sequence: u64) {
     stage.control(link, ControlFrame::Announce(StreamRange::new(stream(), at, at).into_iter().collect()));
 }
 
-/// To whom messages were pushed since the last look.
+/// Returns the recipients of the messages pushed since the last call.
 fn pushed(stage: &mut Stage) -> Vec<u16> {
     let mut to: Vec<u16> = std::mem::take(&mut stage.pushed).into_iter().map(|(to, _)| to).collect();
     to.sort_unstable();
     to
 }
 
-/// Neighbors 1 to 4 in a mesh of many, and a tree whose messages come by 2. Message 1 came from 2, 2 from
-/// 3, and 1 tells of 3; then it sends it, or does not.
+/// Returns a node with neighbors 1 to 4 in a large mesh, whose parent is 2. Neighbor 2 sent message 1, and
+/// neighbor 3 sent message 2. Neighbor 1 announced message 3, and answered the pull only if `is_answered`.
 fn after_a_question(is_answered: bool) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -49,7 +49,7 @@ fn after_a_question(is_answered: bool) -> Stage {
     stage.addressed.extend(1..=4);
     stage.near(1..=4);
     stage.teach(1, (100..120).chain([ORIGIN]));
-    stage.run_for(10 * SECOND); // what is published from now on is for this node
+    stage.run_for(10 * SECOND); // later messages are not history
     let probe =
         TreeProbe { tree: Tree::Own(id(ORIGIN)), root: id(ORIGIN), round: 1, distance_us: 1000, limb: 1 };
     let link = stage.link(2);
@@ -95,7 +95,7 @@ fn small_messages_go_beside_the_tree_once_a_neighbor_kept_one_back() {
     assert_eq!(pushed(&mut wary), [], "a minute later all is as before");
 }
 
-/// Whoever tells of a message that nobody ever saw would have its neighbors send copies to each other.
+/// Otherwise a fabricated announcement would make nodes send each other duplicates.
 #[test]
 fn an_invented_message_makes_nobody_wary() {
     let mut stage = after_a_question(true);
@@ -149,7 +149,7 @@ fn who_sends_nothing_when_tried_out_is_dropped() {
     assert!(stage.is_neighbor(2) && stage.is_neighbor(3));
 }
 
-/// Section 4.5: it may be the only one there is.
+/// Section 4.5: the one delivering neighbor may be the only honest one.
 #[test]
 fn who_relies_on_one_neighbor_tries_out_the_others() {
     let mut config = Config::default();
@@ -198,7 +198,7 @@ fn whom_a_neighbor_names_that_sends_messages_is_dialed_first_by_a_choosy_node() 
         let mut stage = after_a_question(!choosy);
         stage.near(5..=8);
         named(&mut stage, 3, 60, 3);
-        // One sends no messages, and one only passes on.
+        // Neighbor 4 delivers no messages, and neighbor 2 only forwards another node's shuffle.
         named(&mut stage, 4, 50, 3);
         named(&mut stage, 2, 51, 2);
         stage.run_for(6 * SECOND);
@@ -228,7 +228,8 @@ fn a_choosy_node_tells_those_who_send_messages_of_each_other_alone() {
     }
 }
 
-/// Section 4.4, rule 11. On a shared tree an origin pushes to few, who may keep its message from everybody.
+/// Section 4.4, rule 11: on a shared tree an origin pushes to few neighbors, which could withhold its message
+/// from the whole mesh.
 #[test]
 fn an_origin_on_a_shared_tree_tells_everybody_who_does_not_say_to_have_its_message() {
     let mut config = Config::default();

@@ -1,5 +1,4 @@
-//! The rules of docs/protocol.md section 4.6 for those who publish: what is on its way, and whose
-//! turn it is.
+//! The publish window, bursts and channel fairness: docs/protocol.md section 4.6.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,7 +17,7 @@ fn channel(name: &str) -> ChannelName {
     ChannelName::new(name).unwrap()
 }
 
-/// Publishes until a neighbor has to acknowledge some of it. Says how many it took.
+/// Publishes until the window is full. Returns the number of accepted messages.
 fn fill(stage: &mut Stage, name: &str) -> u64 {
     for count in 0..1000 {
         match stage.node.publish(stage.now, &channel(name), Bytes::from(vec![0; SIZE])) {
@@ -41,7 +40,7 @@ fn told_ready(stage: &mut Stage) -> bool {
     std::mem::take(&mut stage.events).contains(&Event::PublishReady)
 }
 
-/// "What is published in the background has half of the window, and the others all of it."
+/// Background channels may use half of the window, and other channels all of it.
 #[test]
 fn the_background_leaves_room_for_the_others() {
     let config = Config::default();
@@ -59,7 +58,7 @@ fn the_background_leaves_room_for_the_others() {
     assert_eq!(fill(&mut stage, "logs"), 0);
 }
 
-/// Before the first neighbor is there as well, and who is turned away is told by which limit.
+/// The split also applies before the first neighbor connects, and the error names the effective limit.
 #[test]
 fn alone_the_background_leaves_half_of_what_is_held() {
     let config = Config::default();
@@ -79,7 +78,7 @@ fn alone_the_background_leaves_half_of_what_is_held() {
     assert_eq!(publish("chat", SIZE), Ok(()));
 }
 
-/// Bytes of messages that the core orders to be sent, all links together.
+/// Drains the node's outputs, and returns the payload bytes that it sends over all links.
 fn ordered(stage: &mut Stage) -> usize {
     let outputs = std::iter::from_fn(|| stage.node.poll_output());
     let of = |output| match output {
@@ -89,8 +88,8 @@ fn ordered(stage: &mut Stage) -> usize {
     outputs.map(of).sum()
 }
 
-/// Carries out what is ordered, and then one signature if nothing was sent. Bytes of messages that
-/// were sent.
+/// Drains the node's outputs, completing signature jobs one by one until something is sent. Returns the
+/// payload bytes sent.
 fn carry_out(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
     let mut orders = |stage: &mut Stage| -> usize {
         let outputs = std::iter::from_fn(|| stage.node.poll_output());
@@ -114,7 +113,7 @@ fn carry_out(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
     carry_out(stage, jobs)
 }
 
-/// "A burst goes out in portions, and no queue that is half full overflows by one."
+/// A burst is sent in portions, each too small to overflow a half-full queue.
 #[test]
 fn a_burst_does_not_overflow_the_queues_of_neighbors() {
     const QUEUE: usize = 1 << 20;
@@ -134,7 +133,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
         }
         let (mut jobs, mut queue, mut sent) = (Vec::new(), QUEUE / 2, 0);
         while sent < BURST {
-            // The driver tells that a queue is high when it has carried out what there is.
+            // The driver reports a high queue only after it has executed all pending outputs.
             let portion = carry_out(&mut stage, &mut jobs);
             assert!(portion > 0, "nothing comes after {sent}");
             (queue, sent) = (queue + portion, sent + portion);
@@ -149,7 +148,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
             }
             assert!(queue <= QUEUE / 8 * 7, "{queue} bytes in a queue, after {sent}");
             queue = QUEUE / 4 - 1;
-            // Meanwhile the rest may have gathered.
+            // Give the remaining messages time to be batched.
             stage.now = stage.now + Duration::from_millis(50);
             stage.node.handle(stage.now, Input::QueueDrained { link, lane });
         }
@@ -194,7 +193,7 @@ fn a_batch_in_order_is_one_item_for_a_driver_that_takes_batches() {
     assert_eq!(stage.node.stats().delivered, 3);
 }
 
-/// "One channel does not wait for the burst of another."
+/// One channel does not wait for the burst of another.
 #[test]
 fn channels_take_turns() {
     let mut stage = unsigned();
@@ -223,7 +222,7 @@ fn small_messages_do_not_wait_behind_large_ones() {
     assert_eq!(ordered(&mut stage), 2, "one byte for each neighbor");
 }
 
-/// "A burst waits 250 ms for a neighbor at the most, and not at all while leaving."
+/// A burst waits at most 250 ms for a neighbor, and not at all while the node is leaving.
 #[test]
 fn a_neighbor_that_takes_its_time_does_not_hold_up_the_others_for_long() {
     for leaves in [false, true] {
@@ -248,7 +247,7 @@ fn a_neighbor_that_takes_its_time_does_not_hold_up_the_others_for_long() {
             sent += ordered(&mut stage);
             stage.node.send_waiting(stage.now);
         }
-        // Two neighbors, and the one whose queue is high is sent what is its own, too.
+        // Both neighbors get everything: the node's own messages are pushed even to a high queue.
         assert_eq!(sent, 2 * 100 * 4096, "leaves: {leaves}");
     }
 }

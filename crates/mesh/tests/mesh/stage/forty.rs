@@ -1,18 +1,18 @@
-//! A mesh of forty, in which most rules about neighbors and members are looked at.
+//! Fixtures for a mesh of forty, which most tests of neighbor and member rules use.
 
 use peerchannel_mesh::{Config, Event, MemberLoss, Time};
 use peerchannel_wire::ControlFrame;
 
 use super::{SECOND, Stage, id};
 
-/// Nobody checks random members.
+/// Returns a configuration that effectively disables audits.
 pub fn quiet() -> Config {
     let mut config = Config::default();
     config.audit_interval = 86_400 * SECOND;
     config
 }
 
-/// A node with so many near links that others opened, in a mesh of forty.
+/// Returns a node with `count` inbound near links in a mesh of forty.
 pub fn linked(config: &Config, count: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = Stage::new(config);
     change(&mut stage);
@@ -21,19 +21,19 @@ pub fn linked(config: &Config, count: u16, change: impl FnOnce(&mut Stage)) -> S
 }
 
 impl Stage {
-    /// Peers, numbers 1 and up, open near links. The mesh is large from the first one on.
+    /// Has peers 1 to `count` open near links. The node knows from the first link on that the mesh is large.
     pub fn link_in_forty(&mut self, count: u16) {
         self.near([1]);
         self.teach(1, 101..140);
         self.near(2..=count);
     }
 
-    /// When a neighbor was asked about a member.
+    /// Returns the times at which neighbor `of` was sent a probe for member `about`.
     pub fn questions(&self, of: u16, about: u16) -> Vec<Time> {
         self.sent(of, |frame| matches!(frame, ControlFrame::Probe { node, .. } if *node == id(about)))
     }
 
-    /// Whether the node told that a member is gone without a goodbye.
+    /// Returns whether the node reported member `n` as failed.
     pub fn told_failed(&self, n: u16) -> bool {
         let gone = |event: &Event| matches!(event, Event::MemberDown { node, loss: MemberLoss::Failed, .. } if *node == id(n));
         self.events.iter().any(gone)

@@ -1,8 +1,7 @@
-//! A stage for one node: the test plays everybody else.
+//! A harness for one node with scripted peers.
 //!
-//! What a world of many nodes does by itself a test says here: who opens a link and of what
-//! kind, what a peer answers to a dial, what its pongs tell. Everything the node does is
-//! written down with its time. Virtual time; same seed, same run.
+//! The test decides which peers open which kinds of links, how they answer dials, and what their pongs
+//! contain. The node's outputs are logged with their times. Time is virtual, and a seed determines the run.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -36,36 +35,36 @@ use crate::transcript::TranscriptHash;
 
 pub const SECOND: Duration = Duration::from_secs(1);
 
-/// The node on the stage, if nothing else is said. Its id is less than those of its peers.
+/// The default id of the node under test. It is less than the ids of its peers.
 pub const ME: NodeId = NodeId::from_bytes([0x55; 32]);
 
-/// A node whose id is greater than those of its peers.
+/// A node id that is greater than the ids of the peers.
 pub const GREATER: NodeId = NodeId::from_bytes([0xff; 32]);
 
-/// What a peer does when it is dialed.
+/// A peer's response to a dial.
 #[derive(Debug, Clone)]
 pub enum Answer {
-    /// It becomes a neighbor.
+    /// The peer becomes a neighbor.
     Welcome,
-    /// It refuses to.
+    /// The peer answers `Connect` with `Refuse`.
     Refuse(RefuseReason),
     /// The dial fails.
     Fail(DialFailure),
-    /// Nothing.
+    /// The dial never completes.
     Hang,
-    /// It admits the link and says nothing.
+    /// The peer admits the link and sends nothing.
     Silent,
-    /// It admits the link and closes it without a word.
+    /// The peer admits the link and closes it without sending a frame.
     Shut,
 }
 
-/// What the node did.
+/// A logged action of the node.
 #[derive(Debug, Clone)]
 pub enum Did {
     Dial(DialId),
-    /// Sent a control frame that is no farewell.
+    /// Sent a control frame other than `Disconnect` or `Refuse`.
     Send(ControlFrame),
-    /// Ended a link with a last word.
+    /// Ended a link with `Disconnect` or `Refuse`.
     End(Farewell),
     Close(CloseCause),
 }
@@ -74,45 +73,45 @@ pub struct Stage {
     pub now: Time,
     pub node: Node,
     transcript: Option<TranscriptHash>,
-    /// What the node did, when, and with whom.
+    /// The node's actions, each with its time and peer.
     pub log: Vec<(Time, u16, Did)>,
-    /// When it asked its resolvers.
+    /// Times of the node's resolver queries.
     pub resolved: Vec<Time>,
     pub events: Vec<Event>,
-    /// Where it sent a packet without meaning.
+    /// Addresses to which the node sent a hole-punching packet.
     pub knocks: Vec<SocketAddr>,
-    /// What subscriptions begin with.
+    /// Results of history requests.
     pub pasts: Vec<Past>,
-    /// To whom it pushed messages, and which way they went.
+    /// Recipient and route of each pushed batch.
     pub pushed: Vec<(u16, Route)>,
-    /// What it sent of large messages, and to whom.
+    /// Recipient and frame of each manifest or chunk sent.
     pub large: Vec<(u16, DataFrame)>,
-    /// Round trips to peers, if not 10 ms.
+    /// Round-trip times to peers. The default is 10 ms.
     pub rtt: BTreeMap<u16, Duration>,
-    /// What pongs of peers tell, if not that they can lose no link.
+    /// Balances that peers report in pongs. The default is no spare link.
     pub balance: BTreeMap<u16, Balance>,
     pub place: BTreeMap<u16, Coordinate>,
-    /// What peers do when they are dialed, if not to fail.
+    /// Responses of peers to dials. By default a dial fails.
     pub answers: BTreeMap<u16, Answer>,
-    /// Peers whose records say that and where they can be dialed.
+    /// Peers whose records have an address and are marked dialable.
     pub addressed: BTreeSet<u16>,
-    /// Where, if not on this machine.
+    /// Addresses of peers. The default is a loopback address.
     pub at: BTreeMap<u16, SocketAddr>,
     /// Peers that do not answer pings.
     pub mute: BTreeSet<u16>,
-    /// Peers know of nobody who is gone.
+    /// Whether peers answer every probe positively.
     pub vouch: bool,
     pub features: Features,
-    /// Whom the resolvers name.
+    /// Peers that the resolvers return.
     pub named: Vec<u16>,
     links: BTreeMap<LinkId, u16>,
-    // In the order they came up.
+    // Established links, oldest first.
     up: Vec<LinkId>,
     queue: BTreeMap<(Time, u64), Input>,
     order: u64,
 }
 
-/// A peer, by its number.
+/// Returns the node id of peer `n`.
 pub fn id(n: u16) -> NodeId {
     let mut bytes = [0xee; 32];
     bytes[..2].copy_from_slice(&(0x8000 | n).to_be_bytes());
@@ -140,7 +139,7 @@ impl Stage {
         Self::with(config, seed, |me| me.node = node)
     }
 
-    /// A node that differs from the usual one.
+    /// Creates a node whose `Me` is modified by `change`.
     pub fn with(config: &Config, seed: u8, change: impl FnOnce(&mut Me)) -> Self {
         let mut me = Me {
             mesh: MeshId::from_bytes([9; 32]),
@@ -181,13 +180,13 @@ impl Stage {
         stage
     }
 
-    /// A node of which nothing but its links is looked at: it checks no random members.
+    /// Creates a node with audits effectively disabled.
     pub fn without_audits(mut config: Config) -> Self {
         config.audit_interval = 86_400 * SECOND;
         Self::new(&config)
     }
 
-    // ---- what others do ----------------------------------------------------
+    // ---- peer actions ------------------------------------------------------
 
     pub fn address(&self, n: u16) -> SocketAddr {
         self.at.get(&n).copied().unwrap_or_else(|| ([127, 0, 0, 1], 2000 + n).into())
@@ -218,7 +217,7 @@ impl Stage {
         }
     }
 
-    /// A peer opens a link and says nothing yet.
+    /// Has peer `n` open a link without sending `Connect`.
     pub fn admitted(&mut self, n: u16) -> LinkId {
         let link = self.new_link(n);
         let opened = self.opened(n, link, None);
@@ -226,7 +225,7 @@ impl Stage {
         link
     }
 
-    /// A peer opens a link and sends its Connect, with these changes.
+    /// Has peer `n` open a link and send a `Connect` modified by `change`.
     pub fn opens(&mut self, n: u16, change: impl FnOnce(&mut Connect)) -> LinkId {
         let link = self.admitted(n);
         let mut connect = self.connect(n);
@@ -235,14 +234,14 @@ impl Stage {
         link
     }
 
-    /// Peers open near links, one each.
+    /// Has each of `peers` open a near link.
     pub fn near(&mut self, peers: impl IntoIterator<Item = u16>) {
         for n in peers {
             self.opens(n, |_| ());
         }
     }
 
-    /// A peer that is a neighbor says goodbye.
+    /// Has neighbor `n` send `Disconnect` and finish its lanes.
     pub fn leaves(&mut self, n: u16, reason: DisconnectReason) {
         let link = self.link(n);
         self.control(link, goodbye(reason));
@@ -254,19 +253,19 @@ impl Stage {
         self.input(Input::Control { link, frame });
     }
 
-    /// The link breaks.
+    /// Times out the link to neighbor `n`.
     pub fn lose(&mut self, n: u16) {
         let link = self.link(n);
         self.links.remove(&link);
         self.input(Input::LinkClosed { link, loss: LinkLoss::TimedOut });
     }
 
-    /// The node hears of members with which it has no link.
+    /// Has neighbor `by` report `members` as alive.
     pub fn teach(&mut self, by: u16, members: impl IntoIterator<Item = u16>) {
         self.report(by, members, MemberStatus::Alive);
     }
 
-    /// A neighbor says what became of members.
+    /// Has neighbor `by` report `members` with `status`.
     pub fn report(&mut self, by: u16, members: impl IntoIterator<Item = u16>, status: MemberStatus) {
         let said = |n| Member { status, record: self.record(n, 1) };
         let members: Vec<Member> = members.into_iter().map(said).collect();
@@ -274,7 +273,7 @@ impl Stage {
         self.control(link, ControlFrame::Members(members));
     }
 
-    /// Messages of a stranger, from this one on.
+    /// Returns a flood frame with `count` messages of a remote origin, numbered from `first`.
     pub fn flood(&self, first: u64, count: usize) -> DataFrame {
         self.flood_of(first, vec![Bytes::from_static(b"x"); count])
     }
@@ -286,13 +285,13 @@ impl Stage {
         DataFrame::Flood(Flood { stream, hops: 1, route: Route::default(), batch: Arc::new(batch) })
     }
 
-    /// A neighbor passes them on.
+    /// Has neighbor `by` forward `count` messages of a remote origin, numbered from `first`.
     pub fn floods(&mut self, by: u16, first: u64, count: usize) {
         let (link, frame) = (self.link(by), self.flood(first, count));
         self.input(Input::Data { link, frame });
     }
 
-    /// Resolvers name peers.
+    /// Supplies `peers` as a resolver result.
     pub fn name(&mut self, peers: impl IntoIterator<Item = u16>) {
         let candidates = peers.into_iter().map(|n| self.candidate(n)).collect();
         self.input(Input::Resolved(candidates));
@@ -303,9 +302,9 @@ impl Stage {
         self.drain();
     }
 
-    // ---- what is seen ------------------------------------------------------
+    // ---- observations ------------------------------------------------------
 
-    /// The link to a neighbor: the last that came up.
+    /// Returns the most recently established link to neighbor `n`.
     pub fn link(&self, n: u16) -> LinkId {
         let up = self.neighbors();
         assert!(up.contains(&n), "{n} is no neighbor of {up:?}");
@@ -322,13 +321,13 @@ impl Stage {
         self.neighbors().contains(&n)
     }
 
-    /// The far neighbors that the node chose itself.
+    /// Returns the node's outbound far neighbors.
     pub fn own_far(&self) -> Vec<u16> {
         let own = self.node.neighbors().filter(|n| n.far && n.opened_by_us);
         own.map(|n| number(n.node)).collect()
     }
 
-    /// When it dialed whom, in order.
+    /// Returns the time and peer of each dial, in order.
     pub fn dials(&self) -> Vec<(Time, u16)> {
         self.log.iter().filter(|(.., did)| matches!(did, Did::Dial(_))).map(|(at, n, _)| (*at, *n)).collect()
     }
@@ -337,7 +336,7 @@ impl Stage {
         self.dials().into_iter().filter(|(_, peer)| *peer == n).map(|(at, _)| at).collect()
     }
 
-    /// For what it dialed whom, as said in `Connect`.
+    /// Returns the time, peer and link kind of each `Connect` that the node sent.
     pub fn connects(&self) -> Vec<(Time, u16, LinkKind)> {
         let connects = self.log.iter().filter_map(|(at, n, did)| match did {
             Did::Send(ControlFrame::Connect(connect)) => Some((*at, *n, connect.kind)),
@@ -346,7 +345,7 @@ impl Stage {
         connects.collect()
     }
 
-    /// When it dropped whom, and why.
+    /// Returns the time, peer and reason of each `Disconnect` that the node sent.
     pub fn drops(&self) -> Vec<(Time, u16, DisconnectReason)> {
         let drops = self.log.iter().filter_map(|(at, n, did)| match did {
             Did::End(Farewell::Disconnect(goodbye)) => Some((*at, *n, goodbye.reason)),
@@ -371,7 +370,7 @@ impl Stage {
         closes.collect()
     }
 
-    /// When it sent a peer a frame like this.
+    /// Returns the times at which the node sent peer `n` a frame that matches `like`.
     pub fn sent(&self, n: u16, like: impl Fn(&ControlFrame) -> bool) -> Vec<Time> {
         let sent = self
             .log
@@ -380,7 +379,7 @@ impl Stage {
         sent.map(|(at, ..)| *at).collect()
     }
 
-    /// What the node answers a ping of a neighbor.
+    /// Sends a ping from neighbor `n` and returns the node's pong.
     pub fn ping(&mut self, n: u16) -> Pong {
         let link = self.link(n);
         self.control(link, ControlFrame::Ping(42));
@@ -391,7 +390,7 @@ impl Stage {
         pong.unwrap()
     }
 
-    /// A neighbor says what links it could lose, unasked.
+    /// Has neighbor `n` report its balance in an unsolicited pong.
     pub fn pong(&mut self, n: u16, balance: Balance) {
         let link = self.link(n);
         let pong = Pong { nonce: 0, coordinate: None, balance: Some(balance) };
@@ -406,7 +405,7 @@ impl Stage {
         self.now = end;
     }
 
-    /// Runs until `done`, at most so long.
+    /// Runs until `done` holds. Panics if that takes longer than `limit`.
     pub fn run_until(&mut self, limit: Duration, what: &str, done: impl Fn(&Self) -> bool) {
         let end = self.now + limit;
         while !done(self) {
@@ -490,7 +489,8 @@ impl Stage {
             Output::Dial { dial, candidate } => self.dialed(dial, &candidate),
             Output::Control { link, frame } => {
                 let Some(n) = self.links.get(&link).copied() else { return };
-                // Who is welcome may answer with messages and a goodbye at once: there must be lanes for them.
+                // A peer may answer `Welcome` immediately with messages and `Disconnect`, so the lanes must
+                // exist first.
                 let has_lanes = self.up.contains(&link);
                 assert!(has_lanes || !matches!(frame, ControlFrame::Welcome(_)), "{n} is welcomed too soon");
                 self.answer(link, n, &frame);

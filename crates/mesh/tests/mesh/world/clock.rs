@@ -1,4 +1,4 @@
-//! Virtual time: what happens next, and to whom.
+//! Virtual time and the event queue.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ impl World {
         }
     }
 
-    /// Runs until `done`, at most `limit` of virtual time. Panics with the state if it never is.
+    /// Runs until `done` holds. Panics if that takes more than `limit` of virtual time.
     pub fn run_until(&mut self, limit: Duration, what: &str, done: impl Fn(&Self) -> bool) {
         let end = self.now + limit;
         while !done(self) {
@@ -33,7 +33,7 @@ impl World {
         self.now = end;
     }
 
-    /// The next thing that happens, if it is before `end`.
+    /// Handles the next timer or event that is due by `end`. Returns whether there was one.
     pub(super) fn step(&mut self, end: Time) -> bool {
         let timer = (0..self.members.len())
             .filter(|i| !self.stopped.contains_key(i))

@@ -6,14 +6,14 @@ use peerchannel_mesh::{Input, Lane, LinkId, Time};
 
 use super::{Happening, World};
 
-/// Bytes that the queue of a control lane holds.
+/// Capacity of a control lane's queue, in bytes.
 const QUEUE: u64 = 256 * 1024;
 
 /// One direction of a link.
 #[derive(Default)]
 pub(super) struct ControlLane {
     empty_at: Time,
-    /// When the sender is told that the queue has drained.
+    /// Time at which the sender is notified that the queue has drained.
     drained_at: Time,
 }
 

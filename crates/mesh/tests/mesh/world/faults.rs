@@ -1,4 +1,4 @@
-//! What befalls nodes and cables.
+//! Fault injection for nodes and links.
 
 use std::time::Duration;
 
@@ -7,12 +7,13 @@ use peerchannel_mesh::{Input, Lane, LinkLoss};
 use super::{Happening, World};
 
 impl World {
-    /// The process dies; its neighbors learn it only when `notice` has passed.
+    /// Crashes a node. Its neighbors detect that after `notice`.
     pub fn kill(&mut self, index: usize, notice: Duration) {
         self.kill_unevenly(index, notice, Duration::ZERO);
     }
 
-    /// The same, but the neighbors notice one by one, this far apart.
+    /// Crashes a node. Its neighbors detect that one by one, starting after `notice` and at intervals of
+    /// `apart`.
     pub fn kill_unevenly(&mut self, index: usize, mut notice: Duration, apart: Duration) {
         self.members[index].node = None;
         for wire in 0..self.wires.len() {
@@ -30,19 +31,19 @@ impl World {
         }
     }
 
-    /// The process is stopped: it hears nothing and does nothing.
+    /// Stops a node's process, like `SIGSTOP`. Its inputs are queued and its timers do not fire.
     pub fn stop(&mut self, index: usize) {
         self.stopped.insert(index, Vec::new());
     }
 
-    /// It goes on, with what waited for it.
+    /// Continues a stopped node, like `SIGCONT`, and delivers its queued inputs.
     pub fn cont(&mut self, index: usize) {
         for happening in self.stopped.remove(&index).unwrap_or_default() {
             self.later(self.now, happening);
         }
     }
 
-    /// A stopped node's neighbors notice.
+    /// Times out all links of a stopped node.
     pub fn give_up(&mut self, index: usize) {
         for other in 0..self.members.len() {
             if other != index {
@@ -51,7 +52,7 @@ impl World {
         }
     }
 
-    /// Breaks the link between two nodes: what is on the way is lost, both ends are told.
+    /// Breaks the link between two nodes. Frames in flight are lost, and both ends are notified.
     pub fn break_link(&mut self, a: usize, b: usize) {
         for wire in 0..self.wires.len() {
             let ends = [self.wires[wire].ends[0].node, self.wires[wire].ends[1].node];
@@ -64,7 +65,7 @@ impl World {
         }
     }
 
-    /// Breaks the link between two nodes: `a` is told, `b` is not.
+    /// Breaks the link between two nodes, and notifies only `a`.
     pub fn lose_end(&mut self, a: usize, b: usize) {
         for wire in 0..self.wires.len() {
             let ends = [self.wires[wire].ends[0].node, self.wires[wire].ends[1].node];
@@ -76,7 +77,7 @@ impl World {
         }
     }
 
-    /// The cable between two nodes swallows everything from now on, unnoticed.
+    /// Makes the link between two nodes drop all frames silently from now on.
     pub fn swallow(&mut self, a: usize, b: usize) {
         for wire in &mut self.wires {
             let ends = [wire.ends[0].node, wire.ends[1].node];
@@ -86,7 +87,7 @@ impl World {
         }
     }
 
-    /// Both ends of every dead cable find out now.
+    /// Notifies both ends of every dead link.
     pub fn notice_dead(&mut self) {
         for wire in 0..self.wires.len() {
             if self.wires[wire].dead {
@@ -97,7 +98,7 @@ impl World {
         }
     }
 
-    /// Signatures made from now on are wrong.
+    /// Makes all further signatures invalid.
     pub fn forge(&mut self) {
         self.forged = true;
     }

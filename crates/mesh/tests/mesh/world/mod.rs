@@ -1,8 +1,8 @@
-//! A small deterministic world for tests: nodes, links with delay, a virtual clock.
+//! A small deterministic network simulator: nodes, links with delay, and a virtual clock.
 //!
-//! It plays the driver: it carries frames between nodes *encoded and decoded*, so that the
-//! codec is on the path, does signatures by a stand-in (a keyed hash would add nothing here),
-//! and lets a test drop, cut or slow links. Same seed, same run.
+//! It acts as the driver. Frames are *encoded and decoded* between nodes, so that the codec is exercised, and
+//! signatures use a stand-in (a keyed hash would add nothing here). Tests can drop, cut or slow links. A seed
+//! determines the run.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -52,7 +52,7 @@ struct End {
 struct Wire {
     number: LinkNumber,
     ends: [End; 2],
-    /// Frames are dropped silently: a dead cable, noticed only when the test breaks the link.
+    /// Whether frames are dropped silently. The ends find out only when the test notifies them.
     dead: bool,
 }
 
@@ -86,7 +86,7 @@ enum Happening {
         node: usize,
         input: Input,
     },
-    /// A slow line has carried a message.
+    /// A throttled node has finished transferring a frame.
     Taken {
         end: (usize, Way),
     },
@@ -99,11 +99,11 @@ pub struct Member {
     pub config: Config,
     pub delivered: Vec<Delivery>,
     pub events: Vec<Event>,
-    /// Histories that came, by their numbers.
+    /// Results of history requests, by token.
     pub pasts: BTreeMap<u64, Past>,
-    /// Whom the resolver names to it. A node that is listed again is named under another address.
+    /// Nodes that this member's resolver returns. A repeated entry is returned under another address.
     pub knows: Vec<usize>,
-    /// What its wall clock shows at time zero.
+    /// Wall-clock time at virtual time zero, in ms.
     pub clock_ms: u64,
 }
 
@@ -115,44 +115,44 @@ pub struct World {
     queue: BTreeMap<(Time, u64), Happening>,
     order: u64,
     next_link: u64,
-    /// Pairs that cannot reach each other.
+    /// Pairs of dialer and target for which dials fail.
     pub cut: BTreeSet<(usize, usize)>,
-    /// Invariant checks of every delivery: (receiver, stream) -> last sequence.
+    /// Last delivered sequence number per receiver and stream, for checking the order of every delivery.
     last: BTreeMap<(usize, String), u64>,
     forged: bool,
     frames: u64,
-    /// Bytes of messages that were sent, each with its head.
+    /// Bytes of data frames sent, including headers.
     data_bytes: u64,
-    /// What applications take, where it is not everything.
+    /// Subscribed channels of the nodes that do not subscribe to all.
     interests: BTreeMap<usize, BTreeSet<ChannelName>>,
-    /// Of each node: dials, and questions to resolvers.
+    /// Number of dials and resolver queries per node.
     actions: BTreeMap<usize, u64>,
-    /// Questions and answers about suspects since a test cleared them.
+    /// Probes and probe results sent since the test last cleared the list.
     pub sent: Vec<(usize, LinkId, ControlFrame)>,
     /// Nodes that answer but have not joined the mesh yet.
     pub unjoined: BTreeSet<usize>,
-    /// Wires, in the order they were made, that take longer than others.
+    /// Additional delay per wire, indexed by order of creation.
     pub slow: BTreeMap<usize, Duration>,
-    /// One-way delays between nodes beyond the usual.
+    /// Additional one-way delay between pairs of nodes.
     pub distance: BTreeMap<(usize, usize), Duration>,
-    /// What each node offers.
+    /// Returns the features that a node offers.
     pub features: fn(usize) -> Features,
-    /// Something of the neighborhood feature was sent on a link without it.
+    /// Whether a frame or field of the *neighborhood* feature was sent on a link without it.
     pub spoke_without_feature: bool,
-    /// Slow lines, and what waits for them.
+    /// Bandwidth limits and their queues, per node and direction.
     throttles: BTreeMap<(usize, Way), Throttle>,
-    /// Bytes a second that each control lane carries, if that is limited.
+    /// Bandwidth of each control lane in bytes per second, if limited.
     pub control_rate: Option<u64>,
     control_lanes: BTreeMap<(usize, LinkId), ControlLane>,
     /// Bytes of control frames that were sent.
     pub control_bytes: u64,
-    /// Nodes whose process is stopped, and what waits for them.
+    /// Stopped nodes and their queued events.
     stopped: BTreeMap<usize, Vec<Happening>>,
-    /// The mesh asks for certificates.
+    /// Whether the mesh requires certificates.
     pub certified: bool,
-    /// Whose certificate a node does not accept: (who judges, who is judged).
+    /// Pairs of verifier and member whose certificate that verifier rejects.
     pub revoked: BTreeSet<(usize, usize)>,
-    /// Whose records a node never comes to judge: (who judges, who is judged).
+    /// Pairs of verifier and member for which verification of the record never completes.
     pub unjudged: BTreeSet<(usize, usize)>,
     /// Nodes that ban others. They skip those publishers' messages, so their order is not checked.
     pub banning: BTreeSet<usize>,
@@ -182,7 +182,7 @@ pub fn sign(signer: NodeId, transcript: &Transcript) -> Signature {
     Signature::from_bytes(bytes)
 }
 
-/// What a member shows: the fixture looks at no more than that there is one.
+/// Returns a dummy certificate. The harness checks only that one is present.
 pub fn certificate(index: usize) -> Arc<MemberCertificate> {
     let delegation = Delegation { epoch: Epoch::new(1).unwrap(), expires: index as u64 };
     let chain = vec![Bytes::from_static(b"certificate")];
@@ -229,7 +229,7 @@ impl World {
         world
     }
 
-    /// One more member, to be started, whose resolver names those to it.
+    /// Adds an unstarted member whose resolver returns the given nodes.
     pub fn add(&mut self, config: &Config, knows: Vec<usize>) {
         self.members.push(Member {
             node: None,
@@ -244,7 +244,7 @@ impl World {
         });
     }
 
-    /// Everyone is told of everyone, and starts.
+    /// Starts `count` nodes whose resolvers each return all the others.
     pub fn full(count: usize, config: &Config) -> Self {
         let mut world = Self::new(count, config);
         for index in 0..count {
@@ -254,7 +254,7 @@ impl World {
         world
     }
 
-    /// Each is told of the one before; limits keep it a line. `ring` closes it.
+    /// Starts `count` nodes that can reach only adjacent nodes, forming a line, or a ring if `ring` is set.
     pub fn line(count: usize, ring: bool) -> Self {
         let mut config = Config::default();
         (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 2, 2);
@@ -301,7 +301,7 @@ impl World {
         self.drain(index);
     }
 
-    /// What `a` calls its link to `b`.
+    /// Returns the id that node `a` uses for its link to `b`.
     pub fn link(&self, a: usize, b: usize) -> LinkId {
         let known = |(node, link): &(usize, LinkId), wire: usize| {
             let ends = &self.wires[wire].ends;
@@ -310,22 +310,22 @@ impl World {
         self.by_link.iter().find(|(key, wire)| known(key, **wire)).unwrap().0.1
     }
 
-    /// Links made so far, those included that were one too many.
+    /// Returns the number of links opened so far, including duplicates.
     pub fn links_made(&self) -> usize {
         self.wires.len()
     }
 
-    /// Frames sent so far.
+    /// Returns the number of frames sent so far.
     pub fn frames(&self) -> u64 {
         self.frames
     }
 
-    /// Bytes of messages sent so far.
+    /// Returns the bytes of data frames sent so far.
     pub fn data_bytes(&self) -> u64 {
         self.data_bytes
     }
 
-    /// The application of a node takes these channels and no others, from now on.
+    /// Restricts a node's subscriptions to `channels`.
     pub fn take_only(&mut self, index: usize, channels: &[&str]) {
         let channels: BTreeSet<ChannelName> = channels.iter().map(|name| channel(name)).collect();
         self.last.retain(|(node, _), _| *node != index);
@@ -333,7 +333,7 @@ impl World {
         self.with(index, |node, now| node.set_interest(now, Interest::Only(channels)));
     }
 
-    /// What a node said of itself when it started.
+    /// Returns the member record with which a node started.
     pub fn record(&self, index: usize) -> MemberRecord {
         let member = &self.members[index];
         let name = MemberName::new(&format!("n{index}")).unwrap();
@@ -343,7 +343,7 @@ impl World {
         unsigned.sign(sign(member.id, &transcript))
     }
 
-    /// How often a node dialed somebody or asked its resolvers.
+    /// Returns the number of a node's dials and resolver queries.
     pub fn actions(&self, index: usize) -> u64 {
         self.actions.get(&index).copied().unwrap_or(0)
     }
@@ -368,7 +368,7 @@ impl World {
         self.drain(index);
     }
 
-    /// Whether the message was accepted.
+    /// Publishes `text` on channel `c`, and returns whether it was accepted.
     pub fn try_publish(&mut self, index: usize, text: &str) -> bool {
         let now = self.now;
         let payload = Bytes::from(text.to_owned());
@@ -377,7 +377,7 @@ impl World {
         accepted
     }
 
-    /// The last message a node published.
+    /// Returns the sequence number of the last message that a node published.
     pub fn sequence(&self, index: usize) -> Sequence {
         let published = self.members[index].node.as_ref().unwrap().stats().published;
         Sequence::new(published).unwrap()
@@ -431,7 +431,7 @@ fn unframe(bytes: &[u8], limit: usize) -> Bytes {
     frame
 }
 
-/// A frame as it arrives after it was sent.
+/// Encodes and decodes a frame.
 pub fn through_codec(frame: &ControlFrame) -> ControlFrame {
     ControlFrame::decode(unframe(&frame.encode(), limits::CONTROL_FRAME_MAX)).unwrap()
 }

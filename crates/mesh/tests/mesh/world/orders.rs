@@ -1,4 +1,4 @@
-//! Carrying out what nodes order, as a driver does.
+//! Executes the nodes' outputs, as a driver does.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -203,7 +203,7 @@ impl World {
         self.send_or_queue(index, link, wire, Happening::Data { wire, to, lane, bytes });
     }
 
-    /// Every delivery of every test is checked: in order, once, or after an exact gap.
+    /// Records a delivery, and checks that it is in order and not a duplicate, or follows an exact gap.
     pub(super) fn deliver(&mut self, index: usize, delivery: Delivery) {
         let takes = self.interests.get(&index).is_none_or(|takes| takes.contains(&delivery.stream.channel));
         if !takes {
@@ -226,7 +226,7 @@ impl World {
                         _ => {}
                     }
                 }
-                // Also after a gap: that may have been a neighbor's lie.
+                // The next number is valid even after a gap, which a neighbor's false claim may have caused.
                 assert!(
                     [last + 1, due].contains(&delivery.sequence.get()),
                     "node {index}: {:?} after {last} without a gap",

@@ -1,4 +1,4 @@
-//! Nodes that take or send messages slowly: what is sent waits in queues.
+//! Bandwidth limits on a node's uplink or downlink, with their queues.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -8,10 +8,10 @@ use peerchannel_wire::DataLane;
 
 use super::{Happening, World};
 
-/// Bytes that a lane's queue of messages holds.
+/// Capacity of a data lane's queue, in bytes.
 const QUEUE: usize = 512 * 1024;
 
-/// Which messages of a node are slow.
+/// The direction of a node's traffic that is throttled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Way {
     In,
@@ -21,26 +21,26 @@ pub(super) enum Way {
 /// A lane of a link.
 type Line = (LinkId, Lane);
 
-/// A line that carries so many bytes a second.
+/// A bandwidth limit of `rate` bytes per second, and its queue.
 pub(super) struct Throttle {
     rate: u64,
-    /// In the order they were sent: from whom, by which wire, and what.
+    /// Queued frames in sending order, each with its sender, link and wire.
     waiting: VecDeque<(usize, LinkId, usize, Happening)>,
-    /// The one that is being taken.
+    /// The frame being transferred.
     taking: Option<(usize, LinkId, usize, Happening)>,
     queued: BTreeMap<Line, usize>,
     high: BTreeSet<Line>,
-    /// Whose turn it was last.
+    /// The link that was served last in the round-robin.
     last: LinkId,
 }
 
 impl World {
-    /// A node takes so many bytes a second of messages from now on.
+    /// Limits a node's inbound data to `rate` bytes per second.
     pub fn throttle(&mut self, index: usize, rate: u64) {
         self.limit((index, Way::In), rate);
     }
 
-    /// A node sends so many bytes a second of messages from now on.
+    /// Limits a node's outbound data to `rate` bytes per second.
     pub fn throttle_sending(&mut self, index: usize, rate: u64) {
         self.limit((index, Way::Out), rate);
     }
@@ -51,7 +51,7 @@ impl World {
         self.throttles.entry(end).or_insert(slow).rate = rate;
     }
 
-    /// Whether the queue of a lane is full, which its sender is told.
+    /// Returns whether a lane's queue is full, and notifies the sender if so.
     pub(super) fn is_full(&mut self, from: usize, link: LinkId, lane: DataLane, to: usize) -> bool {
         let lane = core_lane(lane);
         let slow = self.slow_end(from, to).and_then(|end| self.throttles.get(&end));
@@ -64,7 +64,7 @@ impl World {
         full
     }
 
-    /// Where messages from one node to another wait.
+    /// Returns the key of the throttle that applies to messages from `from` to `to`.
     fn slow_end(&self, from: usize, to: usize) -> Option<(usize, Way)> {
         [(from, Way::Out), (to, Way::In)].into_iter().find(|end| self.throttles.contains_key(end))
     }
@@ -89,7 +89,8 @@ impl World {
         }
     }
 
-    /// Large messages come last; of the others each link has its turn, as connections do that share a line.
+    /// Starts the next transfer. Bulk frames go last, and links are served round-robin, like connections that
+    /// share a bottleneck.
     fn take_next(&mut self, end: (usize, Way)) {
         let throttle = self.throttles.get_mut(&end).unwrap();
         let small = throttle.waiting.iter().any(|(.., frame)| lane(frame) == Lane::Data);
