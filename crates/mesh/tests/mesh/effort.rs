@@ -18,7 +18,7 @@ use peerchannel_wire::{
     StreamId, StreamRange, Tree, UnsignedBatch,
 };
 
-const LIAR: u16 = 1;
+const ATTACKER: u16 = 1;
 
 /// A well-behaved neighbor that forwards messages.
 const HONEST: u16 = 2;
@@ -51,7 +51,7 @@ fn sequence(n: u64) -> Sequence {
     Sequence::new(n).unwrap()
 }
 
-fn says(stage: &mut Stage, origin: u16, number: u64) {
+fn receive_message(stage: &mut Stage, origin: u16, number: u64) {
     let payloads = vec![Bytes::from(vec![7; 200])];
     let batch = Arc::new(UnsignedBatch::new(sequence(number), 0, payloads).unwrap().sign(None));
     let flood = Flood { stream: stream(origin), hops: 1, route: Route::default(), batch };
@@ -60,32 +60,32 @@ fn says(stage: &mut Stage, origin: u16, number: u64) {
 }
 
 /// Returns a node that knows a thousand members and follows one stream for each of `ORIGINS`.
-fn busy() -> Stage {
+fn busy_node() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=6);
+    stage.connect_near(1..=6);
     stage.run_for(10 * SECOND);
     for first in ORIGINS.take(1000).step_by(100) {
-        stage.teach(HONEST, first..first + 100);
+        stage.report_alive(HONEST, first..first + 100);
     }
-    ORIGINS.for_each(|origin| says(&mut stage, origin, 1));
+    ORIGINS.for_each(|origin| receive_message(&mut stage, origin, 1));
     stage.run_for(SECOND);
     stage
 }
 
 /// Sends frames from `make` until the attack ends or the attacker is dropped. Returns the core's CPU time and
 /// the number of frames.
-fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
-    let mut stage = busy();
+fn measure_attack(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
+    let mut stage = busy_node();
     let (mut took, mut sent) = (Duration::ZERO, 0);
     for _ in 0..SECONDS {
         let count = FRAMES.min(BYTES / make(sent).encode().len());
         for _ in 0..count {
-            if !stage.is_neighbor(LIAR) {
+            if !stage.is_neighbor(ATTACKER) {
                 return (took, sent);
             }
-            let (frame, link) = (make(sent), stage.link(LIAR));
+            let (frame, link) = (make(sent), stage.link(ATTACKER));
             let began = cpu_time();
             stage.input(Input::Control { link, frame });
             took += cpu_time() - began;
@@ -98,7 +98,7 @@ fn effort(make: &dyn Fn(u64) -> ControlFrame) -> (Duration, u64) {
 
 /// Returns the CPU time of a publisher and its neighbor for 10,000 messages, sent round-robin on `channels`
 /// channels. Retention is full, so each message evicts another.
-fn publishing_effort(channels: usize) -> Duration {
+fn publish_cpu_time(channels: usize) -> Duration {
     let mut config = Config::default().within(16 << 20);
     config.origin_auth = false;
     let mut world = World::full(2, &config);
@@ -122,12 +122,12 @@ mod full {
     use super::*;
 
     #[test]
-    fn nothing_that_a_neighbor_says_takes_the_processor_for_long() {
+    fn hostile_frames_have_bounded_cpu_cost() {
         let ms = |took: Duration| took.as_secs_f64() * 1000.0;
-        let mut stage = busy();
+        let mut stage = busy_node();
         let began = cpu_time();
         let messages = (FRAMES * SECONDS) as u64;
-        (0..messages).for_each(|number| says(&mut stage, ORIGINS.start, 2 + number));
+        (0..messages).for_each(|number| receive_message(&mut stage, ORIGINS.start, 2 + number));
         let usual = ms(cpu_time() - began);
         println!("{messages:>6} {:<30}{usual:>8.1} ms", "messages");
 
@@ -174,7 +174,7 @@ mod full {
             ("pings", &ControlFrame::Ping),
         ];
         for (what, make) in kinds {
-            let (took, sent) = effort(make);
+            let (took, sent) = measure_attack(make);
             let share = ms(took) / usual;
             println!("{sent:>6} {what:<30}{:>8.1} ms: {share:.1} times that", ms(took));
             assert!(share <= LIMIT, "{what}: more than {LIMIT} times as long as {messages} messages");
@@ -182,8 +182,8 @@ mod full {
     }
 
     #[test]
-    fn the_work_for_a_message_does_not_grow_with_the_number_of_channels() {
-        let (few, many) = (publishing_effort(100), publishing_effort(10_000));
+    fn publish_cost_is_independent_of_channel_count() {
+        let (few, many) = (publish_cpu_time(100), publish_cpu_time(10_000));
         println!("100 channels: {few:?}, 10,000 channels: {many:?}");
         assert!(many < 4 * few, "{many:?} for 10,000 channels, {few:?} for 100");
     }

@@ -25,7 +25,7 @@ pub fn grown(count: usize, config: &Config) -> World {
 /// settle.
 pub fn grow(mut world: World) -> World {
     for index in 0..world.members.len() {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0, index - 1] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index - 1] };
         world.start(index);
         world.run_for(SECOND / 10);
     }

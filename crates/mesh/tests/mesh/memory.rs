@@ -26,7 +26,7 @@ fn filled(size: usize, count: usize) -> Stage {
     let mut config = Config::default();
     (config.origin_auth, config.retention_bytes) = (false, 4 * RETENTION);
     let mut stage = Stage::new(&config);
-    let link = stage.opens(1, |_| ());
+    let link = stage.peer_connects(1, |_| ());
     stage.control(link, ControlFrame::Baseline { positions: Vec::new(), last: true });
     let (mut encoder, mut decoder) = (LaneEncoder::new(), LaneDecoder::new());
     let mut frames = FrameDecoder::new(limits::BULK_FRAME_MAX);
@@ -49,7 +49,7 @@ fn following(streams: usize) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::new(&config);
-    let link = stage.opens(1, |_| ());
+    let link = stage.peer_connects(1, |_| ());
     stage.control(link, ControlFrame::Baseline { positions: Vec::new(), last: true });
     for number in 0..streams {
         let DataFrame::Flood(mut flood) = stage.flood(1, 1) else { unreachable!() };

@@ -153,7 +153,7 @@ impl Script {
                 self.world.with(index, Node::resume);
             }
             6 => self.world.with(index, |node, now| node.set_role(now, Role::Auto)),
-            _ => self.world.take_only(index, &["a"]),
+            _ => self.world.subscribe_only(index, &["a"]),
         }
     }
 
@@ -165,7 +165,7 @@ impl Script {
         let has_key = |past: &Past| {
             past.items.iter().any(|item| matches!(item, PastItem::Message(value) if !value.key.is_empty()))
         };
-        assert!(members.iter().flat_map(|member| member.pasts.values()).any(has_key), "keyed history");
+        assert!(members.iter().flat_map(|member| member.histories.values()).any(has_key), "keyed history");
         assert!(saw(|event| matches!(event, Event::Direct { .. })), "direct messages");
         assert!(saw(|event| matches!(event, Event::Reached { .. })), "receipts");
         assert!(saw(|event| format!("{event:?}").contains("Dropped(Banned)")), "bans");

@@ -19,12 +19,12 @@ fn five() -> World {
     world
 }
 
-fn ban(world: &mut World, by: usize, whom: usize, lasts: Duration) {
-    world.with(by, |node, now| node.ban(now, node_id(whom), lasts).unwrap());
+fn ban(world: &mut World, by: usize, target: usize, lasts: Duration) {
+    world.with(by, |node, now| node.ban(now, node_id(target), lasts).unwrap());
 }
 
 #[test]
-fn a_banned_node_loses_its_links_with_one_member_and_stays_a_member_to_all() {
+fn ban_closes_links_but_keeps_membership() {
     let mut world = five();
     ban(&mut world, 0, 4, 10 * MINUTE);
     world.run_for(SECOND);
@@ -44,7 +44,7 @@ fn a_banned_node_loses_its_links_with_one_member_and_stays_a_member_to_all() {
 }
 
 #[test]
-fn nothing_of_a_banned_node_is_delivered_and_everything_passed_on() {
+fn banned_messages_are_forwarded_not_delivered() {
     // The banning node is the only path to the far end of the line.
     let mut world = World::line(4, false);
     world.run_for(3 * SECOND);
@@ -70,7 +70,7 @@ fn nothing_of_a_banned_node_is_delivered_and_everything_passed_on() {
 }
 
 #[test]
-fn a_ban_ends_by_itself_or_by_hand_and_the_two_are_neighbors_again() {
+fn link_returns_after_ban_expiry_or_unban() {
     let mut world = five();
     ban(&mut world, 0, 4, MINUTE);
     ban(&mut world, 0, 3, 60 * MINUTE);
@@ -88,7 +88,7 @@ fn a_ban_ends_by_itself_or_by_hand_and_the_two_are_neighbors_again() {
 }
 
 #[test]
-fn bans_are_bounded_and_nobody_bans_itself() {
+fn ban_of_self_or_above_limit_fails() {
     let mut world = five();
     world.with(0, |node, now| {
         assert_eq!(node.ban(now, node_id(0), MINUTE), Err(BanError::Oneself));

@@ -12,7 +12,7 @@ use crate::world::{World, node_id};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_suspended_member_stays_one_and_comes_back_with_what_it_missed() {
+fn suspended_member_catches_up_on_resume() {
     let mut world = grown(12, &Config::default());
     world.publish(3, "before");
     world.run_for(SECOND);
@@ -41,7 +41,7 @@ fn a_suspended_member_stays_one_and_comes_back_with_what_it_missed() {
 }
 
 #[test]
-fn a_suspended_member_hears_what_those_said_who_left_meanwhile() {
+fn resume_delivers_messages_of_departed_members() {
     let mut world = grown(12, &Config::default());
     world.with(5, peerchannel_mesh::Node::suspend);
     world.run_for(2 * SECOND);
@@ -54,7 +54,7 @@ fn a_suspended_member_hears_what_those_said_who_left_meanwhile() {
 }
 
 #[test]
-fn a_suspended_node_can_leave() {
+fn leave_while_suspended_is_reported_as_left() {
     let mut world = grown(5, &Config::default());
     world.with(2, peerchannel_mesh::Node::suspend);
     world.run_for(60 * SECOND);
@@ -67,7 +67,7 @@ fn a_suspended_node_can_leave() {
 }
 
 #[test]
-fn a_suspended_node_that_leaves_waits_for_nothing_but_its_first_link() {
+fn leave_while_suspended_waits_only_for_a_link() {
     let mut config = Config::default();
     config.leave_timeout = 20 * SECOND;
     let mut world = grown(5, &config);
@@ -82,7 +82,7 @@ fn a_suspended_node_that_leaves_waits_for_nothing_but_its_first_link() {
 }
 
 #[test]
-fn a_node_that_leaves_before_its_neighbors_hear_of_its_break_waits_for_nothing() {
+fn leave_right_after_suspend_completes_promptly() {
     for millis in [0, 20, 2000] {
         let mut world = grown(5, &Config::default());
         world.with(2, |node, now| node.set_name(now, MemberName::new("away").unwrap()));
@@ -99,7 +99,7 @@ fn a_node_that_leaves_before_its_neighbors_hear_of_its_break_waits_for_nothing()
 }
 
 #[test]
-fn a_node_that_hardly_resumed_can_take_a_break_again_and_all_know_it() {
+fn suspend_right_after_resume_reaches_all_members() {
     for (rest, back) in [(90, 5), (90, 10), (90, 20), (200, 0), (200, 20), (200, 60), (3000, 10)] {
         for count in [2, 5] {
             let mut world = grown(count, &Config::default());
@@ -122,7 +122,7 @@ fn a_node_that_hardly_resumed_can_take_a_break_again_and_all_know_it() {
 }
 
 #[test]
-fn a_suspended_node_does_nothing_and_direct_messages_say_so_at_once() {
+fn suspended_node_is_idle_and_direct_sends_fail() {
     let mut world = grown(12, &Config::default());
     let before = world.actions(5);
     world.with(5, peerchannel_mesh::Node::suspend);
@@ -141,7 +141,7 @@ fn a_suspended_node_does_nothing_and_direct_messages_say_so_at_once() {
 }
 
 #[test]
-fn a_direct_message_that_waits_for_a_link_to_one_who_suspends_fails_with_the_reason() {
+fn pending_direct_message_fails_if_target_suspends() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 2, 3);
     config.full_mesh_members_max = 1;
@@ -159,7 +159,7 @@ fn a_direct_message_that_waits_for_a_link_to_one_who_suspends_fails_with_the_rea
 }
 
 #[test]
-fn who_resumes_soon_is_back_at_once() {
+fn resume_after_short_suspend_reconnects_promptly() {
     for (count, pause) in [(2, 1), (2, 30), (12, 1), (30, 3)] {
         let mut world = grown(count, &Config::default());
         world.with(1, peerchannel_mesh::Node::suspend);
@@ -174,7 +174,7 @@ fn who_resumes_soon_is_back_at_once() {
 }
 
 #[test]
-fn a_member_that_died_while_suspended_does_not_stay_for_ever() {
+fn member_that_crashed_while_suspended_expires() {
     let mut world = grown(5, &Config::default());
     world.with(2, peerchannel_mesh::Node::suspend);
     world.run_for(60 * SECOND);
@@ -197,7 +197,7 @@ fn a_member_that_died_while_suspended_does_not_stay_for_ever() {
 
 /// Resolvers keep returning the suspended member, which would close each link immediately.
 #[test]
-fn nobody_dials_a_member_that_takes_a_break() {
+fn suspended_member_is_not_dialed() {
     let mut world = grown(5, &Config::default());
     let minute = |world: &mut World| {
         let (before, mut woken) = (world.actions(2), 0);

@@ -14,28 +14,28 @@ fn certified(count: usize) -> World {
     let mut world = World::new(count, &Config::default());
     world.certified = true;
     for index in 0..count {
-        world.members[index].knows = (0..count).filter(|other| *other != index).collect();
+        world.members[index].bootstrap = (0..count).filter(|other| *other != index).collect();
         world.start(index);
     }
     world.run_for(3 * SECOND);
     world
 }
 
-fn expelled(world: &World, at: usize, whom: usize) -> bool {
-    let gone = |event: &Event| matches!(event, Event::MemberDown { node, loss: MemberLoss::Expelled, .. } if *node == node_id(whom));
+fn expelled(world: &World, at: usize, target: usize) -> bool {
+    let gone = |event: &Event| matches!(event, Event::MemberDown { node, loss: MemberLoss::Expelled, .. } if *node == node_id(target));
     world.saw(at, gone)
 }
 
 /// Revokes a member's certificate at the nodes in `by`.
-fn revoke(world: &mut World, whom: usize, by: &[usize]) {
-    world.revoked.extend(by.iter().map(|judge| (*judge, whom)));
+fn revoke(world: &mut World, target: usize, by: &[usize]) {
+    world.revoked.extend(by.iter().map(|judge| (*judge, target)));
     for judge in by {
-        world.input(*judge, Input::Expelled { node: node_id(whom) });
+        world.input(*judge, Input::Expelled { node: node_id(target) });
     }
 }
 
 #[test]
-fn who_joins_and_speaks_at_once_is_heard_by_all() {
+fn publish_right_after_join_reaches_all_members() {
     let mut world = certified(6);
     world.add(&Config::default(), vec![0]);
     world.start(6);
@@ -48,16 +48,16 @@ fn who_joins_and_speaks_at_once_is_heard_by_all() {
 }
 
 #[test]
-fn an_expelled_member_has_no_links_and_is_not_heard() {
+fn expelled_member_loses_links_and_delivery() {
     let mut world = certified(5);
     revoke(&mut world, 4, &[0, 1, 2, 3]);
     world.run_for(SECOND);
     assert_eq!(world.neighbors(4), 0);
-    let told = |event: &Event| {
+    let is_expelled = |event: &Event| {
         let loss = NeighborLoss::Disconnected(DisconnectReason::Expelled);
         matches!(event, Event::NeighborDown { loss: l, .. } if *l == loss)
     };
-    assert!(world.saw(4, told), "it knows why");
+    assert!(world.saw(4, is_expelled), "it knows why");
     world.publish(4, "still here");
     world.publish(0, "among us");
     world.run_for(60 * SECOND);
@@ -71,7 +71,7 @@ fn an_expelled_member_has_no_links_and_is_not_heard() {
 }
 
 #[test]
-fn nobody_is_blamed_for_having_an_older_revocation_list() {
+fn stale_revocation_list_is_not_a_violation() {
     let mut world = certified(4);
     // Only node 0 has the new revocation list.
     revoke(&mut world, 3, &[0]);
@@ -88,7 +88,7 @@ fn nobody_is_blamed_for_having_an_older_revocation_list() {
 }
 
 #[test]
-fn a_member_with_a_new_certificate_is_back() {
+fn expelled_member_returns_with_new_certificate() {
     let mut world = certified(4);
     world.publish(3, "before");
     world.run_for(SECOND);
@@ -105,7 +105,7 @@ fn a_member_with_a_new_certificate_is_back() {
 }
 
 #[test]
-fn who_calls_itself_gone_is_judged_again_like_everybody() {
+fn linked_member_marked_failed_is_revalidated() {
     let mut world = certified(3);
     let record = |world: &World| world.members[0].node.as_ref().unwrap().record_of(node_id(2)).cloned();
     // A member that reports itself as failed keeps its link, so revalidation must not skip it.
@@ -119,11 +119,11 @@ fn who_calls_itself_gone_is_judged_again_like_everybody() {
 }
 
 #[test]
-fn a_neighbor_without_a_record_does_not_stay() {
+fn neighbor_without_verified_record_is_dropped() {
     let mut world = World::new(2, &Config::default());
     world.certified = true;
-    world.members[1].knows = vec![0];
-    world.unjudged.insert((0, 1));
+    world.members[1].bootstrap = vec![0];
+    world.unverified.insert((0, 1));
     world.start(0);
     world.start(1);
     world.run_for(5 * SECOND);
@@ -134,7 +134,7 @@ fn a_neighbor_without_a_record_does_not_stay() {
 }
 
 #[test]
-fn who_failed_and_comes_back_with_a_revoked_certificate_is_not_heard() {
+fn restart_with_revoked_certificate_is_ignored() {
     let mut world = certified(4);
     world.kill(3, SECOND);
     world.run_for(60 * SECOND);

@@ -28,7 +28,7 @@ fn settled(mut world: World) -> World {
 /// Starts all nodes, limits control lanes and lets the mesh settle.
 fn started(mut world: World) -> World {
     for index in 0..world.members.len() {
-        world.members[index].knows = (0..index).collect();
+        world.members[index].bootstrap = (0..index).collect();
         world.start(index);
     }
     settled(world)
@@ -89,7 +89,7 @@ fn leave(world: &mut World, index: usize) {
 }
 
 #[test]
-fn channels_held_alone_reach_the_first_neighbor() {
+fn offline_channels_reach_the_first_neighbor() {
     let mut world = settled(World::full(1, &Config::default()));
     world.add(&Config::default(), vec![0]);
     publish(&mut world, 0, 0..MANY, 8);
@@ -115,7 +115,7 @@ fn members_are_counted_in_thousands_of_channels() {
 }
 
 #[test]
-fn a_slow_distant_member_paces_a_publisher_of_many_channels() {
+fn slow_member_paces_publisher_of_many_channels() {
     let mut config = Config::default().within(4 << 20);
     (config.max_message, config.held_alone_bytes) = (1 << 16, 1 << 16);
     let mut world = World::new(3, &config);
@@ -134,7 +134,7 @@ fn limited(channels: usize, streams: usize) -> Config {
 }
 
 #[test]
-fn idle_channels_make_room_and_continue_their_sequence() {
+fn evicted_idle_channel_continues_its_sequence() {
     let mut world = settled(World::full(3, &limited(4, 200)));
     world.with(0, |node, _| node.set_priority(&numbered(0), Priority::Background));
     publish(&mut world, 0, 0..100, 8);
@@ -173,7 +173,7 @@ fn channels_are_released_after_a_minute_without_use() {
 }
 
 #[test]
-fn released_channels_begin_anew_in_a_new_epoch() {
+fn released_channel_restarts_in_new_epoch() {
     let mut world = settled(World::full(2, &limited(2, 64)));
     publish(&mut world, 0, 0..10, 8);
     expect(&mut world, 1..2, 10);
@@ -185,7 +185,7 @@ fn released_channels_begin_anew_in_a_new_epoch() {
 }
 
 #[test]
-fn a_member_that_missed_more_channels_than_the_limit_is_told_and_catches_up() {
+fn missing_too_many_channels_is_reported_and_repaired() {
     let mut world = settled(World::full(3, &limited(4, 64)));
     world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
     (0..2).for_each(|index| world.break_link(index, 2));
@@ -199,7 +199,7 @@ fn a_member_that_missed_more_channels_than_the_limit_is_told_and_catches_up() {
 }
 
 #[test]
-fn the_errors_name_the_limit_that_was_reached() {
+fn channel_errors_name_the_exceeded_limit() {
     let mut world = settled(World::full(1, &limited(4, 16)));
     publish(&mut world, 0, 0..4, 8);
     let error = try_publish(&mut world, 0, 4, 8).unwrap_err();
@@ -216,7 +216,7 @@ fn the_errors_name_the_limit_that_was_reached() {
 }
 
 #[test]
-fn a_member_that_follows_256_channels_neither_stalls_the_publisher_nor_loses_its_link() {
+fn legacy_channel_limit_does_not_stall_publisher() {
     let mut world = World::new(3, &Config::default());
     world.features = |index| if index == 2 { !Features::CUSTODY } else { Features::SUPPORTED };
     world.members[2].config = limited(256, 512);
@@ -234,7 +234,7 @@ fn a_member_that_follows_256_channels_neither_stalls_the_publisher_nor_loses_its
 }
 
 #[test]
-fn a_tree_carries_many_channels_with_few_copies() {
+fn tree_carries_many_channels_with_few_duplicates() {
     let mut world = grown(14, &Config::default());
     let mut publish_slowly = |channels: Range<usize>, pause| {
         let before = world.data_bytes();
@@ -253,7 +253,7 @@ fn a_tree_carries_many_channels_with_few_copies() {
 }
 
 #[test]
-fn one_origin_gets_half_of_a_small_stream_table_unless_more_is_configured() {
+fn origin_gets_half_of_stream_table_by_default() {
     for (channels, allowed) in [(Config::default().channels_per_origin_max, 32), (48, 48), (64, 64)] {
         let mut world = settled(World::full(2, &limited(channels, 64)));
         publish(&mut world, 0, 0..allowed, 8);
@@ -263,7 +263,7 @@ fn one_origin_gets_half_of_a_small_stream_table_unless_more_is_configured() {
 }
 
 #[test]
-fn a_publisher_without_neighbors_is_told_when_a_channel_is_free() {
+fn publish_ready_fires_when_a_channel_is_free() {
     let mut world = settled(World::full(1, &limited(4, 16)));
     publish(&mut world, 0, 0..4, 8);
     assert_eq!(try_publish(&mut world, 0, 4, 8), Err(PublishError::TooManyChannels(4)));
@@ -283,7 +283,7 @@ fn with_legacy_member(config: &Config, channels: usize) -> World {
 }
 
 #[test]
-fn channels_that_only_legacy_neighbors_would_refuse_fail_at_once() {
+fn channel_above_legacy_limit_fails_immediately() {
     for (config, channels) in [(Config::default(), 256), (limited(300, 16_384), 300)] {
         let mut world = started(with_legacy_member(&config, channels));
         leave(&mut world, 1);
@@ -295,7 +295,7 @@ fn channels_that_only_legacy_neighbors_would_refuse_fail_at_once() {
 }
 
 #[test]
-fn messages_that_legacy_neighbors_refuse_do_not_block_other_channels() {
+fn channel_refused_by_legacy_peer_blocks_no_other() {
     let mut world = started(with_legacy_member(&Config::default(), 256));
     publish(&mut world, 0, 0..300, 8);
     // The channels are released.
@@ -309,7 +309,7 @@ fn messages_that_legacy_neighbors_refuse_do_not_block_other_channels() {
 }
 
 #[test]
-fn a_legacy_member_with_a_raised_limit_repairs_every_channel() {
+fn legacy_member_with_raised_limit_repairs_all() {
     let mut world = started(with_legacy_member(&Config::default(), 4000));
     world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
     (0..2).for_each(|index| world.break_link(index, 2));
@@ -321,7 +321,7 @@ fn a_legacy_member_with_a_raised_limit_repairs_every_channel() {
 }
 
 #[test]
-fn a_single_query_is_as_fast_with_many_channels_as_with_few() {
+fn count_latency_is_independent_of_channel_count() {
     let time = |channels| {
         let mut world = settled(World::full(2, &Config::default()));
         publish(&mut world, 0, 0..channels, 8);
@@ -343,7 +343,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn a_member_that_was_cut_off_repairs_every_channel_over_a_slow_link() {
+    fn partitioned_member_repairs_all_over_slow_link() {
         let mut world = settled(World::full(3, &Config::default()));
         world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
         (0..2).for_each(|index| world.break_link(index, 2));
@@ -395,7 +395,7 @@ mod full {
     }
 
     #[test]
-    fn a_custodian_hands_off_ten_thousand_streams_over_a_long_link() {
+    fn custodian_hands_off_ten_thousand_streams() {
         let mut world = World::new(3, &Config::default());
         world.distance.extend([(1, 2), (2, 1)].map(|pair| (pair, SECOND / 20)));
         let mut world = started(world);

@@ -22,18 +22,18 @@ fn seeds(count: u64) -> Vec<u64> {
     }
 }
 
-struct Dice(ChaCha8Rng);
+struct SeededRng(ChaCha8Rng);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.0.next_u64() % bound as u64).expect("below a usize")
     }
 }
 
 /// Prints the seed if the run panics.
-struct Named(u64);
+struct SeedOnPanic(u64);
 
-impl Drop for Named {
+impl Drop for SeedOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("failing seed {}: PEERCHANNEL_SEED={} replays it", self.0, self.0);
@@ -44,34 +44,34 @@ impl Drop for Named {
 /// Links break or drop traffic silently and queues fill, but no member leaves. Every message arrives
 /// everywhere, in order and once (`World` checks every delivery), and no gap is reported.
 #[test]
-fn members_that_stay_lose_nothing_while_links_fail() {
+fn random_link_faults_lose_no_messages() {
     for seed in seeds(30) {
-        let _named = Named(seed);
-        let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
-        let count = 3 + dice.below(12);
+        let _seed_on_panic = SeedOnPanic(seed);
+        let mut rng = SeededRng(ChaCha8Rng::seed_from_u64(seed));
+        let count = 3 + rng.below(12);
         let mut world = World::new(count, &Config::default());
         for index in 0..count {
-            world.members[index].knows =
-                if index == 0 { vec![] } else { vec![dice.below(index), dice.below(index)] };
+            world.members[index].bootstrap =
+                if index == 0 { vec![] } else { vec![rng.below(index), rng.below(index)] };
             world.start(index);
         }
         world.run_for(10 * SECOND);
         let mut published: BTreeMap<usize, usize> = BTreeMap::new();
         for _ in 0..60 {
-            match dice.below(8) {
+            match rng.below(8) {
                 0 => {
-                    let (a, b) = (dice.below(count), dice.below(count));
+                    let (a, b) = (rng.below(count), rng.below(count));
                     world.break_link(a, b);
                 }
                 1 => {
                     // The link drops traffic silently, which is detected a while later.
-                    let (a, b) = (dice.below(count), dice.below(count));
-                    world.swallow(a, b);
-                    world.run_for(SECOND * u32::try_from(dice.below(4)).expect("small"));
-                    world.notice_dead();
+                    let (a, b) = (rng.below(count), rng.below(count));
+                    world.blackhole(a, b);
+                    world.run_for(SECOND * u32::try_from(rng.below(4)).expect("small"));
+                    world.detect_dead_links();
                 }
                 2 => {
-                    let (a, b) = (dice.below(count), dice.below(count));
+                    let (a, b) = (rng.below(count), rng.below(count));
                     if world.link_to(a, b).is_some() {
                         world.queue_level(a, b, true);
                         world.run_for(SECOND / 10);
@@ -81,23 +81,23 @@ fn members_that_stay_lose_nothing_while_links_fail() {
                     }
                 }
                 _ => {
-                    let who = dice.below(count);
-                    for _ in 0..=dice.below(5) {
-                        let number = published.entry(who).or_default();
-                        if world.try_publish(who, &format!("{who} {number}")) {
+                    let member = rng.below(count);
+                    for _ in 0..=rng.below(5) {
+                        let number = published.entry(member).or_default();
+                        if world.try_publish(member, &format!("{member} {number}")) {
                             *number += 1;
                         }
                     }
                 }
             }
-            world.run_for(Duration::from_millis(dice.below(300) as u64));
+            world.run_for(Duration::from_millis(rng.below(300) as u64));
         }
         world.run_for(60 * SECOND);
         for index in 0..count {
             let mut expected: Vec<String> = published
                 .iter()
-                .filter(|(who, _)| **who != index)
-                .flat_map(|(who, count)| (0..*count).map(move |n| format!("{who} {n}")))
+                .filter(|(member, _)| **member != index)
+                .flat_map(|(member, count)| (0..*count).map(move |n| format!("{member} {n}")))
                 .collect();
             let mut got = world.texts(index);
             expected.sort();
@@ -110,44 +110,47 @@ fn members_that_stay_lose_nothing_while_links_fail() {
 
 /// Nodes crash, leave and restart. The stable members receive every committed message.
 #[test]
-fn members_come_and_go_and_committed_messages_reach_all_that_stay() {
+fn committed_messages_reach_stable_members_in_churn() {
     for seed in seeds(20) {
-        let _named = Named(seed);
-        let mut dice = Dice(ChaCha8Rng::seed_from_u64(1000 + seed));
-        let count = 5 + dice.below(6);
+        let _seed_on_panic = SeedOnPanic(seed);
+        let mut rng = SeededRng(ChaCha8Rng::seed_from_u64(1000 + seed));
+        let count = 5 + rng.below(6);
         // The first three stay, the others come and go.
         let stay = 3;
         let mut world = World::full(count, &Config::default());
         world.run_for(5 * SECOND);
         let mut published = vec![0usize; stay];
         for _ in 0..30 {
-            let who = stay + dice.below(count - stay);
-            match dice.below(6) {
-                0 if world.members[who].node.is_some() => {
-                    let notice = SECOND * u32::try_from(dice.below(9)).expect("small");
-                    world.kill(who, notice);
+            let member = stay + rng.below(count - stay);
+            match rng.below(6) {
+                0 if world.members[member].node.is_some() => {
+                    let notice = SECOND * u32::try_from(rng.below(9)).expect("small");
+                    world.kill(member, notice);
                 }
-                1 if world.members[who].node.is_some() => {
-                    world.with(who, |node, now| node.leave(now));
+                1 if world.members[member].node.is_some() => {
+                    world.with(member, |node, now| node.leave(now));
                     world.run_for(2 * SECOND);
-                    world.kill(who, Duration::ZERO);
+                    world.kill(member, Duration::ZERO);
                 }
-                2 if world.members[who].node.is_none() => world.start(who),
+                2 if world.members[member].node.is_none() => world.start(member),
                 _ => {
-                    let who = dice.below(stay);
-                    if world.try_publish(who, &format!("{who} {}", published[who])) {
-                        published[who] += 1;
+                    let member = rng.below(stay);
+                    if world.try_publish(member, &format!("{member} {}", published[member])) {
+                        published[member] += 1;
                     }
                 }
             }
-            world.run_for(Duration::from_millis(dice.below(1500) as u64));
+            world.run_for(Duration::from_millis(rng.below(1500) as u64));
         }
         world.run_for(40 * SECOND);
         for index in 0..stay {
-            for (who, total) in published.iter().enumerate().filter(|(who, _)| *who != index) {
-                let got =
-                    world.members[index].delivered.iter().filter(|d| d.stream.origin == node_id(who)).count();
-                assert_eq!(got, *total, "seed {seed}: node {index} from {who}");
+            for (member, total) in published.iter().enumerate().filter(|(member, _)| *member != index) {
+                let got = world.members[index]
+                    .delivered
+                    .iter()
+                    .filter(|d| d.stream.origin == node_id(member))
+                    .count();
+                assert_eq!(got, *total, "seed {seed}: node {index} from {member}");
             }
             let node = world.members[index].node.as_ref().expect("stays");
             let running = world.members.iter().filter(|m| m.node.is_some()).count();

@@ -11,7 +11,7 @@ use crate::world::{World, node_id};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_crash_is_known_to_all_soon_and_only_the_crashed_are_reported() {
+fn crash_is_reported_promptly_without_false_positives() {
     let mut world = grown(60, &Config::default());
     world.kill(7, 7 * SECOND);
     world.run_for(7 * SECOND);
@@ -24,11 +24,11 @@ fn a_crash_is_known_to_all_soon_and_only_the_crashed_are_reported() {
 }
 
 #[test]
-fn a_crash_that_its_neighbors_notice_one_by_one_is_known_to_all_soon_after_the_last() {
+fn staggered_crash_detection_reaches_all_promptly() {
     for apart in [SECOND / 10, SECOND / 4, SECOND / 2] {
         let mut world = grown(60, &Config::default());
         let links = u32::try_from(world.neighbors(7)).unwrap();
-        world.kill_unevenly(7, 6 * SECOND, apart);
+        world.kill_staggered(7, 6 * SECOND, apart);
         world.run_for(6 * SECOND + apart * (links - 1));
         world.run_until(4 * SECOND, "known to all", |w| {
             (0..60).all(|i| i == 7 || w.saw(i, |e| matches!(e, Event::MemberDown { .. })))
@@ -40,7 +40,7 @@ fn a_crash_that_its_neighbors_notice_one_by_one_is_known_to_all_soon_after_the_l
 
 /// A neighbor reuses the nonce of an outstanding probe for a different suspect.
 #[test]
-fn a_nonce_that_was_taken_for_another_question_keeps_no_answer_back() {
+fn reused_probe_nonce_does_not_suppress_answer() {
     let mut world = World::line(5, false);
     world.run_for(20 * SECOND);
     let (from, onward) = (world.link(2, 1), world.link(2, 3));
@@ -59,29 +59,30 @@ fn a_nonce_that_was_taken_for_another_question_keeps_no_answer_back() {
 
 /// A well-connected member falsely vouches for a crashed member.
 #[test]
-fn a_liar_does_not_keep_the_dead_alive_for_long() {
+fn false_vouching_only_delays_failure_detection() {
     let mut world = grown(20, &Config::default());
-    let liar = (0..20).filter(|i| *i != 7).max_by_key(|i| world.neighbors(*i)).unwrap();
+    let attacker = (0..20).filter(|i| *i != 7).max_by_key(|i| world.neighbors(*i)).unwrap();
     world.kill(7, 7 * SECOND);
     for _ in 0..4200 {
         world.run_for(SECOND / 10);
         for (index, link, frame) in std::mem::take(&mut world.sent) {
             let ControlFrame::Probe { node, nonce, .. } = frame else { continue };
-            let lies = world.link_to(index, liar) == Some(link) && node == node_id(7);
+            let lies = world.link_to(index, attacker) == Some(link) && node == node_id(7);
             if lies && world.members[index].node.is_some() {
                 let frame = ControlFrame::ProbeResult { nonce, answers: true };
                 world.input(index, Input::Control { link, frame });
             }
         }
     }
-    let held = (0..20).filter(|i| ![7, liar].contains(i) && statuses(&world, *i)[7].0 == MemberStatus::Alive);
+    let held =
+        (0..20).filter(|i| ![7, attacker].contains(i) && statuses(&world, *i)[7].0 == MemberStatus::Alive);
     assert_eq!(held.collect::<Vec<_>>(), [] as [usize; 0]);
     assert_eq!(failures(&world, |i| i != 7), 0);
 }
 
 /// Two members lose their link permanently and do not update their records for a long time.
 #[test]
-fn a_member_that_is_only_vouched_for_speaks_for_itself_when_it_is_told_to() {
+fn repeatedly_vouched_member_refutes_doubt() {
     let mut world = grown(20, &Config::default());
     let other = (1..20).find(|other| world.linked(0, *other)).unwrap();
     world.cut.extend([(0, other), (other, 0)]);
@@ -93,7 +94,7 @@ fn a_member_that_is_only_vouched_for_speaks_for_itself_when_it_is_told_to() {
 
 /// The member's process stops just as it is doubted, for slightly less than the link timeout.
 #[test]
-fn a_member_that_pauses_when_it_is_told_to_speak_is_waited_for() {
+fn short_pause_during_doubt_is_not_a_failure() {
     for count in [8, 20] {
         let mut world = grown(count, &Config::default());
         let other = (1..count).find(|other| world.linked(0, *other)).unwrap();
@@ -112,7 +113,7 @@ fn a_member_that_pauses_when_it_is_told_to_speak_is_waited_for() {
 }
 
 #[test]
-fn a_goodbye_is_known_to_all_within_a_second() {
+fn leave_reaches_all_members_within_a_second() {
     let mut world = grown(60, &Config::default());
     world.with(7, peerchannel_mesh::Node::leave);
     world.run_until(SECOND, "known to all", |w| {
@@ -122,7 +123,7 @@ fn a_goodbye_is_known_to_all_within_a_second() {
 }
 
 #[test]
-fn a_third_that_crashes_at_once_is_noticed_and_nobody_else_is_accused() {
+fn mass_crash_is_detected_without_false_positives() {
     let mut world = grown(60, &Config::default());
     for index in (0..60).step_by(3) {
         world.kill(index, (6 * SECOND) + SECOND * u32::try_from(index % 4).unwrap());
@@ -132,7 +133,7 @@ fn a_third_that_crashes_at_once_is_noticed_and_nobody_else_is_accused() {
 }
 
 #[test]
-fn links_that_break_do_not_make_a_member_fail_while_somebody_has_one() {
+fn member_with_one_remaining_link_does_not_fail() {
     let mut world = grown(40, &Config::default());
     for round in 0..40 {
         let node = round % 40;
@@ -151,7 +152,7 @@ fn links_that_break_do_not_make_a_member_fail_while_somebody_has_one() {
 }
 
 #[test]
-fn members_that_vanish_with_all_their_neighbors_are_found_out() {
+fn crash_with_all_neighbors_is_still_detected() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (2, 3, 3);
     config.full_mesh_members_max = 1;
@@ -170,7 +171,7 @@ fn members_that_vanish_with_all_their_neighbors_are_found_out() {
 }
 
 #[test]
-fn those_that_cannot_be_dialed_are_not_accused_for_it() {
+fn undialable_members_do_not_fail_audits() {
     let mut config = Config::default();
     config.audit_interval = 10 * SECOND;
     let mut world = World::new(40, &config);
@@ -178,7 +179,7 @@ fn those_that_cannot_be_dialed_are_not_accused_for_it() {
         if index % 3 == 1 {
             world.cut.extend((0..40).map(|other| (other, index)));
         }
-        world.members[index].knows = vec![0, 3, 6];
+        world.members[index].bootstrap = vec![0, 3, 6];
         world.start(index);
     }
     world.run_for(400 * SECOND);
@@ -190,9 +191,9 @@ fn those_that_cannot_be_dialed_are_not_accused_for_it() {
 }
 
 #[test]
-fn that_a_member_left_reaches_also_those_who_thought_it_failed() {
+fn left_status_overrides_failed_status() {
     let mut world = grown(30, &Config::default());
-    let told = |world: &mut World, index: usize, status| {
+    let report = |world: &mut World, index: usize, status| {
         let other = (0..30).find(|o| *o != 7 && world.linked(index, *o)).unwrap();
         let link = world.link(index, other);
         let record = world.record(7);
@@ -204,11 +205,11 @@ fn that_a_member_left_reaches_also_those_who_thought_it_failed() {
     world.kill(7, 7 * SECOND);
     world.run_for(15 * SECOND);
     assert!((0..30).filter(|i| *i != 7).all(|i| statuses(&world, i)[7].0 == MemberStatus::Failed));
-    told(&mut world, 3, MemberStatus::Left);
+    report(&mut world, 3, MemberStatus::Left);
     world.run_for(SECOND);
     assert!((0..30).filter(|i| *i != 7).all(|i| statuses(&world, i)[7].0 == MemberStatus::Left));
     // The departure was only a third-party report, so the member is still dialed.
-    world.members[7].knows = vec![];
+    world.members[7].bootstrap = vec![];
     world.start(7);
     world.run_until(120 * SECOND, "dialed by those who remember it", |w| w.neighbors(7) > 0);
 }
@@ -218,7 +219,7 @@ mod full {
 
     /// A neighbor sends more probes for unknown nodes than the probe table holds.
     #[test]
-    fn a_flood_of_questions_does_not_keep_a_node_from_asking_its_own() {
+    fn probe_flood_does_not_block_own_probes() {
         let mut world = grown(20, &Config::default());
         let linked: Vec<usize> = (1..20).filter(|other| world.linked(0, *other)).collect();
         let (asking, lost) = (linked[0], linked[1]);
@@ -237,7 +238,7 @@ mod full {
     }
 
     #[test]
-    fn a_mesh_asks_about_one_member_a_minute_however_often_each_node_looks() {
+    fn audit_probes_are_limited_to_one_per_minute() {
         let mut config = Config::default();
         config.audit_interval = 10 * SECOND;
         let mut world = World::new(40, &config);
@@ -245,7 +246,7 @@ mod full {
             if index % 2 == 1 {
                 world.cut.extend((0..40).map(|other| (other, index)));
             }
-            world.members[index].knows = vec![0, 2, 4];
+            world.members[index].bootstrap = vec![0, 2, 4];
             world.start(index);
         }
         world.run_for(100 * SECOND);

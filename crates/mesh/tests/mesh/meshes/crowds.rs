@@ -17,7 +17,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn settled(count: usize, config: &Config) -> World {
     let mut world = World::new(count, config);
     for index in 0..count {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0, index - 1] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index - 1] };
         world.start(index);
         world.run_for(SECOND / 10);
     }
@@ -25,18 +25,18 @@ fn settled(count: usize, config: &Config) -> World {
     world
 }
 
-fn stranger(n: u32) -> NodeId {
+fn unknown_peer(n: u32) -> NodeId {
     let mut id = [0xee; 32];
     id[..4].copy_from_slice(&n.to_be_bytes());
     NodeId::from_bytes(id)
 }
 
 /// Opens a link from an unknown peer to node 0 and sends `Connect`.
-fn dials_in(world: &mut World, n: u32, urgent: bool, healing: bool, kind: LinkKind) {
-    dials_for(world, LinkPurpose::Neighbor, n, urgent, healing, kind);
+fn connect_neighbor(world: &mut World, n: u32, urgent: bool, healing: bool, kind: LinkKind) {
+    connect_for(world, LinkPurpose::Neighbor, n, urgent, healing, kind);
 }
 
-fn dials_for(
+fn connect_for(
     world: &mut World,
     purpose: LinkPurpose,
     n: u32,
@@ -44,7 +44,7 @@ fn dials_for(
     healing: bool,
     kind: LinkKind,
 ) -> LinkId {
-    let (link, node) = (LinkId(1_000_000 + u64::from(n)), stranger(n));
+    let (link, node) = (LinkId(1_000_000 + u64::from(n)), unknown_peer(n));
     world.input(
         0,
         Input::LinkOpened(LinkOpened {
@@ -70,12 +70,12 @@ fn dials_for(
 }
 
 #[test]
-fn a_link_for_direct_messages_carries_nothing_else() {
+fn direct_link_carries_only_direct_messages() {
     let mut world = settled(20, &Config::default());
     let misbehaved = |world: &World| {
-        world.saw(0, |event| matches!(event, Event::Misbehaved { node, .. } if *node == stranger(1)))
+        world.saw(0, |event| matches!(event, Event::Misbehaved { node, .. } if *node == unknown_peer(1)))
     };
-    let link = dials_for(&mut world, LinkPurpose::Direct, 1, false, false, LinkKind::Near);
+    let link = connect_for(&mut world, LinkPurpose::Direct, 1, false, false, LinkKind::Near);
     let payload = Bytes::from_static(b"hello");
     world.input(0, Input::Control { link, frame: ControlFrame::Direct { nonce: 1, payload } });
     world.input(0, Input::Control { link, frame: ControlFrame::Ping(7) });
@@ -107,7 +107,7 @@ fn a_link_for_direct_messages_carries_nothing_else() {
 
 /// The reported member is connected to the receiver only by a direct link.
 #[test]
-fn a_report_about_the_peer_of_a_direct_link_does_not_go_over_it() {
+fn failure_report_is_not_sent_on_direct_link() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 2, 3);
     config.full_mesh_members_max = 1;
@@ -120,8 +120,8 @@ fn a_report_about_the_peer_of_a_direct_link_does_not_go_over_it() {
     assert!(world.saw(0, |event| matches!(event, Event::DirectDone { result: Ok(()), .. })));
     let near = (1..12).find(|near| world.linked(0, *near)).unwrap();
     let (link, record) = (world.link(0, near), world.record(other));
-    let told = Member { status: MemberStatus::Failed, record };
-    world.input(0, Input::Control { link, frame: ControlFrame::Members(vec![told]) });
+    let report = Member { status: MemberStatus::Failed, record };
+    world.input(0, Input::Control { link, frame: ControlFrame::Members(vec![report]) });
     world.run_for(3 * SECOND);
     let stats = world.node(other).stats();
     assert_eq!(stats.direct_ignored, 0);
@@ -139,38 +139,41 @@ fn honest(world: &mut World) -> usize {
 
 /// Any peer can set `urgent`, repeatedly.
 #[test]
-fn a_crowd_that_calls_itself_urgent_drives_out_a_few_neighbors_and_no_more() {
+fn urgent_connect_flood_evicts_few_neighbors() {
     for config in [Config::default(), Config::peer_channel()] {
         let mut world = settled(20, &config);
         let before = honest(&mut world);
         let most = (world.node(0).neighbors_max_now() / 4).max(1);
         for n in 0..120 {
-            dials_in(&mut world, n, true, false, LinkKind::Near);
+            connect_neighbor(&mut world, n, true, false, LinkKind::Near);
         }
         assert!(honest(&mut world) + 1 >= before, "one at once, not {before} to {}", honest(&mut world));
-        let own = own_far(&world);
+        let own = outbound_far(&world);
         for n in 120..400 {
-            dials_in(&mut world, n, true, false, LinkKind::Near);
+            connect_neighbor(&mut world, n, true, false, LinkKind::Near);
             world.run_for(SECOND / 4);
             let evicted = world.node(0).stats().evicted_for_urgent;
             assert!(evicted <= 1 + u64::from(n) / 8, "{evicted}");
         }
-        assert!(own.iter().all(|node| own_far(&world).contains(node)), "far links of its own choice stay");
+        assert!(
+            own.iter().all(|node| outbound_far(&world).contains(node)),
+            "far links of its own choice stay"
+        );
         let (after, pruned) = (honest(&mut world), world.node(0).stats().pruned as usize);
         assert!(after + most + pruned >= before, "{before} to {after}, {most} at most, {pruned} by choice");
     }
 }
 
 /// Returns the outbound far neighbors of node 0.
-fn own_far(world: &World) -> Vec<NodeId> {
+fn outbound_far(world: &World) -> Vec<NodeId> {
     let own = |n: &peerchannel_mesh::NeighborView| n.far && n.opened_by_us;
     world.members[0].node.as_ref().expect("it runs").neighbors().filter(own).map(|n| n.node).collect()
 }
 
 /// Breaks the outbound far links of node 0 and blocks its dials until `cut` is cleared. Returns the number of
 /// broken links.
-fn without_own_far(world: &mut World) -> usize {
-    let own = own_far(world);
+fn break_outbound_far(world: &mut World) -> usize {
+    let own = outbound_far(world);
     for other in 1..world.members.len() {
         world.cut.insert((0, other));
         if own.contains(&node_id(other)) {
@@ -178,69 +181,69 @@ fn without_own_far(world: &mut World) -> usize {
         }
     }
     world.run_for(SECOND);
-    assert!(own_far(world).is_empty());
+    assert!(outbound_far(world).is_empty());
     own.len()
 }
 
 /// The dialer decides whether a link is far.
 #[test]
-fn far_links_of_others_do_not_take_the_places_of_a_nodes_own() {
+fn inbound_far_links_leave_outbound_slots_free() {
     let mut world = settled(20, &Config::default());
-    without_own_far(&mut world);
+    break_outbound_far(&mut world);
     for n in 0..120 {
-        dials_in(&mut world, n, false, false, LinkKind::Far);
+        connect_neighbor(&mut world, n, false, false, LinkKind::Far);
     }
     let max = world.node(0).neighbors_max_now();
     assert_eq!(world.neighbors(0), max - 2);
     world.cut.clear();
     world.run_for(300 * SECOND);
-    assert!(own_far(&world).len() >= 2);
+    assert!(outbound_far(&world).len() >= 2);
 }
 
 #[test]
-fn a_node_at_its_limit_still_dials_far_links_that_it_lacks() {
+fn full_node_still_dials_missing_far_links() {
     let mut world = settled(20, &Config::peer_channel());
-    without_own_far(&mut world);
+    break_outbound_far(&mut world);
     let max = world.node(0).neighbors_max_now();
     for n in 0..120 {
-        dials_in(&mut world, n, false, true, LinkKind::Near);
+        connect_neighbor(&mut world, n, false, true, LinkKind::Near);
     }
     assert!(world.neighbors(0) >= max);
     world.cut.clear();
     // The peer may prune the link later.
-    world.run_until(300 * SECOND, "a far link of its own choice", |w| !own_far(w).is_empty());
+    world.run_until(300 * SECOND, "a far link of its own choice", |w| !outbound_far(w).is_empty());
     assert!(world.neighbors(0) <= max);
 }
 
 #[test]
-fn links_that_mend_a_split_come_on_top_of_the_limit_and_stay_for_their_time() {
+fn healing_links_exceed_limit_for_grace_period() {
     let mut world = settled(20, &Config::default());
     for n in 0..120 {
-        dials_in(&mut world, n, false, false, LinkKind::Near);
+        connect_neighbor(&mut world, n, false, false, LinkKind::Near);
     }
     let (before, max) = (world.neighbors(0), world.node(0).neighbors_max_now());
     let all = |world: &mut World| world.node(0).neighbors().map(|n| n.node).collect::<Vec<_>>();
     let there = all(&mut world);
     assert!(before + 2 >= max && max == 32, "{before} of {max}");
     for n in 200..250 {
-        dials_in(&mut world, n, false, true, LinkKind::Far);
+        connect_neighbor(&mut world, n, false, true, LinkKind::Far);
     }
     assert_eq!(world.neighbors(0), max + 4);
     let now = all(&mut world);
     assert!(there.iter().all(|node| now.contains(node)), "none goes for them");
-    let mending = |world: &mut World| {
-        all(world).iter().filter(|node| (200..250).any(|n| stranger(n) == **node)).count()
+    let healing_links = |world: &mut World| {
+        all(world).iter().filter(|node| (200..250).any(|n| unknown_peer(n) == **node)).count()
     };
-    let few = mending(&mut world);
+    let few = healing_links(&mut world);
     world.run_for(28 * SECOND);
-    assert_eq!(mending(&mut world), few);
+    assert_eq!(healing_links(&mut world), few);
     world.run_for(4 * SECOND);
     assert!(world.neighbors(0) <= max);
 }
 
 /// Each round uses new identities. Their links are accepted above the limit and displace no neighbor.
 #[test]
-fn those_who_say_without_end_that_they_mend_a_split_drive_nobody_away() {
+fn healing_connect_flood_evicts_no_neighbors() {
     for (config, kind) in [
         (Config::default(), LinkKind::Far),
         (Config::default(), LinkKind::Near),
@@ -251,7 +254,7 @@ fn those_who_say_without_end_that_they_mend_a_split_drive_nobody_away() {
         let before = honest(&world);
         for round in 0..58 {
             for n in 0..6 {
-                dials_in(&mut world, round * 6 + n, false, true, kind);
+                connect_neighbor(&mut world, round * 6 + n, false, true, kind);
             }
             world.run_for(31 * SECOND);
             let now = honest(&world);

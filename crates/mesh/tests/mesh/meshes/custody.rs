@@ -28,14 +28,14 @@ fn leave(world: &mut World, nodes: &[usize]) {
 }
 
 #[test]
-fn one_shot_publishers_wait_for_a_custodian_even_if_they_have_enough_neighbors() {
+fn transient_publishers_wait_for_a_custodian() {
     for (count, role) in [(2, Role::Transient), (2, Role::Auto), (20, Role::Transient)] {
         let mut world = World::full(count, &Config::default());
         set_role(&mut world, 0..count, role);
         (0..count).for_each(|index| world.publish(index, "x"));
         world.run_for(20 * SECOND);
         assert!((0..count).all(|index| world.neighbors(index) > 0 && !committed(&world, index)));
-        world.members.iter_mut().for_each(|member| member.knows.push(count));
+        world.members.iter_mut().for_each(|member| member.bootstrap.push(count));
         world.add(&Config::default(), Vec::new());
         world.start(count);
         world.run_until(15 * SECOND, "committed", |w| (0..count).all(|index| committed(w, index)));
@@ -44,7 +44,7 @@ fn one_shot_publishers_wait_for_a_custodian_even_if_they_have_enough_neighbors()
 }
 
 #[test]
-fn a_commit_crosses_transient_nodes_also_from_a_node_without_the_feature() {
+fn commit_propagates_through_transient_nodes() {
     let legacy = |index| if index == 3 { !Features::CUSTODY } else { Features::SUPPORTED };
     for features in [|_| Features::SUPPORTED, legacy] {
         let mut world = World::line(4, false);
@@ -58,7 +58,7 @@ fn a_commit_crosses_transient_nodes_also_from_a_node_without_the_feature() {
 }
 
 #[test]
-fn an_idle_or_long_running_node_becomes_a_custodian() {
+fn idle_or_long_running_node_becomes_custodian() {
     for (publishers, within) in [(1, SECOND), (2, 61 * SECOND)] {
         let mut world = World::full(2, &Config::default());
         set_role(&mut world, 0..2, Role::Auto);
@@ -68,7 +68,7 @@ fn an_idle_or_long_running_node_becomes_a_custodian() {
 }
 
 #[test]
-fn a_leaving_custodian_hands_off_to_a_member_that_joined_after_the_message() {
+fn leaving_custodian_hands_off_to_later_joiner() {
     for pause in [SECOND, 300 * SECOND] {
         let mut world = World::full(3, &Config::default());
         world.run_for(3 * SECOND);
@@ -84,7 +84,7 @@ fn a_leaving_custodian_hands_off_to_a_member_that_joined_after_the_message() {
         world.run_for(3 * SECOND);
         leave(&mut world, &[2]);
         assert!(!handoff_failed(&world, 2));
-        world.members[0].knows = vec![3];
+        world.members[0].bootstrap = vec![3];
         world.with(0, Node::resume);
         world.run_for(10 * SECOND);
         assert_eq!((world.texts(0), world.texts(3), world.gaps()), (vec!["x".to_owned()], vec![], 0));
@@ -92,7 +92,7 @@ fn a_leaving_custodian_hands_off_to_a_member_that_joined_after_the_message() {
 }
 
 #[test]
-fn custodians_that_leave_together_do_not_rely_on_each_other() {
+fn handoff_between_leaving_custodians_fails() {
     let mut world = World::full(3, &Config::default());
     world.run_for(3 * SECOND);
     world.publish(0, "x");
@@ -118,7 +118,7 @@ fn reached(world: &mut World, meanwhile: impl FnOnce(&mut World)) -> Option<(usi
 }
 
 #[test]
-fn a_message_that_only_transient_nodes_have_has_reached_nobody() {
+fn uncommitted_message_counts_as_reaching_none() {
     let mut world = World::full(2, &Config::default());
     set_role(&mut world, 0..2, Role::Transient);
     world.run_for(3 * SECOND);
@@ -126,7 +126,7 @@ fn a_message_that_only_transient_nodes_have_has_reached_nobody() {
 }
 
 #[test]
-fn a_member_that_left_is_not_counted_for_one_that_is_stopped() {
+fn reached_count_excludes_departed_member() {
     let mut world = World::full(4, &Config::default());
     world.run_for(3 * SECOND);
     world.stop(3);
@@ -134,7 +134,7 @@ fn a_member_that_left_is_not_counted_for_one_that_is_stopped() {
 }
 
 #[test]
-fn a_replacement_custodian_gets_the_messages_of_a_publisher_that_still_runs() {
+fn new_custodian_gets_messages_of_live_publisher() {
     for (count, bytes) in [(1, 1), (300, 10_000), (2, 500_000)] {
         let mut world = World::full(3, &Config::default());
         set_role(&mut world, 0..1, Role::Transient);
@@ -151,7 +151,7 @@ fn a_replacement_custodian_gets_the_messages_of_a_publisher_that_still_runs() {
         leave(&mut world, &[1]);
         assert!(!handoff_failed(&world, 1), "{count}");
         leave(&mut world, &[0]);
-        world.members[2].knows = vec![3];
+        world.members[2].bootstrap = vec![3];
         world.with(2, Node::resume);
         world.run_for(10 * SECOND);
         assert_eq!((world.texts(2).len(), world.texts(3).len()), (count, 0));
@@ -159,7 +159,7 @@ fn a_replacement_custodian_gets_the_messages_of_a_publisher_that_still_runs() {
 }
 
 #[test]
-fn a_transient_node_commits_only_the_channels_that_it_keeps() {
+fn transient_node_commits_only_custody_channels() {
     for kept in ["c", "other"] {
         let mut world = World::full(2, &Config::default());
         set_role(&mut world, 1..2, Role::Transient);
@@ -171,12 +171,12 @@ fn a_transient_node_commits_only_the_channels_that_it_keeps() {
 }
 
 #[test]
-fn publishers_dial_a_known_custodian_after_the_node_that_led_to_it_has_left() {
+fn known_custodian_is_dialed_after_forwarder_leaves() {
     let mut world = World::new(22, &Config::default());
     world.cut.extend((2..22).flat_map(|index| [(0, index), (index, 0)]));
     for index in 0..22 {
         world.members[index].epoch = index as u64;
-        world.members[index].knows = (0..index).collect();
+        world.members[index].bootstrap = (0..index).collect();
         world.start(index);
     }
     set_role(&mut world, 1..22, Role::Transient);

@@ -29,7 +29,7 @@ fn mesh() -> World {
     let mut world = World::new(3, &Config::default());
     world.members[0].epoch = 99;
     for index in 0..3 {
-        world.members[index].knows = vec![1];
+        world.members[index].bootstrap = vec![1];
         world.start(index);
     }
     world.run_for(60 * SECOND);
@@ -64,7 +64,7 @@ fn conflicts(world: &World, index: usize) -> bool {
 }
 
 #[test]
-fn a_restored_node_rejoins_above_the_known_epoch_with_its_held_messages() {
+fn restored_node_raises_epoch_and_keeps_messages() {
     for (how, end) in [("left", leave as fn(&mut World, usize)), ("crashed", crash)] {
         for pause in [Duration::ZERO, 30 * SECOND, RECORDS_EXPIRE, STREAMS_EXPIRE, 90_000 * SECOND] {
             for restored in [50, 100] {
@@ -88,7 +88,7 @@ fn a_restored_node_rejoins_above_the_known_epoch_with_its_held_messages() {
 }
 
 #[test]
-fn a_restored_node_that_leaves_at_once_delivers_its_value() {
+fn restored_node_leaving_immediately_delivers_value() {
     let mut world = mesh();
     leave(&mut world, 0);
     let node = copy(&mut world, 50, 1);
@@ -101,7 +101,7 @@ fn a_restored_node_that_leaves_at_once_delivers_its_value() {
 fn latest(world: &mut World, index: usize) -> Vec<bytes::Bytes> {
     world.with(index, |node, now| _ = node.history(now, &channel("c"), History::Latest, 1 << 20));
     world.run_for(3 * SECOND);
-    let items = world.members[index].pasts.values().flat_map(|past| &past.items);
+    let items = world.members[index].histories.values().flat_map(|past| &past.items);
     let payload = |item: &PastItem| match item {
         PastItem::Message(message) => Some(message.payload.clone()),
         _ => None,
@@ -110,7 +110,7 @@ fn latest(world: &mut World, index: usize) -> Vec<bytes::Bytes> {
 }
 
 #[test]
-fn a_node_learns_its_epoch_through_a_neighbor_that_does_not_know_it() {
+fn stale_epoch_is_detected_through_new_neighbor() {
     for end in [leave, crash] {
         for pause in [300 * SECOND, RECORDS_EXPIRE, STREAMS_EXPIRE] {
             let mut world = mesh();
@@ -132,13 +132,13 @@ fn a_node_learns_its_epoch_through_a_neighbor_that_does_not_know_it() {
 }
 
 #[test]
-fn a_restored_node_that_only_accepts_links_rejoins() {
+fn restored_node_with_only_inbound_links_rejoins() {
     let mut world = mesh();
     leave(&mut world, 0);
     world.cut.extend([(3, 1), (3, 2)]);
     let node = copy(&mut world, 50, 1);
     world.publish(node, "held");
-    world.members[1].knows = vec![node];
+    world.members[1].bootstrap = vec![node];
     world.with(1, Node::refresh);
     world.run_for(6 * SECOND);
     assert_eq!(epoch(&mut world, node), 101);
@@ -146,7 +146,7 @@ fn a_restored_node_that_only_accepts_links_rejoins() {
 }
 
 #[test]
-fn a_floor_does_not_mute_a_restored_node_of_an_older_release() {
+fn epoch_floor_does_not_mute_restored_legacy_node() {
     let mut world = mesh();
     leave(&mut world, 0);
     world.run_for(STREAMS_EXPIRE);
@@ -198,7 +198,7 @@ fn clones_that_start_together_settle() {
 }
 
 #[test]
-fn an_ordinary_restart_is_no_conflict() {
+fn restart_is_not_an_identity_conflict() {
     let mut world = mesh();
     crash(&mut world, 0);
     world.start(0);
@@ -207,11 +207,11 @@ fn an_ordinary_restart_is_no_conflict() {
 }
 
 #[test]
-fn an_older_member_that_dials_the_displaced_clone_does_not_delay_its_recovery() {
+fn legacy_dial_does_not_delay_clone_recovery() {
     let mut world = mesh();
     world.features = |index| if index == 2 { Features::from_bits(0x3ff) } else { Features::SUPPORTED };
     world.cut.extend([(2, 3), (3, 2)]);
-    world.members[2].knows.push(0);
+    world.members[2].bootstrap.push(0);
     let clone = copy(&mut world, 150, 1);
     world.run_for(SECOND);
     world.with(2, Node::refresh);
@@ -222,7 +222,7 @@ fn an_older_member_that_dials_the_displaced_clone_does_not_delay_its_recovery() 
 }
 
 #[test]
-fn a_message_that_a_transient_node_carries_is_not_repeated_in_the_new_epoch() {
+fn epoch_change_does_not_duplicate_forwarded_message() {
     let mut world = mesh();
     leave(&mut world, 0);
     world.add(&Config::default(), Vec::new());
@@ -232,7 +232,7 @@ fn a_message_that_a_transient_node_carries_is_not_repeated_in_the_new_epoch() {
     world.publish(node, "new");
     for index in [node, 3] {
         world.run_for(2 * SECOND);
-        world.members[index].knows.push(1);
+        world.members[index].bootstrap.push(1);
         world.with(index, Node::refresh);
     }
     world.run_for(20 * SECOND);

@@ -32,13 +32,13 @@ fn count(world: &World, index: usize, what: impl Fn(&Event) -> bool) -> usize {
     world.members[index].events.iter().filter(|event| what(event)).count()
 }
 
-fn goodbye(link: LinkId, reason: DisconnectReason) -> Input {
+fn disconnect(link: LinkId, reason: DisconnectReason) -> Input {
     let frame = ControlFrame::Disconnect(Disconnect { reason, referrals: Vec::new() });
     Input::Control { link, frame }
 }
 
 #[test]
-fn a_member_that_was_cut_off_for_minutes_is_heard_again() {
+fn delivery_resumes_after_long_partition() {
     let mut world = full(2);
     world.publish(0, "before");
     world.run_for(200 * SECOND);
@@ -56,14 +56,14 @@ fn a_member_that_was_cut_off_for_minutes_is_heard_again() {
 }
 
 #[test]
-fn a_batch_that_a_filter_barred_in_part_does_not_circle() {
+fn partly_filtered_batch_does_not_loop() {
     // 0 - 1 - {2, 3, 4}, which are fully connected. The filter of node 1 blocks one message of a batch.
     let mut world = World::new(5, &Config::default());
     for other in 2..5 {
         world.cut.extend([(0, other), (other, 0)]);
     }
     for index in 0..5 {
-        world.members[index].knows = (0..5).filter(|other| *other != index).collect();
+        world.members[index].bootstrap = (0..5).filter(|other| *other != index).collect();
         world.start(index);
     }
     world.run_until(5 * SECOND, "linked", |w| {
@@ -94,11 +94,11 @@ fn a_batch_that_a_filter_barred_in_part_does_not_circle() {
 }
 
 #[test]
-fn a_goodbye_counts_even_if_the_link_closes_before_its_lanes_are_finished() {
+fn disconnect_reason_survives_early_link_close() {
     let mut world = full(2);
     let link = world.link_to(1, 0).unwrap();
-    world.swallow(0, 1);
-    world.input(1, goodbye(link, DisconnectReason::LeavingMesh));
+    world.blackhole(0, 1);
+    world.input(1, disconnect(link, DisconnectReason::LeavingMesh));
     world.input(1, Input::LinkClosed { link, loss: LinkLoss::ClosedByPeer(String::new()) });
     let left = |e: &Event| matches!(e, Event::MemberDown { loss: MemberLoss::Left, .. });
     assert_eq!(count(&world, 1, left), 1);
@@ -107,13 +107,13 @@ fn a_goodbye_counts_even_if_the_link_closes_before_its_lanes_are_finished() {
 }
 
 #[test]
-fn goodbyes_at_the_same_time_make_one_offline() {
+fn simultaneous_disconnects_emit_one_offline_event() {
     let mut world = full(3);
     let links = [world.link_to(0, 1).unwrap(), world.link_to(0, 2).unwrap()];
-    world.swallow(0, 1);
-    world.swallow(0, 2);
+    world.blackhole(0, 1);
+    world.blackhole(0, 2);
     for link in links {
-        world.input(0, goodbye(link, DisconnectReason::LeavingMesh));
+        world.input(0, disconnect(link, DisconnectReason::LeavingMesh));
     }
     world.run_for(3 * SECOND);
     assert_eq!(count(&world, 0, |e| matches!(e, Event::NeighborDown { .. })), 2);
@@ -121,11 +121,11 @@ fn goodbyes_at_the_same_time_make_one_offline() {
 }
 
 #[test]
-fn a_goodbye_that_crosses_ours_is_told_too() {
+fn crossing_disconnects_emit_one_neighbor_down() {
     let mut world = full(2);
     let link = world.link_to(1, 0).unwrap();
-    world.swallow(0, 1);
-    world.input(1, goodbye(link, DisconnectReason::LeavingMesh));
+    world.blackhole(0, 1);
+    world.input(1, disconnect(link, DisconnectReason::LeavingMesh));
     world.with(1, |node, now| node.leave(now));
     world.run_for(5 * SECOND);
     assert_eq!(count(&world, 1, |e| matches!(e, Event::NeighborDown { .. })), 1);
@@ -133,7 +133,7 @@ fn a_goodbye_that_crosses_ours_is_told_too() {
 }
 
 /// Injects another link from node 0 into node 1, bypassing the simulated network.
-fn open_by_hand(world: &mut World, link: LinkId, epoch: u64) {
+fn inject_link(world: &mut World, link: LinkId, epoch: u64) {
     world.input(
         1,
         Input::LinkOpened(LinkOpened {
@@ -166,12 +166,12 @@ fn open_by_hand(world: &mut World, link: LinkId, epoch: u64) {
 }
 
 #[test]
-fn a_link_that_replaces_one_that_is_draining_is_no_second_neighbor() {
+fn replacing_a_draining_link_emits_no_events() {
     let mut world = full(2);
     let old = world.link_to(1, 0).unwrap();
-    world.swallow(0, 1);
-    world.input(1, goodbye(old, DisconnectReason::DuplicateNeighbor));
-    open_by_hand(&mut world, LinkId(9999), 1);
+    world.blackhole(0, 1);
+    world.input(1, disconnect(old, DisconnectReason::DuplicateNeighbor));
+    inject_link(&mut world, LinkId(9999), 1);
     world.run_for(3 * SECOND);
     assert_eq!(world.neighbors(1), 1);
     assert_eq!(count(&world, 1, |e| matches!(e, Event::NeighborUp { .. })), 1);
@@ -180,19 +180,19 @@ fn a_link_that_replaces_one_that_is_draining_is_no_second_neighbor() {
 }
 
 #[test]
-fn the_goodbye_of_an_earlier_join_does_not_take_the_new_one_away() {
+fn disconnect_of_old_epoch_keeps_rejoined_member() {
     let mut world = full(2);
     let old = world.link_to(1, 0).unwrap();
-    world.swallow(0, 1);
-    world.input(1, goodbye(old, DisconnectReason::LeavingMesh));
-    open_by_hand(&mut world, LinkId(9999), 2);
+    world.blackhole(0, 1);
+    world.input(1, disconnect(old, DisconnectReason::LeavingMesh));
+    inject_link(&mut world, LinkId(9999), 2);
     world.run_for(3 * SECOND);
     assert_eq!(count(&world, 1, |e| matches!(e, Event::MemberUp { .. })), 2);
     assert_eq!(count(&world, 1, |e| matches!(e, Event::MemberDown { .. })), 0);
 }
 
 #[test]
-fn a_neighbor_that_never_reads_does_not_stop_publishers_for_good() {
+fn stalled_neighbor_blocks_publishing_only_briefly() {
     let mut world = full(3);
     world.run_for(60 * SECOND);
     world.queue_level(0, 1, true);
@@ -206,11 +206,11 @@ fn a_neighbor_that_never_reads_does_not_stop_publishers_for_good() {
 }
 
 #[test]
-fn after_a_quiet_hour_a_neighbor_has_its_full_time_to_acknowledge() {
+fn idle_time_does_not_shorten_ack_timeout() {
     let mut world = full(3);
     world.publish(0, "first");
     world.run_for(3600 * SECOND);
-    world.swallow(0, 1);
+    world.blackhole(0, 1);
     world.publish(0, "second");
     // Fill the retention, so that publishing blocks on the neighbor.
     let large = "x".repeat(1 << 20);
@@ -226,7 +226,7 @@ fn after_a_quiet_hour_a_neighbor_has_its_full_time_to_acknowledge() {
 }
 
 #[test]
-fn a_node_that_closes_every_link_unanswered_is_not_dialed_without_a_pause() {
+fn peer_that_closes_links_is_dialed_with_backoff() {
     let mut world = full(2);
     world.with(1, |node, now| node.leave(now));
     world.run_for(SECOND);
@@ -237,7 +237,7 @@ fn a_node_that_closes_every_link_unanswered_is_not_dialed_without_a_pause() {
 }
 
 #[test]
-fn nodes_that_join_together_take_what_was_before_as_history() {
+fn concurrent_joiners_treat_old_messages_as_history() {
     for delay in 0..8 {
         let mut world = full(2);
         for n in 0..5 {
@@ -262,11 +262,11 @@ fn nodes_that_join_together_take_what_was_before_as_history() {
 }
 
 #[test]
-fn what_a_short_visitor_published_is_delivered_to_one_that_was_alone() {
+fn short_lived_publisher_reaches_lone_member() {
     let mut world = World::new(2, &Config::default());
     world.start(0);
     world.run_for(100 * SECOND);
-    world.members[1].knows = vec![0];
+    world.members[1].bootstrap = vec![0];
     world.start(1);
     world.run_until(SECOND, "linked", linked);
     world.publish(1, "hello");

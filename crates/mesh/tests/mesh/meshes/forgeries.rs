@@ -16,7 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Node indices of the receiver, the forwarder and the publisher.
 const RECEIVER: usize = 0;
-const RELAY: usize = 1;
+const FORWARDER: usize = 1;
 const ORIGIN: usize = 2;
 
 /// An honest bystander.
@@ -24,7 +24,7 @@ const OTHER: usize = 3;
 
 /// The fields of a message, either as signed or as forwarded.
 #[derive(Clone)]
-struct Said {
+struct MessageFields {
     mesh: MeshId,
     signer: NodeId,
     stream: StreamId,
@@ -32,7 +32,7 @@ struct Said {
     text: &'static str,
 }
 
-impl Said {
+impl MessageFields {
     /// Returns the origin's next message.
     fn genuine() -> Self {
         let stream =
@@ -50,13 +50,13 @@ impl Said {
     }
 }
 
-/// Has `RELAY` send the contents of `shown` with the signature of `signed`.
-fn pass_on(world: &mut World, signed: &Said, shown: &Said, with_signature: bool) {
+/// Has `FORWARDER` send the contents of `shown` with the signature of `signed`.
+fn forward(world: &mut World, signed: &MessageFields, shown: &MessageFields, with_signature: bool) {
     let signature = sign(signed.signer, &signed.unsigned().transcript(&signed.mesh, &signed.stream));
     let batch = Arc::new(shown.unsigned().sign(with_signature.then_some(signature)));
     let frame =
         DataFrame::Flood(Flood { stream: shown.stream.clone(), hops: 1, route: Route::AllLinks, batch });
-    let link = world.link(RECEIVER, RELAY);
+    let link = world.link(RECEIVER, FORWARDER);
     world.input(RECEIVER, Input::Data { link, frame });
     world.run_for(SECOND);
 }
@@ -71,16 +71,17 @@ fn mesh() -> World {
 }
 
 fn accused(world: &World) -> bool {
-    world.saw(RECEIVER, |event| matches!(event, Event::Misbehaved { node, .. } if *node == node_id(RELAY)))
+    world
+        .saw(RECEIVER, |event| matches!(event, Event::Misbehaved { node, .. } if *node == node_id(FORWARDER)))
 }
 
 #[test]
-fn a_message_that_was_changed_in_any_way_costs_the_relay_its_link_and_is_delivered_to_nobody() {
-    let check = |what: &str, change: &dyn Fn(&mut Said), with_signature: bool| {
+fn tampered_message_is_dropped_with_its_forwarder() {
+    let check = |what: &str, change: &dyn Fn(&mut MessageFields), with_signature: bool| {
         let mut world = mesh();
-        let (signed, mut shown) = (Said::genuine(), Said::genuine());
+        let (signed, mut shown) = (MessageFields::genuine(), MessageFields::genuine());
         change(&mut shown);
-        pass_on(&mut world, &signed, &shown, with_signature);
+        forward(&mut world, &signed, &shown, with_signature);
         for member in 0..4 {
             assert_eq!(
                 world.texts(member).iter().filter(|text| *text != "one").count(),
@@ -90,35 +91,36 @@ fn a_message_that_was_changed_in_any_way_costs_the_relay_its_link_and_is_deliver
         }
         assert!(accused(&world), "{what}");
     };
-    check("another text", &|said| said.text = "2", true);
-    check("another number", &|said| said.sequence = 3, true);
-    check("another channel", &|said| said.stream.channel = channel("d"), true);
-    check("another join", &|said| said.stream.epoch = Epoch::new(2).unwrap(), true);
-    check("another origin", &|said| said.stream.origin = node_id(3), true);
+    check("another text", &|fields| fields.text = "2", true);
+    check("another number", &|fields| fields.sequence = 3, true);
+    check("another channel", &|fields| fields.stream.channel = channel("d"), true);
+    check("another join", &|fields| fields.stream.epoch = Epoch::new(2).unwrap(), true);
+    check("another origin", &|fields| fields.stream.origin = node_id(3), true);
     check("no signature", &|_| (), false);
 
     // The signature is valid, but for another mesh or from the wrong signer.
-    let check = |what: &str, change: &dyn Fn(&mut Said)| {
-        let (mut world, mut signed) = (mesh(), Said::genuine());
+    let check = |what: &str, change: &dyn Fn(&mut MessageFields)| {
+        let (mut world, mut signed) = (mesh(), MessageFields::genuine());
         change(&mut signed);
-        pass_on(&mut world, &signed, &Said::genuine(), true);
+        forward(&mut world, &signed, &MessageFields::genuine(), true);
         assert_eq!(world.texts(RECEIVER), ["one"], "{what}");
         assert!(accused(&world), "{what}");
     };
-    check("of another mesh", &|said| said.mesh = MeshId::from_bytes([8; 32]));
-    check("by the relay", &|said| said.signer = node_id(RELAY));
+    check("of another mesh", &|fields| fields.mesh = MeshId::from_bytes([8; 32]));
+    check("by the relay", &|fields| fields.signer = node_id(FORWARDER));
 }
 
 /// Every node verifies before it forwards, so the sender of a forgery is at fault. A neighbor that sends
 /// another copy of that sequence number during verification is not.
 #[test]
-fn a_forgery_costs_only_whoever_sent_it_its_link_and_the_message_comes_all_the_same() {
+fn forgery_does_not_suppress_the_genuine_copy() {
     let mut world = mesh();
-    let (signed, forged) = (Said::genuine(), Said { text: "2", ..Said::genuine() });
+    let (signed, forged) =
+        (MessageFields::genuine(), MessageFields { text: "2", ..MessageFields::genuine() });
     let signature = sign(signed.signer, &signed.unsigned().transcript(&signed.mesh, &signed.stream));
-    let (relay, other) = (world.link(RECEIVER, RELAY), world.link(RECEIVER, OTHER));
-    let copy = |said: &Said, link| {
-        let (stream, batch) = (said.stream.clone(), Arc::new(said.unsigned().sign(Some(signature))));
+    let (relay, other) = (world.link(RECEIVER, FORWARDER), world.link(RECEIVER, OTHER));
+    let copy = |fields: &MessageFields, link| {
+        let (stream, batch) = (fields.stream.clone(), Arc::new(fields.unsigned().sign(Some(signature))));
         Input::Data {
             link,
             frame: DataFrame::Flood(Flood { stream, hops: 1, route: Route::AllLinks, batch }),
@@ -137,31 +139,37 @@ fn a_forgery_costs_only_whoever_sent_it_its_link_and_the_message_comes_all_the_s
             |event| matches!(event, Event::Misbehaved { node, .. } if *node == node_id(member)),
         )
     };
-    assert_eq!([RELAY, ORIGIN, OTHER].map(blamed), [true, false, false]);
-    assert!(!world.linked(RECEIVER, RELAY) && world.linked(RECEIVER, OTHER));
+    assert_eq!([FORWARDER, ORIGIN, OTHER].map(blamed), [true, false, false]);
+    assert!(!world.linked(RECEIVER, FORWARDER) && world.linked(RECEIVER, OTHER));
 }
 
 #[test]
-fn a_message_that_is_replayed_is_delivered_once_and_nobody_is_blamed() {
+fn replay_is_delivered_once_without_violation() {
     let mut world = mesh();
     for _ in 0..20 {
-        pass_on(&mut world, &Said::genuine(), &Said::genuine(), true);
+        forward(&mut world, &MessageFields::genuine(), &MessageFields::genuine(), true);
     }
     for member in [0, 1, 3] {
         assert_eq!(world.texts(member), ["one", "two"], "at {member}");
     }
-    assert!(!accused(&world) && world.linked(RECEIVER, RELAY));
+    assert!(!accused(&world) && world.linked(RECEIVER, FORWARDER));
 }
 
 /// A member can choose any sequence numbers for its own messages.
 #[test]
-fn a_jump_to_the_last_number_there_is_stops_nobody_else() {
+fn jump_to_max_sequence_blocks_no_other_stream() {
     assert!(Sequence::new(1 << 63).is_none(), "not even a number");
     let mut world = mesh();
-    let own = StreamId { origin: node_id(RELAY), ..Said::genuine().stream };
+    let own = StreamId { origin: node_id(FORWARDER), ..MessageFields::genuine().stream };
     for sequence in [1, SEQUENCE_MAX, SEQUENCE_MAX - 1, 1 << 40, 2] {
-        let said = Said { signer: node_id(RELAY), stream: own.clone(), sequence, text: "jump", mesh: MESH };
-        pass_on(&mut world, &said, &said, true);
+        let fields = MessageFields {
+            signer: node_id(FORWARDER),
+            stream: own.clone(),
+            sequence,
+            text: "jump",
+            mesh: MESH,
+        };
+        forward(&mut world, &fields, &fields, true);
     }
     world.run_for(120 * SECOND);
     world.publish(ORIGIN, "two");
@@ -177,7 +185,7 @@ fn a_jump_to_the_last_number_there_is_stops_nobody_else() {
 
 /// A neighbor grafts and cuts every tree a hundred times per second.
 #[test]
-fn a_storm_of_grafts_and_cuts_delays_no_message_and_is_not_passed_on() {
+fn graft_and_cut_storm_stays_local_and_delays_nothing() {
     let mut world = World::full(8, &Config::default());
     world.run_for(20 * SECOND);
     let trees: Vec<Tree> =
@@ -186,7 +194,7 @@ fn a_storm_of_grafts_and_cuts_delays_no_message_and_is_not_passed_on() {
         let before = world.frames();
         let mut number = 0;
         for step in 0..1000 {
-            if storm && let Some(link) = world.link_to(RECEIVER, RELAY) {
+            if storm && let Some(link) = world.link_to(RECEIVER, FORWARDER) {
                 for frame in [ControlFrame::Graft(trees.clone()), ControlFrame::Cut(trees.clone())] {
                     world.input(RECEIVER, Input::Control { link, frame });
                 }

@@ -13,11 +13,11 @@ use crate::world::{World, sign};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a mesh whose nodes all started within one second.
-fn crowd(count: usize, features: fn(usize) -> Features) -> World {
+fn mass_join(count: usize, features: fn(usize) -> Features) -> World {
     let mut world = World::new(count, &Config::default());
     world.features = features;
     for index in 0..count {
-        world.members[index].knows =
+        world.members[index].bootstrap =
             if index == 0 { vec![] } else { vec![index / 2, index / 3, index * 7 / 8] };
         world.start(index);
         world.run_for(SECOND / u32::try_from(count).expect("a few"));
@@ -41,8 +41,8 @@ fn run_until_known(world: &mut World) {
 }
 
 #[test]
-fn a_crowd_that_joins_at_once_is_known_to_all_and_told_of_cheaply() {
-    let mut world = crowd(100, |_| Features::SUPPORTED);
+fn mass_join_converges_with_few_frames() {
+    let mut world = mass_join(100, |_| Features::SUPPORTED);
     run_until_known(&mut world);
     // A flood of each record over every link would take 100 * 100 * 8 statements, nearly each
     // in a frame of its own.
@@ -51,31 +51,31 @@ fn a_crowd_that_joins_at_once_is_known_to_all_and_told_of_cheaply() {
 }
 
 #[test]
-fn nodes_of_the_first_release_among_them_are_told_too() {
+fn member_tables_converge_with_legacy_nodes() {
     let older = |index: usize| if index.is_multiple_of(3) { Features::NONE } else { Features::SUPPORTED };
-    let mut world = crowd(60, older);
+    let mut world = mass_join(60, older);
     run_until_known(&mut world);
-    assert!(!world.spoke_without_feature);
+    assert!(!world.sent_without_feature);
 }
 
 #[test]
-fn a_single_change_is_told_to_all_at_once() {
-    let mut world = crowd(40, |_| Features::SUPPORTED);
+fn metadata_change_reaches_all_members_promptly() {
+    let mut world = mass_join(40, |_| Features::SUPPORTED);
     world.run_for(30 * SECOND);
     world.with(7, |node, now| node.set_metadata(now, "away".into()).unwrap());
-    let (id, told) = (world.members[7].id, world.now);
+    let (id, changed_at) = (world.members[7].id, world.now);
     world.run_until(SECOND, "all know the change", |world| {
-        let knows = |index: usize| {
+        let is_known = |index: usize| {
             let node = world.members[index].node.as_ref().expect("started");
             node.member(id).is_some_and(|member| &member.metadata[..] == b"away")
         };
-        (0..40).filter(|index| *index != 7).all(knows)
+        (0..40).filter(|index| *index != 7).all(is_known)
     });
-    assert!(world.now.since(told) <= SECOND / 2, "{:?}", world.now.since(told));
+    assert!(world.now.since(changed_at) <= SECOND / 2, "{:?}", world.now.since(changed_at));
 }
 
 /// Returns a validly signed record of a member that does not exist.
-fn made_up(number: u32) -> Member {
+fn fake_member(number: u32) -> Member {
     let mut id = [0xee; 32];
     id[..4].copy_from_slice(&number.to_be_bytes());
     let node = NodeId::from_bytes(id);
@@ -86,19 +86,19 @@ fn made_up(number: u32) -> Member {
 }
 
 #[test]
-fn neighbors_with_samples_of_two_levels_come_to_an_end() {
+fn sync_between_different_sample_levels_terminates() {
     let (big, mut small) = (Config::default(), Config::default());
     small.members_max = 128;
     let mut world = World::new(2, &big);
     world.members[1].config = small;
-    world.members[1].knows = vec![0];
+    world.members[1].bootstrap = vec![0];
     world.start(0);
     world.start(1);
     world.run_for(5 * SECOND);
     let link = world.link(0, 1);
     for numbers in [0..300, 300..330] {
         for number in numbers {
-            let frame = ControlFrame::Members(vec![made_up(number)]);
+            let frame = ControlFrame::Members(vec![fake_member(number)]);
             world.input(0, Input::Control { link, frame });
         }
         world.run_for(90 * SECOND);
@@ -114,8 +114,8 @@ fn neighbors_with_samples_of_two_levels_come_to_an_end() {
 }
 
 #[test]
-fn one_neighbor_cannot_make_a_node_forget_its_members() {
-    let mut world = crowd(30, |_| Features::SUPPORTED);
+fn forged_sample_level_does_not_shrink_table() {
+    let mut world = mass_join(30, |_| Features::SUPPORTED);
     world.run_for(30 * SECOND);
     let other = (1..30).find(|other| world.linked(0, *other)).expect("a neighbor");
     let link = world.link(0, other);
@@ -129,9 +129,9 @@ fn one_neighbor_cannot_make_a_node_forget_its_members() {
 }
 
 #[test]
-fn a_node_that_knew_everybody_already_is_told_that_it_knows() {
+fn members_known_fires_if_table_is_already_complete() {
     let mut world = World::new(2, &Config::default());
-    world.members[1].knows = vec![0];
+    world.members[1].bootstrap = vec![0];
     world.start(0);
     world.start(1);
     world.run_until(3 * SECOND, "told", |w| {

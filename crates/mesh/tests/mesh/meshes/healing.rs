@@ -11,26 +11,26 @@ use crate::world::{World, node_id};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Drops all traffic between nodes on different sides. The dead links are detected after 7 s.
-fn split(world: &mut World, side: impl Fn(usize) -> usize) {
+fn partition(world: &mut World, side: impl Fn(usize) -> usize) {
     let count = world.members.len();
     for a in 0..count {
         for b in 0..count {
             if side(a) != side(b) {
                 world.cut.insert((a, b));
-                world.swallow(a, b);
+                world.blackhole(a, b);
             }
         }
     }
     world.run_for(7 * SECOND);
-    world.notice_dead();
+    world.detect_dead_links();
 }
 
 #[test]
-fn halves_that_buried_each_other_are_one_mesh_again_in_half_a_minute() {
+fn partition_heals_within_thirty_seconds() {
     for (minutes, parts) in [(1, 2), (10, 5)] {
         let mut world = grown(30, &Config::default());
         assert!(complete(&world));
-        split(&mut world, |i| i % parts);
+        partition(&mut world, |i| i % parts);
         world.run_for(50 * SECOND);
         let each = 30 / parts;
         let alive = |world: &World, index| {
@@ -56,7 +56,7 @@ fn halves_that_buried_each_other_are_one_mesh_again_in_half_a_minute() {
 }
 
 /// Returns the number of messages that a node delivered or reported in gaps, over all streams.
-fn settled(world: &World, index: usize) -> u64 {
+fn accounted_for(world: &World, index: usize) -> u64 {
     let member = &world.members[index];
     let gaps = member.events.iter().map(|event| match event {
         Event::Gap { first, last, .. } => last.get() - first.get() + 1,
@@ -66,12 +66,12 @@ fn settled(world: &World, index: usize) -> u64 {
 }
 
 #[test]
-fn what_neither_half_retains_is_reported_soon_and_holds_nothing_up() {
+fn evicted_messages_become_gaps_soon_after_healing() {
     let mut config = Config::default();
     (config.retention_bytes, config.max_message) = (65_536, 16_000);
     (config.publish_window_bytes, config.held_alone_bytes) = (32_768, 32_768);
     let mut world = grown(12, &config);
-    split(&mut world, |i| i % 2);
+    partition(&mut world, |i| i % 2);
     // Each side publishes several times the retention limit.
     let (rounds, text) = (20, "x".repeat(8000));
     for _ in 0..rounds {
@@ -86,9 +86,10 @@ fn what_neither_half_retains_is_reported_soon_and_holds_nothing_up() {
         world.publish(index, "after");
     }
     // This took 14 to 16 s in ten runs with slightly different partition times.
-    world.run_until(20 * SECOND, "told of all", |w| (0..12).all(|i| settled(w, i) >= 11 * (rounds + 1)));
+    world
+        .run_until(20 * SECOND, "told of all", |w| (0..12).all(|i| accounted_for(w, i) >= 11 * (rounds + 1)));
     for index in 0..12 {
-        assert_eq!(settled(&world, index), 11 * (rounds + 1), "each once, as a message or in a gap");
+        assert_eq!(accounted_for(&world, index), 11 * (rounds + 1), "each once, as a message or in a gap");
         let timed_out =
             |e: &Event| matches!(e, Event::Gap { reason: peerchannel_mesh::GapReason::TimedOut, .. });
         assert!(!world.saw(index, timed_out), "those who have it no more say so");
@@ -97,13 +98,13 @@ fn what_neither_half_retains_is_reported_soon_and_holds_nothing_up() {
 
 /// Ended streams soon drop out of digests, because each node expires them at a different time.
 #[test]
-fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
+fn departed_publisher_reaches_other_side_after_healing() {
     for (minutes, certified) in [(1, false), (3, false), (25, false), (3, true), (25, true)] {
         let mut world = World::new(12, &Config::default());
         world.certified = certified;
         let mut world = grow(world);
         world.publish(3, "before");
-        split(&mut world, |i| i % 2);
+        partition(&mut world, |i| i % 2);
         world.add(&Config::default(), vec![1, 5]);
         (0..12).step_by(2).for_each(|other| world.cut.extend([(12, other), (other, 12)]));
         world.start(12);
@@ -115,7 +116,8 @@ fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
         }
         world.run_for(60 * minutes * SECOND);
         world.cut.clear();
-        let heard = |w: &World, i: usize| w.texts(i).iter().filter(|t| *t == "said meanwhile").count();
+        let times_received =
+            |w: &World, i: usize| w.texts(i).iter().filter(|t| *t == "said meanwhile").count();
         let rest = || (0..12).filter(|i| *i != 3);
         if certified && minutes > 10 {
             // No node has the certificates of the departed members any more.
@@ -124,28 +126,32 @@ fn what_somebody_said_who_left_during_a_split_reaches_the_other_half_too() {
                 |i: usize| world.members[i].node.as_ref().map_or(0, |node| node.stats().unhelpful_dropped);
             assert_eq!(rest().map(dropped).sum::<u64>(), 0, "nobody is asked for what cannot be verified");
             for index in rest() {
-                let told = world.saw(index, |event| matches!(event, Event::Incomplete { .. }));
-                assert_eq!(told, heard(&world, index) == 0, "node {index} is told if it missed them");
+                let report = world.saw(index, |event| matches!(event, Event::Incomplete { .. }));
+                assert_eq!(
+                    report,
+                    times_received(&world, index) == 0,
+                    "node {index} is told if it missed them"
+                );
             }
             assert_eq!(world.gaps(), 0);
             continue;
         }
-        world.run_until(60 * SECOND, "said to all", |w| rest().all(|i| heard(w, i) == 2));
+        world.run_until(60 * SECOND, "said to all", |w| rest().all(|i| times_received(w, i) == 2));
         world.run_for(30 * SECOND);
-        assert!(rest().all(|i| heard(&world, i) == 2), "once, after {minutes} min");
+        assert!(rest().all(|i| times_received(&world, i) == 2), "once, after {minutes} min");
         assert_eq!(world.gaps(), 0);
     }
 }
 
 /// The message remains history to the later joiner, whichever node opens a healing link to it.
 #[test]
-fn what_was_said_and_over_before_a_node_joined_is_not_told_to_it_after_a_split() {
+fn healing_does_not_deliver_messages_from_before_join() {
     let mut world = grown(12, &Config::default());
     world.publish(3, "long ago");
     world.run_for(SECOND);
     world.with(3, |node, now| node.leave(now));
     world.run_for(600 * SECOND);
-    split(&mut world, |i| i % 2);
+    partition(&mut world, |i| i % 2);
     world.add(&Config::default(), vec![2, 4]);
     (1..12).step_by(2).for_each(|other| world.cut.extend([(12, other), (other, 12)]));
     world.start(12);
@@ -157,7 +163,7 @@ fn what_was_said_and_over_before_a_node_joined_is_not_told_to_it_after_a_split()
 }
 
 #[test]
-fn the_streams_of_those_who_left_are_forgotten_after_an_hour() {
+fn streams_of_departed_members_expire_after_an_hour() {
     let mut world = grown(12, &Config::default());
     world.publish(3, "farewell");
     world.run_for(SECOND);
@@ -170,24 +176,24 @@ fn the_streams_of_those_who_left_are_forgotten_after_an_hour() {
 
 /// The node's former neighbors are dead, its resolver returns nothing, and its dials have long been failing.
 #[test]
-fn a_node_that_was_away_for_long_dials_whomever_it_knows() {
+fn long_isolated_node_rejoins_through_known_members() {
     let mut world = World::new(30, &Config::default());
     world.cut.extend((0..30).map(|other| (other, 5)));
     for index in 0..30 {
-        world.members[index].knows =
+        world.members[index].bootstrap =
             if index == 0 { vec![] } else { vec![0, if index == 6 { 4 } else { index - 1 }] };
         world.start(index);
         world.run_for(SECOND / 10);
     }
     world.run_for(60 * SECOND);
     let near: Vec<usize> = (0..30).filter(|other| world.linked(5, *other)).collect();
-    world.members[5].knows = vec![];
+    world.members[5].bootstrap = vec![];
     for other in 0..30 {
         world.cut.insert((5, other));
-        world.swallow(5, other);
+        world.blackhole(5, other);
     }
     world.run_for(7 * SECOND);
-    world.notice_dead();
+    world.detect_dead_links();
     for other in near {
         world.kill(other, 7 * SECOND);
     }
@@ -197,9 +203,9 @@ fn a_node_that_was_away_for_long_dials_whomever_it_knows() {
 }
 
 #[test]
-fn a_mesh_of_two_that_was_cut_for_minutes_heals() {
+fn two_node_mesh_heals_after_long_partition() {
     let mut world = grown(2, &Config::default());
-    split(&mut world, |i| i);
+    partition(&mut world, |i| i);
     world.run_for(600 * SECOND);
     world.cut.clear();
     world.run_until(30 * SECOND, "healed", complete);
@@ -207,19 +213,19 @@ fn a_mesh_of_two_that_was_cut_for_minutes_heals() {
 
 /// Any member can report that another left. A partitioned mesh that believed it would never heal.
 #[test]
-fn a_liar_in_each_half_does_not_keep_them_apart() {
+fn false_leave_reports_do_not_prevent_healing() {
     let mut world = grown(40, &Config::default());
     for member in &mut world.members {
-        member.knows = vec![];
+        member.bootstrap = vec![];
     }
-    split(&mut world, |i| i % 2);
+    partition(&mut world, |i| i % 2);
     world.run_for(120 * SECOND);
     for lied_to in [0, 1] {
-        let liar = (2..40).find(|i| world.linked(lied_to, *i)).unwrap();
-        let link = world.link(lied_to, liar);
+        let attacker = (2..40).find(|i| world.linked(lied_to, *i)).unwrap();
+        let link = world.link(lied_to, attacker);
         for other in (1 - lied_to..40).step_by(2) {
-            let told = Member { status: MemberStatus::Left, record: world.record(other) };
-            world.input(lied_to, Input::Control { link, frame: ControlFrame::Members(vec![told]) });
+            let report = Member { status: MemberStatus::Left, record: world.record(other) };
+            world.input(lied_to, Input::Control { link, frame: ControlFrame::Members(vec![report]) });
         }
     }
     world.run_for(10 * SECOND);
@@ -229,11 +235,11 @@ fn a_liar_in_each_half_does_not_keep_them_apart() {
 }
 
 #[test]
-fn a_mesh_of_which_half_is_older_heals_too() {
+fn partition_heals_with_half_legacy_nodes() {
     let mut world = World::new(20, &Config::default());
     world.features = |index| if index % 2 == 0 { Features::SUPPORTED } else { Features::NONE };
     for index in 0..20 {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0, index - 1] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index - 1] };
         world.start(index);
     }
     world.run_for(30 * SECOND);
@@ -242,7 +248,7 @@ fn a_mesh_of_which_half_is_older_heals_too() {
     world.run_for(20 * SECOND);
     assert!(complete(&world));
     assert_eq!(failures(&world, |i| i != 3), 0);
-    split(&mut world, |i| usize::from(i >= 10));
+    partition(&mut world, |i| usize::from(i >= 10));
     world.run_for(60 * SECOND);
     world.cut.clear();
     world.run_until(60 * SECOND, "healed", complete);
@@ -250,18 +256,18 @@ fn a_mesh_of_which_half_is_older_heals_too() {
 
 /// Failure reports are unsigned, so they must not make the whole mesh dial for half an hour.
 #[test]
-fn false_reports_do_not_make_a_mesh_look_for_the_dead() {
+fn false_failure_reports_cause_no_audit_storm() {
     let mut world = grown(30, &Config::default());
     world.run_for(300 * SECOND);
     let audits = |w: &World| w.members.iter().map(|m| m.node.as_ref().unwrap().stats().audits).sum::<u64>();
-    let liar = (1..30).find(|i| world.linked(0, *i)).unwrap();
-    let link = world.link(0, liar);
-    let told: Vec<Member> = (0..30)
-        .filter(|i| *i != 0 && *i != liar && !world.linked(0, *i))
+    let attacker = (1..30).find(|i| world.linked(0, *i)).unwrap();
+    let link = world.link(0, attacker);
+    let report: Vec<Member> = (0..30)
+        .filter(|i| *i != 0 && *i != attacker && !world.linked(0, *i))
         .map(|i| Member { status: MemberStatus::Failed, record: world.record(i) })
         .collect();
-    assert!(told.len() >= 10, "{}", told.len());
-    world.input(0, Input::Control { link, frame: ControlFrame::Members(told) });
+    assert!(report.len() >= 10, "{}", report.len());
+    world.input(0, Input::Control { link, frame: ControlFrame::Members(report) });
     world.run_for(10 * SECOND);
     assert!(complete(&world), "they said that they are there");
     let before = audits(&world);
@@ -273,14 +279,14 @@ fn false_reports_do_not_make_a_mesh_look_for_the_dead() {
 /// The departed members published more than any node retains. While the resulting hole is repaired, the
 /// messages after it fill the hold-back buffer. New in-order messages need no buffer space.
 #[test]
-fn a_flood_of_the_past_does_not_hold_up_the_present() {
+fn backlog_repair_does_not_delay_new_messages() {
     const NEWS: usize = 1400;
     for (rate, within) in [(None, SECOND), (Some(20 << 20), 6 * SECOND)] {
         let mut config = Config::default();
         (config.max_message, config.retention_bytes, config.hold_back_bytes) = (16_000, 4 << 20, 1 << 20);
         (config.publish_window_bytes, config.held_alone_bytes) = (1 << 20, 1 << 20);
         let mut world = grown(6, &config);
-        split(&mut world, |i| i % 2);
+        partition(&mut world, |i| i % 2);
         for index in [3, 5] {
             publish_all(&mut world, index, 350);
             world.run_for(SECOND);

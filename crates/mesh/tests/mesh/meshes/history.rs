@@ -30,12 +30,12 @@ impl Subscriber {
     }
 
     fn has_history(&self, world: &World) -> bool {
-        world.members[self.member].pasts.contains_key(&self.token)
+        world.members[self.member].histories.contains_key(&self.token)
     }
 
     /// Returns the texts that the application read, the number of history items, and the resulting cursor.
     fn read(&self, world: &World) -> (Vec<String>, usize, Cursor) {
-        let past = &world.members[self.member].pasts[&self.token];
+        let past = &world.members[self.member].histories[&self.token];
         let mut reader = Reader::new(past.read.clone());
         let mut texts = Vec::new();
         let mut take = |delivery: &peerchannel_mesh::Delivery| {
@@ -56,7 +56,7 @@ impl Subscriber {
 }
 
 fn gaps(world: &World, subscriber: &Subscriber) -> Vec<(u64, u64, GapReason)> {
-    let past = &world.members[subscriber.member].pasts[&subscriber.token];
+    let past = &world.members[subscriber.member].histories[&subscriber.token];
     let gap = |item: &PastItem| match item {
         PastItem::Gap { first, last, reason, .. } => Some((first.get(), last.get(), *reason)),
         PastItem::Message(_) => None,
@@ -73,7 +73,7 @@ fn world(members: usize, config: &Config) -> World {
 }
 
 #[test]
-fn who_comes_late_gets_the_last_messages_once_while_publishing_goes_on() {
+fn history_joins_live_stream_without_gap_or_duplicate() {
     for members in [2, 5] {
         let mut world = world(members, &Config::default());
         let mut published = 0;
@@ -107,7 +107,7 @@ fn who_comes_late_gets_the_last_messages_once_while_publishing_goes_on() {
 }
 
 #[test]
-fn in_a_quiet_channel_it_is_exactly_the_last_and_in_order_of_time() {
+fn history_returns_last_messages_in_time_order() {
     let mut world = world(3, &Config::default());
     for number in 0..20 {
         world.publish(number % 3, &number.to_string());
@@ -130,7 +130,7 @@ fn in_a_quiet_channel_it_is_exactly_the_last_and_in_order_of_time() {
 }
 
 #[test]
-fn what_members_said_stays_when_they_are_gone() {
+fn history_remains_after_its_publisher_leaves() {
     let mut world = world(3, &Config::default());
     world.publish(2, "remember me");
     world.run_for(SECOND);
@@ -153,7 +153,7 @@ fn what_members_said_stays_when_they_are_gone() {
 }
 
 #[test]
-fn a_subscriber_goes_on_from_its_cursor_after_a_restart() {
+fn subscriber_resumes_from_cursor_after_restart() {
     let mut world = world(3, &Config::default());
     let mut number = 0;
     let mut publish = |world: &mut World, count: usize| {
@@ -195,7 +195,7 @@ fn a_subscriber_goes_on_from_its_cursor_after_a_restart() {
 }
 
 /// Returns a configuration that retains 64 KiB.
-fn forgetful() -> Config {
+fn small_retention() -> Config {
     let mut config = Config::default();
     (config.retention_bytes, config.max_message) = (1 << 16, 4000);
     (config.publish_window_bytes, config.held_alone_bytes) = (1 << 15, 1 << 15);
@@ -203,7 +203,7 @@ fn forgetful() -> Config {
 }
 
 /// Has member 2 join, subscribe and crash. Returns its cursor.
-fn look_in(world: &mut World) -> Cursor {
+fn cursor_before_crash(world: &mut World) -> Cursor {
     world.start(2);
     let subscriber = Subscriber::new(world, 2, History::Last(0));
     world.run_for(3 * SECOND);
@@ -213,11 +213,11 @@ fn look_in(world: &mut World) -> Cursor {
 }
 
 #[test]
-fn the_lost_beginning_of_a_stream_that_the_cursor_does_not_name_is_a_gap() {
+fn evicted_start_of_stream_not_in_cursor_is_a_gap() {
     for (member_for, leaves) in [(0, true), (300, true), (300, false), (0, false)] {
-        let mut world = world(2, &forgetful());
+        let mut world = world(2, &small_retention());
         world.run_for(member_for * SECOND);
-        let cursor = look_in(&mut world);
+        let cursor = cursor_before_crash(&mut world);
         for _ in 0..40 {
             world.publish(0, &"x".repeat(3500));
             world.run_for(SECOND / 20);
@@ -237,11 +237,11 @@ fn the_lost_beginning_of_a_stream_that_the_cursor_does_not_name_is_a_gap() {
 
 /// A cursor with too many streams omits the oldest.
 #[test]
-fn of_a_stream_that_the_cursor_does_not_name_what_is_older_than_the_cursor_was_read() {
+fn unlisted_messages_older_than_cursor_count_as_read() {
     let mut world = world(2, &Config::default());
     world.publish(0, "old");
     world.run_for(300 * SECOND);
-    let mut cursor = look_in(&mut world);
+    let mut cursor = cursor_before_crash(&mut world);
     cursor.positions.clear();
     world.publish(0, "new");
     world.run_for(SECOND);
@@ -253,9 +253,9 @@ fn of_a_stream_that_the_cursor_does_not_name_what_is_older_than_the_cursor_was_r
 
 /// The per-message overhead counts against the history limit, not only the payload.
 #[test]
-fn small_messages_beyond_what_a_history_may_take_are_a_gap() {
+fn small_messages_above_history_limit_are_a_gap() {
     let mut world = world(2, &Config::default());
-    let cursor = look_in(&mut world);
+    let cursor = cursor_before_crash(&mut world);
     for _ in 0..20 {
         for _ in 0..100 {
             world.publish(0, "x");
@@ -271,7 +271,7 @@ fn small_messages_beyond_what_a_history_may_take_are_a_gap() {
 }
 
 #[test]
-fn latest_values_beyond_what_a_history_may_take_are_a_gap() {
+fn latest_values_above_history_limit_are_a_gap() {
     let mut world = world(2, &Config::default());
     for key in 0..100 {
         world.with(0, |node, now| {
@@ -282,15 +282,15 @@ fn latest_values_beyond_what_a_history_may_take_are_a_gap() {
     world.start(2);
     let subscriber = Subscriber::within(&mut world, 2, History::Latest, 50_000);
     world.run_for(5 * SECOND);
-    let items = &world.members[2].pasts[&subscriber.token].items;
+    let items = &world.members[2].histories[&subscriber.token].items;
     let came = items.iter().filter(|item| matches!(item, PastItem::Message(_))).count() as u64;
     assert!((25..50).contains(&came), "{came}");
     assert_eq!(gaps(&world, &subscriber), [(1, 100 - came, GapReason::TooMuch)]);
 }
 
 #[test]
-fn what_nobody_retains_after_a_cursor_is_a_gap() {
-    let mut world = world(2, &forgetful());
+fn evicted_messages_after_cursor_are_a_gap() {
+    let mut world = world(2, &small_retention());
     world.publish(0, "first");
     world.start(2);
     let subscriber = Subscriber::new(&mut world, 2, History::Last(1));
@@ -311,7 +311,7 @@ fn what_nobody_retains_after_a_cursor_is_a_gap() {
 }
 
 #[test]
-fn a_filter_bars_serving_history() {
+fn filtered_messages_are_not_served_as_history() {
     let mut world = world(2, &Config::default());
     for node in [0, 1] {
         let bar = |view: &FilterView<'_>| match view.payload.starts_with(b"secret") {
@@ -337,7 +337,7 @@ fn a_filter_bars_serving_history() {
 }
 
 #[test]
-fn another_neighbor_is_asked_if_the_first_is_old_or_gone() {
+fn history_fails_over_from_legacy_or_lost_neighbor() {
     for old in [0, 1, 2] {
         let mut world = world(3, &Config::default());
         world.features = match old {
@@ -365,7 +365,7 @@ fn another_neighbor_is_asked_if_the_first_is_old_or_gone() {
 }
 
 #[test]
-fn who_comes_late_begins_with_the_latest_value_of_each_key() {
+fn late_joiner_gets_latest_value_of_each_key() {
     // Retention is small, so all messages other than the latest values are evicted.
     let mut config = Config::default();
     (config.max_message, config.retention_bytes) = (10_000, 131_072);
@@ -395,7 +395,7 @@ fn who_comes_late_begins_with_the_latest_value_of_each_key() {
         PastItem::Message(of) => (of.key.clone(), String::from_utf8_lossy(&of.payload).into_owned()),
         PastItem::Gap { .. } => panic!("{item:?}"),
     };
-    let values: Vec<_> = world.members[5].pasts[&subscriber.token].items.iter().map(value).collect();
+    let values: Vec<_> = world.members[5].histories[&subscriber.token].items.iter().map(value).collect();
     assert_eq!(values, [("b".into(), "1".into()), ("a".into(), "2".into())]);
     set(&mut world, 3, "b", "2");
     world.run_for(SECOND);
@@ -405,7 +405,7 @@ fn who_comes_late_begins_with_the_latest_value_of_each_key() {
 }
 
 #[test]
-fn values_that_follow_each_other_are_handed_on_by_who_has_nothing_else() {
+fn latest_values_pass_along_a_chain_of_joiners() {
     let mut world = world(1, &Config::default());
     world.with(0, |node, now| {
         for key in 0..500 {
@@ -420,7 +420,7 @@ fn values_that_follow_each_other_are_handed_on_by_who_has_nothing_else() {
         for from in ["its neighbor", "itself"] {
             let subscriber = Subscriber::new(&mut world, member, History::Latest);
             world.run_until(5 * SECOND, "values", |world| subscriber.has_history(world));
-            let items = &world.members[member].pasts[&subscriber.token].items;
+            let items = &world.members[member].histories[&subscriber.token].items;
             let values = items.iter().filter(|item| matches!(item, PastItem::Message(_))).count();
             assert_eq!((values, items.len()), (500, 500), "member {member}, from {from}");
             if from != "itself" {

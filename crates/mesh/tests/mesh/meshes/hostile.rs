@@ -22,21 +22,21 @@ use crate::world::{World, address, node_id, sign, through_codec};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Liar {
-    dice: ChaCha8Rng,
+struct Attacker {
+    rng: ChaCha8Rng,
     me: NodeId,
 }
 
-impl Liar {
+impl Attacker {
     fn below(&mut self, bound: u64) -> u64 {
-        self.dice.next_u64() % bound
+        self.rng.next_u64() % bound
     }
 
     fn sequence(&mut self) -> Sequence {
         let number = match self.below(6) {
             0 => SEQUENCE_MAX,
             1 => SEQUENCE_MAX - 1,
-            2 => self.dice.next_u64() % SEQUENCE_MAX,
+            2 => self.rng.next_u64() % SEQUENCE_MAX,
             _ => self.below(12),
         };
         Sequence::new(number).expect("in range")
@@ -54,7 +54,7 @@ impl Liar {
         let name = if self.below(50) == 0 { "c".to_owned() } else { format!("c{}", self.below(600)) };
         let channel = ChannelName::new(&name).expect("valid");
         let epoch = Epoch::new(
-            [1, 2, self.dice.next_u64() % SEQUENCE_MAX][usize::try_from(self.below(3)).expect("small")],
+            [1, 2, self.rng.next_u64() % SEQUENCE_MAX][usize::try_from(self.below(3)).expect("small")],
         );
         StreamId { origin: self.node(), epoch: epoch.expect("in range"), channel }
     }
@@ -270,7 +270,7 @@ impl Liar {
 
 /// Records with a new epoch are rate-limited like any other update of a member's record.
 #[test]
-fn a_member_that_raises_its_epoch_without_end_is_not_passed_on_without_end() {
+fn epoch_updates_of_a_member_are_rate_limited() {
     let mut world = World::full(6, &Config::default());
     world.run_for(10 * SECOND);
     let link = world.link(0, 1);
@@ -285,15 +285,15 @@ fn a_member_that_raises_its_epoch_without_end_is_not_passed_on_without_end() {
         world.input(0, Input::Control { link, frame: ControlFrame::Members(vec![member]) });
         world.run_for(SECOND / 10);
     }
-    let told = world.frames() - before;
+    let frames = world.frames() - before;
     // 45 updates, each sent by node 0 to four others that forward it among themselves, plus background
     // traffic.
-    assert!(told < 45 * 24 + 600, "{told} frames");
+    assert!(frames < 45 * 24 + 600, "{frames} frames");
 }
 
 /// A neighbor repeatedly doubts every member, at every incarnation.
 #[test]
-fn what_one_neighbor_doubts_costs_the_mesh_no_more_than_its_share() {
+fn doubts_from_one_neighbor_are_rate_limited() {
     let mut world = World::full(20, &Config::default());
     world.run_for(60 * SECOND);
     let link = (1..20).find(|other| world.linked(0, *other)).map(|other| world.link(0, other)).unwrap();
@@ -316,13 +316,13 @@ fn what_one_neighbor_doubts_costs_the_mesh_no_more_than_its_share() {
     // The budget for eleven minutes is 84 plus 185 doubts. Each reaches its member over several links.
     let refuted = refuted(&world);
     assert!(refuted <= 19 * 300, "{refuted} refutations");
-    let told: u64 = world.members.iter().map(|m| m.node.as_ref().unwrap().stats().overloads).sum();
-    assert!(told > 0, "some were left out");
+    let overloads: u64 = world.members.iter().map(|m| m.node.as_ref().unwrap().stats().overloads).sum();
+    assert!(overloads > 0, "some were left out");
 }
 
 /// A neighbor probes an unknown suspect a hundred times per second.
 #[test]
-fn what_one_neighbor_asks_costs_the_mesh_no_more_than_its_share() {
+fn probes_from_one_neighbor_are_rate_limited() {
     let mut world = World::full(6, &Config::default());
     world.run_for(60 * SECOND);
     let link = world.link(0, 1);
@@ -333,13 +333,13 @@ fn what_one_neighbor_asks_costs_the_mesh_no_more_than_its_share() {
         world.run_for(SECOND / 100);
     }
     // Six thousand probes in five minutes, each sent to four others that forward it among themselves.
-    let told = world.frames() - before;
-    assert!((20_000..6200 * 24).contains(&told), "{told} frames");
+    let frames = world.frames() - before;
+    assert!((20_000..6200 * 24).contains(&frames), "{frames} frames");
 }
 
 /// A neighbor keeps doubting the receiver itself, despite its refutations.
 #[test]
-fn a_node_that_is_called_failed_without_end_answers_once_a_second() {
+fn refutations_are_limited_to_one_per_second() {
     let mut world = World::full(3, &Config::default());
     world.run_for(30 * SECOND);
     let link = world.link(0, 1);
@@ -361,13 +361,13 @@ fn a_node_that_is_called_failed_without_end_answers_once_a_second() {
     }
     assert_eq!(changes(&world), before.1, "it never was away");
     // 65 statements to two neighbors that forward them to each other, plus background traffic.
-    let told = world.frames() - before.0;
-    assert!(told < 65 * 4 + 400, "{told} frames");
+    let frames = world.frames() - before.0;
+    assert!(frames < 65 * 4 + 400, "{frames} frames");
 }
 
 /// Sends random frames of every kind, on links in every state, to a node that also has an honest neighbor.
 #[test]
-fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
+fn random_frames_do_not_disturb_honest_neighbors() {
     for seed in 0..150 {
         let mut config = Config::default();
         // Without signatures, forged frames reach more code. With them, honest members must be unaffected.
@@ -379,14 +379,14 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
         let mut world = World::full(2, &config);
         world.run_for(2 * SECOND);
         assert!(world.linked(0, 1));
-        let mut liar = Liar { dice: ChaCha8Rng::seed_from_u64(seed), me: node_id(2) };
+        let mut attacker = Attacker { rng: ChaCha8Rng::seed_from_u64(seed), me: node_id(2) };
         let mut link = 0;
         for step in 0..400u64 {
             if step % 40 == 0 {
                 link = 1_000_000 + step;
                 let opened = LinkOpened {
                     link: LinkId(link),
-                    peer: liar.me,
+                    peer: attacker.me,
                     dial: None,
                     address: address(3),
                     number: LinkNumber(7),
@@ -396,16 +396,16 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
                 world.input(0, Input::LinkOpened(opened));
                 // Usually start with a valid `Connect`, so that the following frames are not rejected
                 // immediately.
-                if liar.below(8) > 0 {
-                    let mut member = liar.member();
+                if attacker.below(8) > 0 {
+                    let mut member = attacker.member();
                     let mut facts = member.record.facts().clone();
                     (facts.node, facts.epoch, facts.incarnation) =
-                        (liar.me, Epoch::new(1).expect("small"), 0);
+                        (attacker.me, Epoch::new(1).expect("small"), 0);
                     member.record = facts.unsigned().sign(Signature::from_bytes([1; 64]));
                     let frame = ControlFrame::Connect(Connect {
                         epoch: Epoch::new(1).expect("small"),
                         purpose: LinkPurpose::Neighbor,
-                        joining: liar.below(2) == 0,
+                        joining: attacker.below(2) == 0,
                         urgent: true,
                         kind: LinkKind::Far,
                         coordinate: None,
@@ -417,11 +417,11 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
                 }
             }
             let link = LinkId(link);
-            let input = match liar.below(3) {
-                0 => Input::Data { link, frame: liar.data() },
-                1 => Input::Control { link, frame: liar.control() },
+            let input = match attacker.below(3) {
+                0 => Input::Data { link, frame: attacker.data() },
+                1 => Input::Control { link, frame: attacker.control() },
                 _ if step % 7 == 0 => Input::LaneFinished { link },
-                _ => Input::Control { link, frame: liar.control() },
+                _ => Input::Control { link, frame: attacker.control() },
             };
             // An attacker can only send bytes, so each frame goes through the codec first.
             let input = match input {
@@ -429,7 +429,7 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
                 other => other,
             };
             world.input(0, input);
-            world.run_for(Duration::from_millis(liar.below(50)));
+            world.run_for(Duration::from_millis(attacker.below(50)));
             let stats = world.node(0).stats();
             assert!(stats.streams <= 65, "{stats:?}");
             assert!(stats.members <= 9, "{stats:?}");
@@ -447,7 +447,7 @@ fn whatever_an_admitted_neighbor_sends_the_honest_ones_are_not_disturbed() {
 
 /// A neighbor announces messages that were never published, and then reports them as gone.
 #[test]
-fn nobody_can_use_up_the_numbers_of_another() {
+fn false_gone_claim_does_not_suppress_later_messages() {
     let mut world = World::full(4, &Config::default());
     world.run_for(10 * SECOND);
     world.publish(1, "before");
@@ -479,14 +479,14 @@ fn nobody_can_use_up_the_numbers_of_another() {
 #[test]
 fn frames_before_the_handshake_close_the_link() {
     let mut world = World::full(1, &Config::default());
-    let mut liar = Liar { dice: ChaCha8Rng::seed_from_u64(1), me: node_id(2) };
+    let mut attacker = Attacker { rng: ChaCha8Rng::seed_from_u64(1), me: node_id(2) };
     for number in 0..40 {
         let link = LinkId(5000 + number);
         world.input(
             0,
             Input::LinkOpened(LinkOpened {
                 link,
-                peer: liar.me,
+                peer: attacker.me,
                 dial: None,
                 address: address(3),
                 number: LinkNumber(7),
@@ -496,13 +496,13 @@ fn frames_before_the_handshake_close_the_link() {
         );
         let before = world.node(0).stats().violations;
         let frame = loop {
-            let frame = liar.control();
+            let frame = attacker.control();
             if !matches!(frame, ControlFrame::Connect(_)) {
                 break frame;
             }
         };
         let input = if number % 2 == 0 {
-            Input::Data { link, frame: liar.data() }
+            Input::Data { link, frame: attacker.data() }
         } else {
             Input::Control { link, frame }
         };

@@ -24,7 +24,7 @@ fn mesh(count: usize, config: &Config) -> World {
 }
 
 #[test]
-fn a_stream_beyond_the_limit_is_reported_to_its_channel() {
+fn stream_above_limit_is_reported_to_its_channel() {
     let mut config = Config::default();
     (config.channels_per_origin_max, config.streams_max) = (1, 16);
     let mut world = mesh(1, &config);
@@ -46,7 +46,7 @@ fn unanswered_history_differs_from_empty_history() {
             let mut world = mesh(3, &Config::default());
             (1..=silent).for_each(|index| world.stop(index));
             world.with(0, |node, now| _ = node.history(now, &channel("c"), history.clone(), 1 << 20));
-            world.run_until(40 * SECOND, "history", |w| !w.members[0].pasts.is_empty());
+            world.run_until(40 * SECOND, "history", |w| !w.members[0].histories.is_empty());
             assert_eq!(
                 reports(&world, 0),
                 vec![IncompleteReason::HistoryUnanswered; silent.min(1)],
@@ -77,7 +77,7 @@ fn messages_whose_only_source_crashed_are_reported() {
 }
 
 #[test]
-fn a_long_absence_is_reported_only_if_messages_of_that_time_were_forgotten() {
+fn long_absence_is_reported_only_if_messages_expired() {
     for during in [false, true] {
         let mut world = mesh(3, &Config::default());
         world.publish(2, "before");
@@ -108,7 +108,7 @@ fn join_with(world: &mut World, history: History) -> usize {
     world.add(&Config::default(), vec![0]);
     world.start(index);
     world.with(index, |node, now| _ = node.history(now, &channel("c"), history, 1 << 20));
-    world.run_until(40 * SECOND, "history", |w| !w.members[index].pasts.is_empty());
+    world.run_until(40 * SECOND, "history", |w| !w.members[index].histories.is_empty());
     index
 }
 
@@ -128,7 +128,7 @@ fn latest_values_that_were_evicted_are_reported() {
 }
 
 #[test]
-fn after_a_cursor_a_publisher_of_which_nothing_is_retained_is_a_gap() {
+fn fully_evicted_stream_after_cursor_is_a_gap() {
     let mut world = mesh(2, &small_retention());
     world.publish(1, "evicted");
     for _ in 0..50 {
@@ -140,11 +140,11 @@ fn after_a_cursor_a_publisher_of_which_nothing_is_retained_is_a_gap() {
     let cursor =
         Cursor { channel: channel("c"), since_ms: world.members[0].clock_ms, positions: Default::default() };
     let late = join_with(&mut world, History::From(cursor));
-    assert!(matches!(world.members[late].pasts[&0].items[..], [PastItem::Gap { .. }]));
+    assert!(matches!(world.members[late].histories[&0].items[..], [PastItem::Gap { .. }]));
 }
 
 #[test]
-fn an_empty_answer_of_a_one_shot_publisher_is_not_the_history() {
+fn empty_history_from_transient_node_is_not_final() {
     for custodian_found in [false, true] {
         let mut world = mesh(1, &Config::default());
         world.add(&Config::default(), vec![0]);
@@ -159,10 +159,10 @@ fn an_empty_answer_of_a_one_shot_publisher_is_not_the_history() {
         world.with(2, |node, now| node.set_role(now, peerchannel_mesh::Role::Transient));
         world.with(3, |node, now| _ = node.history(now, &channel("c"), History::Last(5), 1 << 20));
         world.run_for(3 * SECOND);
-        world.members[3].knows.extend(custodian_found.then_some(0));
+        world.members[3].bootstrap.extend(custodian_found.then_some(0));
         world.with(3, Node::refresh);
         world.run_for(10 * SECOND);
-        let outcome = (world.members[3].pasts[&0].items.len(), reports(&world, 3));
+        let outcome = (world.members[3].histories[&0].items.len(), reports(&world, 3));
         assert_eq!(
             outcome,
             if custodian_found { (1, vec![]) } else { (0, vec![IncompleteReason::HistoryUnanswered]) }

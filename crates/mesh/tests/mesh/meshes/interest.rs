@@ -17,10 +17,10 @@ fn mesh(count: usize, features: fn(usize) -> Features) -> World {
     let mut world = World::new(count, &Config::default());
     world.features = features;
     for index in 0..count {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![index / 2, index - 1] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![index / 2, index - 1] };
         world.start(index);
         world.run_for(SECOND / 10);
-        world.take_only(index, if index % 10 == 0 { &["c"] } else { &[] });
+        world.subscribe_only(index, if index % 10 == 0 { &["c"] } else { &[] });
     }
     world.run_for(30 * SECOND);
     world
@@ -39,7 +39,7 @@ fn numbers(world: &World, index: usize) -> Vec<usize> {
 }
 
 /// Publishes all numbers up to the end of `numbers`, and returns a member that received none in that range.
-fn spared(world: &mut World, numbers: std::ops::Range<usize>) -> usize {
+fn find_opted_out(world: &mut World, numbers: std::ops::Range<usize>) -> usize {
     publish(world, 0..numbers.start);
     let bytes = |world: &mut World, index| world.node(index).stats().payload_bytes_in;
     let before: Vec<u64> = (0..world.members.len()).map(|index| bytes(world, index)).collect();
@@ -48,12 +48,12 @@ fn spared(world: &mut World, numbers: std::ops::Range<usize>) -> usize {
 }
 
 #[test]
-fn a_member_that_subscribes_late_gets_all_from_then_on_and_history_if_it_asks() {
+fn late_subscriber_gets_history_and_live_messages() {
     let mut world = mesh(40, |_| Features::SUPPORTED);
-    let late = spared(&mut world, 100..200);
+    let late = find_opted_out(&mut world, 100..200);
     assert!(numbers(&world, late).is_empty());
     let mut token = 0;
-    world.take_only(late, &["c"]);
+    world.subscribe_only(late, &["c"]);
     world.with(late, |node, now| token = node.history(now, &channel("c"), History::Last(50), 8 << 20));
     publish(&mut world, 200..300);
     world.run_for(3 * SECOND);
@@ -65,16 +65,16 @@ fn a_member_that_subscribes_late_gets_all_from_then_on_and_history_if_it_asks() 
         PastItem::Message(delivery) => String::from_utf8_lossy(&delivery.payload).parse::<usize>().unwrap(),
         PastItem::Gap { .. } => panic!("{item:?}"),
     };
-    let past: Vec<usize> = world.members[late].pasts[&token].items.iter().map(text).collect();
+    let past: Vec<usize> = world.members[late].histories[&token].items.iter().map(text).collect();
     // Messages after the last position that the member had seen are delivered live, not as history.
     assert_eq!(past, (150..first).collect::<Vec<_>>());
     assert_eq!(world.gaps(), 0);
 }
 
 #[test]
-fn who_does_without_a_message_counts_as_reached_once_its_neighbor_has_it() {
+fn unsubscribed_members_are_counted_as_reached() {
     let mut world = mesh(40, |_| Features::SUPPORTED);
-    spared(&mut world, 100..200);
+    find_opted_out(&mut world, 100..200);
     let last = world.sequence(0);
     world.with(0, |node, now| {
         node.count_members_with(now, &channel("c"), last, 10 * SECOND).unwrap();
@@ -84,9 +84,9 @@ fn who_does_without_a_message_counts_as_reached_once_its_neighbor_has_it() {
 }
 
 #[test]
-fn subscribers_miss_nothing_when_a_third_of_the_mesh_crashes_between_them() {
+fn subscribers_miss_nothing_when_forwarders_crash() {
     let mut world = mesh(60, |_| Features::SUPPORTED);
-    spared(&mut world, 100..200);
+    find_opted_out(&mut world, 100..200);
     for (step, killed) in (1..60).filter(|index| index % 3 == 1 && index % 10 != 0).enumerate() {
         world.kill(killed, 8 * SECOND);
         publish(&mut world, 200 + 2 * step..202 + 2 * step);
@@ -102,17 +102,17 @@ fn subscribers_miss_nothing_when_a_third_of_the_mesh_crashes_between_them() {
 
 /// `World` checks that no member receives a message twice or skips one while subscribed.
 #[test]
-fn members_may_change_their_minds_at_any_time() {
+fn random_subscription_changes_cause_no_gaps() {
     for seed in 1..4_usize {
         let mut world = mesh(40, |_| Features::SUPPORTED);
         let mut takes = [false; 40];
-        let mut dice = seed;
+        let mut rng = seed;
         for step in 0..600 {
-            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let index = 1 + (dice >> 33) % 39;
+            rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let index = 1 + (rng >> 33) % 39;
             if step % 3 == 0 {
                 takes[index] = !takes[index];
-                world.take_only(index, if takes[index] { &["c"] } else { &[] });
+                world.subscribe_only(index, if takes[index] { &["c"] } else { &[] });
             }
             publish(&mut world, step..step + 1);
         }
@@ -126,7 +126,7 @@ fn members_may_change_their_minds_at_any_time() {
 
 /// A joining node may know only members that opted out of the channel.
 #[test]
-fn a_newcomer_gets_the_same_history_whoever_its_first_neighbor_is() {
+fn history_is_complete_through_unsubscribed_neighbor() {
     let mut world = mesh(40, |_| Features::SUPPORTED);
     let set = |world: &mut World, value: &'static str| {
         let keyed = |node: &mut Node, now| {
@@ -136,7 +136,7 @@ fn a_newcomer_gets_the_same_history_whoever_its_first_neighbor_is() {
         world.run_for(SECOND);
     };
     set(&mut world, "1000");
-    spared(&mut world, 100..200);
+    find_opted_out(&mut world, 100..200);
     set(&mut world, "2000");
     let expected = [(151..200).chain([2000]).collect(), vec![2000]];
     let mut wrong = Vec::new();
@@ -147,14 +147,14 @@ fn a_newcomer_gets_the_same_history_whoever_its_first_neighbor_is() {
         for (wanted, expected) in [History::Last(50), History::Latest].into_iter().zip(&expected) {
             let mut token = 0;
             world.with(newcomer, |node, now| token = node.history(now, &channel("c"), wanted, 8 << 20));
-            let has_it = |world: &World| world.members[newcomer].pasts.contains_key(&token);
+            let has_it = |world: &World| world.members[newcomer].histories.contains_key(&token);
             world.run_until(10 * SECOND, "history", has_it);
             let text = |item: &PastItem| match item {
                 PastItem::Message(of) => String::from_utf8_lossy(&of.payload).parse::<usize>().ok(),
                 PastItem::Gap { .. } => None,
             };
             let got: Vec<usize> =
-                world.members[newcomer].pasts[&token].items.iter().filter_map(text).collect();
+                world.members[newcomer].histories[&token].items.iter().filter_map(text).collect();
             if got != *expected {
                 wrong.push((first, got.len(), got.last().copied()));
             }
@@ -172,7 +172,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn a_busy_channel_costs_half_where_one_member_in_ten_takes_it() {
+    fn sparse_subscription_halves_channel_traffic() {
         let cost = |features: fn(usize) -> Features| {
             let mut world = mesh(100, features);
             publish(&mut world, 0..100);

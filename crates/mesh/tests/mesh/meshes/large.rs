@@ -46,7 +46,7 @@ fn all_have(world: &World, wanted: &[Bytes]) -> bool {
 }
 
 #[test]
-fn large_and_small_messages_come_in_one_order() {
+fn large_and_small_messages_stay_in_order() {
     let (seconds, messages) = (
         Duration::from_secs(20),
         [body(10, 0), body(33_000, 1), body(20, 2), body(700_000, 3), body(MIB, 4), body(30, 5)],
@@ -73,7 +73,7 @@ fn large_and_small_messages_come_in_one_order() {
 }
 
 #[test]
-fn a_relay_passes_chunks_on_before_it_has_the_rest() {
+fn chunks_are_forwarded_before_message_is_complete() {
     let mut world = World::line(3, false);
     world.run_for(Duration::from_secs(5));
     publish(&mut world, 0, "c", &body(10, 0));
@@ -89,7 +89,7 @@ fn a_relay_passes_chunks_on_before_it_has_the_rest() {
 }
 
 #[test]
-fn who_sends_is_lost_and_others_send_the_rest() {
+fn large_message_completes_after_forwarder_crash() {
     let mut world = World::full(6, &config(20 * MIB));
     world.run_for(Duration::from_secs(5));
     let message = body(20 * MIB, 1);
@@ -106,7 +106,7 @@ fn who_sends_is_lost_and_others_send_the_rest() {
 }
 
 #[test]
-fn its_origin_dies_and_it_comes_from_who_has_it() {
+fn large_message_completes_after_origin_crash() {
     let mut world = World::full(6, &config(4 * MIB));
     world.run_for(Duration::from_secs(5));
     let message = body(4 * MIB, 1);
@@ -124,7 +124,7 @@ fn its_origin_dies_and_it_comes_from_who_has_it() {
 }
 
 #[test]
-fn what_nobody_has_whole_is_an_exact_gap() {
+fn incomplete_large_message_is_an_exact_gap() {
     let mut config = config(4 * MIB);
     config.repair_limit = Duration::from_secs(10);
     let mut world = World::full(4, &config);
@@ -143,7 +143,7 @@ fn what_nobody_has_whole_is_an_exact_gap() {
 }
 
 #[test]
-fn later_messages_wait_for_it_in_its_channel_only() {
+fn large_message_delays_only_its_own_channel() {
     let mut world = World::full(2, &config(4 * MIB));
     world.run_for(Duration::from_secs(5));
     world.throttle(1, 2 * MIB as u64);
@@ -156,11 +156,11 @@ fn later_messages_wait_for_it_in_its_channel_only() {
 }
 
 #[test]
-fn a_neighbor_of_an_older_release_gets_whole_messages_and_gaps() {
+fn legacy_neighbor_gets_unchunked_message_or_gap() {
     let mut world = World::new(4, &config(4 * MIB));
     world.features = |index| if index == 2 { !Features::LARGE_MESSAGES } else { Features::SUPPORTED };
     for index in 0..4 {
-        world.members[index].knows = (0..4).filter(|other| *other != index).collect();
+        world.members[index].bootstrap = (0..4).filter(|other| *other != index).collect();
         world.start(index);
     }
     world.run_for(Duration::from_secs(5));
@@ -181,12 +181,12 @@ fn a_neighbor_of_an_older_release_gets_whole_messages_and_gaps() {
 }
 
 #[test]
-fn a_member_for_smaller_messages_is_told_of_larger_ones() {
+fn message_above_receiver_limit_is_a_gap() {
     let mut world = World::new(3, &config(4 * MIB));
     world.members[2].config = config(MIB);
     world.members[2].config.hold_back_bytes = 2 * MIB;
     for index in 0..3 {
-        world.members[index].knows = (0..3).filter(|other| *other != index).collect();
+        world.members[index].bootstrap = (0..3).filter(|other| *other != index).collect();
         world.start(index);
     }
     world.run_for(Duration::from_secs(5));
@@ -201,7 +201,7 @@ fn a_member_for_smaller_messages_is_told_of_larger_ones() {
 }
 
 #[test]
-fn a_filter_sees_it_before_it_goes_on() {
+fn filter_runs_before_large_message_is_forwarded() {
     let mut world = World::line(3, false);
     world.run_for(Duration::from_secs(5));
     let secret = |payload: &Bytes| payload.first() == Some(&7);
@@ -220,10 +220,10 @@ fn a_filter_sees_it_before_it_goes_on() {
 }
 
 #[test]
-fn who_comes_late_has_it_as_history() {
+fn large_messages_are_served_as_history() {
     let mut world = World::new(3, &config(4 * MIB));
     for index in 0..3 {
-        world.members[index].knows = (0..index).collect();
+        world.members[index].bootstrap = (0..index).collect();
     }
     world.start(0);
     world.start(1);
@@ -236,8 +236,8 @@ fn who_comes_late_has_it_as_history() {
     world.start(2);
     let mut token = 0;
     world.with(2, |node, now| token = node.history(now, &channel("c"), History::Last(10), 8 << 20));
-    world.run_until(Duration::from_secs(20), "history came", |world| !world.members[2].pasts.is_empty());
-    let past = world.members[2].pasts.remove(&token).unwrap();
+    world.run_until(Duration::from_secs(20), "history came", |world| !world.members[2].histories.is_empty());
+    let past = world.members[2].histories.remove(&token).unwrap();
     let payloads = past.items.iter().map(|item| match item {
         PastItem::Message(delivery) => delivery.payload.clone(),
         gap @ PastItem::Gap { .. } => panic!("{gap:?}"),

@@ -30,14 +30,14 @@ fn two_nodes_link_once_and_know_each_other() {
 }
 
 #[test]
-fn a_neighbor_is_one_all_along_while_duplicate_links_are_sorted_out() {
+fn closing_duplicate_link_emits_no_neighbor_events() {
     for slow in 0..4 {
         for millis in [1, 7, 15, 40, 200] {
             for after in [0, 3, 11, 26] {
                 let mut world = World::new(2, &Config::default());
                 world.slow.insert(slow, Duration::from_millis(millis));
                 for index in 0..2 {
-                    world.members[index].knows = vec![1 - index];
+                    world.members[index].bootstrap = vec![1 - index];
                     world.start(index);
                     world.run_for(Duration::from_millis(after));
                 }
@@ -57,13 +57,13 @@ fn a_neighbor_is_one_all_along_while_duplicate_links_are_sorted_out() {
 }
 
 #[test]
-fn several_dials_to_one_node_leave_one_link_whichever_stalls() {
+fn parallel_dials_leave_one_link_despite_stalls() {
     for dials in [[2, 0], [0, 2], [3, 0], [2, 1], [1, 2], [2, 2]] {
         for stalled in 0..dials.iter().sum() {
             for (after, stall) in (0..8).flat_map(|step| [(step * DELAY, 30), (step * DELAY, 300)]) {
                 let mut world = World::new(2, &Config::default());
                 for (index, count) in dials.into_iter().enumerate() {
-                    world.members[index].knows = vec![1 - index; count];
+                    world.members[index].bootstrap = vec![1 - index; count];
                     world.start(index);
                 }
                 world.run_for(after);
@@ -81,30 +81,30 @@ fn several_dials_to_one_node_leave_one_link_whichever_stalls() {
 }
 
 #[test]
-fn a_link_that_is_never_answered_delays_the_next_only_until_its_timeout() {
+fn unanswered_link_delays_next_only_until_timeout() {
     let config = Config::default();
     let mut world = World::new(2, &config);
     world.slow.insert(0, 3600 * SECOND);
-    world.members[0].knows = vec![1, 1];
+    world.members[0].bootstrap = vec![1, 1];
     world.start(0);
     world.start(1);
     world.run_until(config.connect_timeout + 3 * SECOND, "linked", full_mesh);
 }
 
 #[test]
-fn a_node_that_lost_its_end_of_a_link_has_another_before_its_peer_notices() {
+fn half_open_link_is_replaced_before_peer_timeout() {
     for (dials, lost) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
         let other = 1 - lost;
         let mut world = World::new(3, &Config::default());
-        world.members[dials].knows = vec![1 - dials];
-        world.members[2].knows = vec![0];
+        world.members[dials].bootstrap = vec![1 - dials];
+        world.members[2].bootstrap = vec![0];
         for index in 0..3 {
             world.start(index);
         }
         world.run_until(5 * SECOND, "complete", full_mesh);
         world.run_for(30 * SECOND);
         // As after an address change: the connection cannot migrate, and the peer has not timed out yet.
-        world.lose_end(lost, other);
+        world.break_one_end(lost, other);
         let case = format!("{dials} dialed, {lost} lost its end");
         world.run_until(SECOND, &case, |w| w.link_to(lost, other).is_some() && full_mesh(w));
         world.run_for(SECOND / 2);
@@ -123,13 +123,13 @@ fn a_node_that_lost_its_end_of_a_link_has_another_before_its_peer_notices() {
 }
 
 #[test]
-fn a_link_that_answers_outlives_one_that_was_long_under_way() {
+fn delayed_duplicate_does_not_replace_live_link() {
     // Vary which node dials the slow link.
     for first in [0, 1] {
         let mut world = World::new(2, &Config::default());
         world.slow.insert(0, Duration::from_millis(5500));
-        world.members[first].knows = vec![1 - first];
-        world.members[1 - first].knows = vec![first];
+        world.members[first].bootstrap = vec![1 - first];
+        world.members[1 - first].bootstrap = vec![first];
         world.start(first);
         world.start(1 - first);
         world.run_until(SECOND, "linked", full_mesh);
@@ -144,7 +144,7 @@ fn a_link_that_answers_outlives_one_that_was_long_under_way() {
 }
 
 #[test]
-fn a_node_that_was_dialed_before_it_joined_is_tried_again_soon() {
+fn peer_dialed_before_its_join_is_retried_soon() {
     let mut world = World::full(2, &Config::default());
     world.unjoined = [0, 1].into();
     world.run_for(SECOND);
@@ -156,7 +156,7 @@ fn a_node_that_was_dialed_before_it_joined_is_tried_again_soon() {
 fn nine_nodes_become_a_complete_graph_from_one_address() {
     let mut world = World::new(9, &Config::default());
     for index in 0..9 {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0] };
         world.start(index);
     }
     world.run_until(10 * SECOND, "complete", full_mesh);
@@ -170,7 +170,7 @@ fn forty_nodes_stay_between_the_limits_and_know_all_members() {
     let config = Config::default();
     let mut world = World::new(40, &config);
     for index in 0..40 {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0, index / 2] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index / 2] };
         world.start(index);
         world.run_for(SECOND / 20);
     }
@@ -190,10 +190,10 @@ fn forty_nodes_stay_between_the_limits_and_know_all_members() {
 }
 
 #[test]
-fn a_settled_mesh_sleeps() {
+fn idle_node_in_settled_mesh_rarely_wakes() {
     let mut world = World::new(14, &Config::default());
     for index in 0..14 {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0] };
         world.start(index);
     }
     world.run_for(120 * SECOND);
@@ -208,7 +208,7 @@ fn a_settled_mesh_sleeps() {
 }
 
 #[test]
-fn a_goodbye_is_seen_as_left_by_members_that_were_not_linked_too() {
+fn leave_is_reported_to_non_neighbors_too() {
     let mut world = World::line(4, false);
     world.run_until(10 * SECOND, "a line", |w| (0..3).all(|i| w.linked(i, i + 1)));
     world.run_for(3 * SECOND);
@@ -219,15 +219,15 @@ fn a_goodbye_is_seen_as_left_by_members_that_were_not_linked_too() {
         let left = |e: &Event| matches!(e, Event::MemberDown { node, loss: MemberLoss::Left, .. } if *node == node_id(3));
         assert!(world.saw(index, left), "node {index}");
     }
-    let goodbye = NeighborLoss::Disconnected(DisconnectReason::LeavingMesh);
-    assert!(world.saw(2, |e| matches!(e, Event::NeighborDown { loss, .. } if *loss == goodbye)));
+    let disconnect = NeighborLoss::Disconnected(DisconnectReason::LeavingMesh);
+    assert!(world.saw(2, |e| matches!(e, Event::NeighborDown { loss, .. } if *loss == disconnect)));
 }
 
 #[test]
-fn a_node_that_leaves_while_it_is_being_welcomed_breaks_no_rule() {
+fn leave_during_handshake_is_not_a_violation() {
     for millis in 0..60 {
         let mut world = World::new(2, &Config::default());
-        world.members[0].knows = vec![1];
+        world.members[0].bootstrap = vec![1];
         world.start(1);
         world.start(0);
         world.run_for(Duration::from_millis(millis));
@@ -241,10 +241,10 @@ fn a_node_that_leaves_while_it_is_being_welcomed_breaks_no_rule() {
 }
 
 #[test]
-fn a_node_that_suspends_while_it_is_being_welcomed_breaks_no_rule() {
+fn suspend_during_handshake_is_not_a_violation() {
     for millis in 0..60 {
         let mut world = World::new(2, &Config::default());
-        world.members[0].knows = vec![1];
+        world.members[0].bootstrap = vec![1];
         world.start(1);
         world.start(0);
         world.run_for(Duration::from_millis(millis));
@@ -259,7 +259,7 @@ fn a_node_that_suspends_while_it_is_being_welcomed_breaks_no_rule() {
 }
 
 #[test]
-fn a_crash_is_seen_as_failed_by_all() {
+fn crash_is_reported_as_failed_by_all() {
     let mut world = World::full(5, &Config::default());
     world.run_until(5 * SECOND, "complete", full_mesh);
     world.kill(2, 9 * SECOND);
@@ -272,7 +272,7 @@ fn a_crash_is_seen_as_failed_by_all() {
 }
 
 #[test]
-fn a_node_that_restarts_replaces_its_stale_link_and_comes_back_with_a_new_epoch() {
+fn restarted_node_replaces_its_stale_link() {
     let mut world = World::full(3, &Config::default());
     world.run_until(5 * SECOND, "complete", full_mesh);
     // The other nodes have not detected the crash yet.
@@ -292,7 +292,7 @@ fn a_node_that_restarts_replaces_its_stale_link_and_comes_back_with_a_new_epoch(
 }
 
 #[test]
-fn a_false_report_is_refuted() {
+fn indirect_probe_prevents_false_failure_report() {
     let mut world = World::full(4, &Config::default());
     world.run_until(5 * SECOND, "complete", full_mesh);
     world.run_for(2 * SECOND);
@@ -307,7 +307,7 @@ fn a_false_report_is_refuted() {
 }
 
 #[test]
-fn a_node_without_neighbors_finds_them_again() {
+fn isolated_node_reconnects_when_network_returns() {
     let mut world = World::full(3, &Config::default());
     world.run_until(5 * SECOND, "complete", full_mesh);
     for other in [1, 2] {
@@ -333,7 +333,7 @@ fn a_node_without_neighbors_finds_them_again() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn same_seed_gives_the_same_run() {
     let run = || {
         let mut world = World::full(6, &Config::default());
         world.run_for(20 * SECOND);
@@ -344,7 +344,7 @@ fn the_same_seed_gives_the_same_run() {
 
 /// The nodes of each pair discover each other simultaneously, but need only one link.
 #[test]
-fn a_small_mesh_makes_hardly_more_links_than_it_needs() {
+fn small_mesh_opens_few_duplicate_links() {
     for count in [5, 9, 33] {
         let mut config = Config::default();
         config.full_mesh_members_max = count;
@@ -352,7 +352,7 @@ fn a_small_mesh_makes_hardly_more_links_than_it_needs() {
         let mut world = World::new(count, &config);
         let last = count - 1;
         for index in 0..count {
-            world.members[index].knows = [1, 3].map(|step| (index + step) % count).to_vec();
+            world.members[index].bootstrap = [1, 3].map(|step| (index + step) % count).to_vec();
         }
         let complete = |world: &World| (0..last).all(|node| world.neighbors(node) == last - 1);
         (0..last).for_each(|index| world.start(index));

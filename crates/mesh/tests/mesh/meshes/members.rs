@@ -12,7 +12,7 @@ use crate::world::{World, node_id};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn what_members_say_of_themselves_reaches_everybody_in_few_frames() {
+fn name_and_metadata_reach_all_in_few_frames() {
     let mut world = grown(30, &Config::default());
     let known = |world: &World| {
         world.members[9].events.iter().filter(|e| matches!(e, Event::MemberChanged { .. })).count()
@@ -23,12 +23,12 @@ fn what_members_say_of_themselves_reaches_everybody_in_few_frames() {
         node.set_metadata(now, Bytes::from_static(b"typing")).unwrap();
         assert!(node.set_metadata(now, Bytes::from(vec![0; 513])).is_err());
     });
-    let told = |world: &World, text: &'static [u8]| {
+    let observed = |world: &World, text: &'static [u8]| {
         world.members.iter().all(|m| {
             m.node.as_ref().unwrap().members().any(|m| m.name.as_str() == "dora" && m.metadata == text)
         })
     };
-    world.run_until(SECOND, "told", |w| told(w, b"typing"));
+    world.run_until(SECOND, "told", |w| observed(w, b"typing"));
     assert_eq!(known(&world), before + 1);
     // Rapid updates are rate-limited, and the last value arrives.
     let before = world.frames();
@@ -37,21 +37,21 @@ fn what_members_say_of_themselves_reaches_everybody_in_few_frames() {
         world.run_for(SECOND / 10);
     }
     world.with(4, |node, now| node.set_metadata(now, Bytes::from_static(b"done")).unwrap());
-    world.run_until(8 * SECOND, "told at last", |w| told(w, b"done"));
+    world.run_until(8 * SECOND, "told at last", |w| observed(w, b"done"));
     let frames = world.frames() - before;
     assert!(frames < 40 * 30 * 8, "{frames} frames");
 }
 
 #[test]
-fn a_joining_node_is_told_when_it_knows_the_members() {
+fn joiner_emits_members_known_within_a_second() {
     for size in [2, 4, 12, 80] {
         let mut world = grown(size, &Config::default());
         // The second node joins just after the first has left, as successive commands do.
         for index in [size, size + 1] {
             world.add(&Config::default(), vec![0]);
             world.start(index);
-            let knows = |e: &Event| matches!(e, Event::MembersKnown { members, complete: true } if *members == size + 1);
-            world.run_until(SECOND, "known", |w| w.saw(index, knows));
+            let is_known = |e: &Event| matches!(e, Event::MembersKnown { members, complete: true } if *members == size + 1);
+            world.run_until(SECOND, "known", |w| w.saw(index, is_known));
             world.run_for(SECOND);
             world.with(index, |node, now| node.leave(now));
             world.run_for(5 * SECOND);
@@ -61,10 +61,10 @@ fn a_joining_node_is_told_when_it_knows_the_members() {
 
 /// When nodes start together, their first neighbors have incomplete tables too.
 #[test]
-fn who_joins_with_many_others_does_not_take_the_first_few_for_all() {
+fn mass_join_does_not_emit_members_known_early() {
     let mut world = World::new(40, &Config::default());
     for index in 0..40 {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0, index - 1] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index - 1] };
         world.start(index);
     }
     world.run_for(30 * SECOND);
@@ -78,7 +78,7 @@ fn who_joins_with_many_others_does_not_take_the_first_few_for_all() {
 }
 
 #[test]
-fn above_its_limit_the_table_is_a_sample_that_costs_little_and_estimates_the_rest() {
+fn table_above_limit_is_sampled_and_estimates_size() {
     let mut config = Config::default();
     config.members_max = 32;
     let mut world = grown(150, &config);
@@ -109,19 +109,19 @@ mod full {
     use super::*;
 
     #[test]
-    fn what_a_sample_drops_or_takes_in_neither_left_nor_joined() {
+    fn resampling_emits_no_join_or_leave_events() {
         let mut config = Config::default();
         config.members_max = 64;
         let mut world = grown(200, &config);
         world.run_for(120 * SECOND);
-        let told = |world: &World, what: fn(&Event) -> bool| -> usize {
+        let observed = |world: &World, what: fn(&Event) -> bool| -> usize {
             world.members[..60].iter().flat_map(|m| &m.events).filter(|e| what(e)).count()
         };
         let up: fn(&Event) -> bool = |e| matches!(e, Event::MemberUp { .. });
         assert!((0..60).all(|i| !world.node(i).members_complete()));
-        assert_eq!(told(&world, |e| matches!(e, Event::MemberDown { .. })), 0, "nobody left");
+        assert_eq!(observed(&world, |e| matches!(e, Event::MemberDown { .. })), 0, "nobody left");
         // As the mesh shrinks, the samples cover more of it.
-        let (before, members) = (told(&world, up), world.node(3).members().count());
+        let (before, members) = (observed(&world, up), world.node(3).members().count());
         for index in 80..200 {
             world.with(index, peerchannel_mesh::Node::leave);
             world.run_for(SECOND / 10);
@@ -132,7 +132,7 @@ mod full {
         assert!(now > 48, "{members} and then {now} of 80");
         // No node joined. A few of the thousands of entries are reported again, when a member that was
         // dropped from a sample later becomes a neighbor.
-        let again = told(&world, up) - before;
+        let again = observed(&world, up) - before;
         assert!(again <= 5, "{again} of {before} again");
         let before = before + again;
         assert_eq!(failures(&world, |_| true), 0);
@@ -141,6 +141,6 @@ mod full {
         world.start(200);
         world.run_for(20 * SECOND);
         let holders = (0..60).filter(|i| world.node(*i).member(node_id(200)).is_some()).count();
-        assert_eq!((holders, told(&world, up)), (60, before + 60), "it belongs to the sample");
+        assert_eq!((holders, observed(&world, up)), (60, before + 60), "it belongs to the sample");
     }
 }

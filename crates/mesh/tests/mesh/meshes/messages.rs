@@ -38,7 +38,7 @@ fn messages_arrive_once_in_order_and_are_committed() {
 }
 
 #[test]
-fn who_joins_together_on_a_network_where_nodes_answer_one_by_one_takes_nothing_old_for_new() {
+fn joiners_that_meet_first_get_no_old_messages() {
     let mut world = World::full(2, &Config::default());
     world.run_for(5 * SECOND);
     world.publish(0, "before you came");
@@ -52,8 +52,8 @@ fn who_joins_together_on_a_network_where_nodes_answer_one_by_one_takes_nothing_o
     }
     world.run_for(100 * MILLISECOND);
     assert!(world.linked(2, 3));
-    world.members[2].knows = vec![0, 1, 3];
-    world.members[3].knows = vec![0, 1, 2];
+    world.members[2].bootstrap = vec![0, 1, 3];
+    world.members[3].bootstrap = vec![0, 1, 2];
     world.run_for(5 * SECOND);
     assert!(world.linked(2, 0) && world.linked(3, 0));
     world.publish(0, "after");
@@ -62,7 +62,7 @@ fn who_joins_together_on_a_network_where_nodes_answer_one_by_one_takes_nothing_o
 }
 
 #[test]
-fn what_members_that_are_long_gone_published_is_history_to_those_who_come_later() {
+fn expired_stream_is_history_to_later_joiners() {
     let mut world = World::full(4, &Config::default());
     world.run_for(5 * SECOND);
     world.publish(3, "before you came");
@@ -86,7 +86,7 @@ fn what_members_that_are_long_gone_published_is_history_to_those_who_come_later(
 /// Above `members_max`, a node does not learn of most departures. It keeps comparing those members' streams
 /// long after other nodes have expired them.
 #[test]
-fn it_is_history_too_where_tables_are_samples() {
+fn expired_stream_is_history_with_sampled_tables() {
     for (gone, length) in (4..9).flat_map(|gone| [(gone, 1), (gone, 9000)]) {
         let mut sampled = Config::default();
         (sampled.members_max, sampled.max_message, sampled.retention_bytes) = (6, 10_000, 65_536);
@@ -116,7 +116,7 @@ fn it_is_history_too_where_tables_are_samples() {
 }
 
 #[test]
-fn what_was_published_alone_is_held_for_the_first_neighbor() {
+fn offline_messages_reach_the_first_neighbor() {
     let mut world = World::new(3, &Config::default());
     world.start(0);
     world.run_for(3 * SECOND);
@@ -124,12 +124,12 @@ fn what_was_published_alone_is_held_for_the_first_neighbor() {
         world.publish(0, &text);
     }
     world.run_for(SECOND);
-    world.members[1].knows = vec![0];
+    world.members[1].bootstrap = vec![0];
     world.start(1);
     world.run_for(2 * SECOND);
     assert_eq!(world.texts(1), numbers(0..5));
     // A later joiner gets only new messages. The earlier ones are history.
-    world.members[2].knows = vec![1];
+    world.members[2].bootstrap = vec![1];
     world.start(2);
     world.run_for(3 * SECOND);
     world.publish(0, "later");
@@ -139,7 +139,7 @@ fn what_was_published_alone_is_held_for_the_first_neighbor() {
 }
 
 #[test]
-fn what_may_be_held_alone_is_bounded_and_says_so() {
+fn offline_publish_above_limit_returns_an_error() {
     let mut config = Config::default();
     config.max_message = 1000;
     config.held_alone_bytes = 2000;
@@ -154,7 +154,7 @@ fn what_may_be_held_alone_is_bounded_and_says_so() {
 }
 
 #[test]
-fn a_line_and_a_ring_of_six_carry_everything_everywhere() {
+fn line_and_ring_deliver_all_messages_to_all() {
     for ring in [false, true] {
         let mut world = World::line(6, ring);
         world.run_until(20 * SECOND, "built", |w| {
@@ -180,7 +180,7 @@ fn a_line_and_a_ring_of_six_carry_everything_everywhere() {
 }
 
 #[test]
-fn what_a_dying_link_swallowed_still_arrives_once_and_in_order() {
+fn messages_lost_on_dead_link_arrive_once_in_order() {
     let mut world = World::line(4, true);
     world.run_until(20 * SECOND, "a ring", |w| (0..3).all(|i| w.linked(i, i + 1)) && w.linked(3, 0));
     world.run_for(2 * SECOND);
@@ -189,8 +189,8 @@ fn what_a_dying_link_swallowed_still_arrives_once_and_in_order() {
     }
     world.run_for(SECOND);
     // The links to nodes 2 and 0 fail silently, and 200 messages are lost in transit.
-    world.swallow(1, 2);
-    world.swallow(1, 0);
+    world.blackhole(1, 2);
+    world.blackhole(1, 0);
     for text in numbers(200..400) {
         world.publish(1, &text);
     }
@@ -198,8 +198,8 @@ fn what_a_dying_link_swallowed_still_arrives_once_and_in_order() {
     assert_eq!(world.texts(2).len(), 200);
     world.break_link(1, 2);
     world.break_link(1, 0);
-    // `swallow` marked the wires dead, so their ends must be notified explicitly.
-    world.notice_dead();
+    // `blackhole` marked the wires dead, so their ends must be notified explicitly.
+    world.detect_dead_links();
     world.run_for(20 * SECOND);
     for index in [0, 2, 3] {
         assert_eq!(world.texts(index), numbers(0..400), "node {index}");
@@ -208,23 +208,23 @@ fn what_a_dying_link_swallowed_still_arrives_once_and_in_order() {
 }
 
 #[test]
-fn a_tail_that_a_relay_lost_is_found_by_the_digest() {
+fn lost_tail_is_repaired_by_the_digest() {
     let mut world = World::line(3, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2));
     world.run_for(2 * SECOND);
-    world.swallow(1, 2);
+    world.blackhole(1, 2);
     for text in numbers(0..20) {
         world.publish(0, &text);
     }
     world.run_for(SECOND);
     assert!(world.saw(0, |e| matches!(e, Event::Committed { through, .. } if through.get() == 20)));
-    world.notice_dead();
+    world.detect_dead_links();
     world.run_until(20 * SECOND, "linked again", |w| w.linked(1, 2));
     world.run_until(3 * SECOND, "repaired", |w| w.texts(2) == numbers(0..20));
 }
 
 #[test]
-fn a_full_queue_turns_push_into_pull_and_loses_nothing() {
+fn full_queue_switches_to_pull_without_loss() {
     let mut world = World::line(3, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2));
     world.run_for(2 * SECOND);
@@ -243,7 +243,7 @@ fn a_full_queue_turns_push_into_pull_and_loses_nothing() {
 }
 
 #[test]
-fn what_nobody_retains_is_an_exact_gap() {
+fn evicted_messages_are_an_exact_gap() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 2, 2);
     config.full_mesh_members_max = 1;
@@ -292,7 +292,7 @@ fn what_nobody_retains_is_an_exact_gap() {
 }
 
 #[test]
-fn a_filter_bars_delivery_and_service_and_the_rest_goes_on() {
+fn filtered_messages_are_gaps_for_downstream_members() {
     let mut world = World::line(3, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2));
     world.run_for(2 * SECOND);
@@ -317,7 +317,7 @@ fn a_filter_bars_delivery_and_service_and_the_rest_goes_on() {
 }
 
 #[test]
-fn a_forged_batch_costs_the_neighbor_that_passed_it_on() {
+fn forged_batch_disconnects_its_sender() {
     let mut world = pair();
     world.run_for(SECOND);
     world.forge();
@@ -332,7 +332,7 @@ fn a_forged_batch_costs_the_neighbor_that_passed_it_on() {
 }
 
 #[test]
-fn a_hop_limit_is_a_radius() {
+fn hop_limit_bounds_the_delivery_radius() {
     let mut world = World::line(6, false);
     world.run_until(20 * SECOND, "a line", |w| (0..5).all(|i| w.linked(i, i + 1)));
     for hops in [0, 1, 3, 64] {
@@ -356,7 +356,7 @@ fn a_hop_limit_is_a_radius() {
 }
 
 #[test]
-fn leaving_does_not_overtake_a_message_that_waits_for_its_signature() {
+fn leave_waits_for_message_being_signed() {
     let mut world = pair();
     world.run_for(SECOND);
     world.with(0, |node, now| {
@@ -387,15 +387,15 @@ fn volatile_values_of_a_key_only_move_forward() {
 }
 
 #[test]
-fn a_direct_message_reaches_its_member_only_linked_or_not() {
+fn direct_message_reaches_only_its_target() {
     // Node 1 in the middle; the outer two may have one neighbor each.
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target, config.neighbors_high) = (1, 1, 1);
     config.full_mesh_members_max = 1;
     let mut world = World::new(3, &config);
     world.members[1].config.neighbors_high = 2;
-    for (index, knows) in [(1, vec![]), (0, vec![1]), (2, vec![1])] {
-        world.members[index].knows = knows;
+    for (index, bootstrap) in [(1, vec![]), (0, vec![1]), (2, vec![1])] {
+        world.members[index].bootstrap = bootstrap;
         world.start(index);
         world.run_for(SECOND);
     }
@@ -431,7 +431,7 @@ fn ends_of_a_line() -> World {
 }
 
 #[test]
-fn a_direct_message_to_a_member_that_is_gone_fails_at_once_until_it_is_back() {
+fn direct_message_to_absent_member_fails_immediately() {
     let hello = || Bytes::from_static(b"hello");
     let mut world = ends_of_a_line();
     world.with(3, |node, now| node.leave(now));
@@ -454,7 +454,7 @@ fn a_direct_message_to_a_member_that_is_gone_fails_at_once_until_it_is_back() {
 }
 
 #[test]
-fn a_direct_message_that_waits_for_a_link_fails_as_soon_as_its_member_is_gone() {
+fn pending_direct_message_fails_if_target_leaves() {
     let mut world = ends_of_a_line();
     // The dial is slow, so the news of the departure arrives first.
     world.distance.extend([((0, 3), 4 * SECOND), ((3, 0), 4 * SECOND)]);
@@ -468,7 +468,7 @@ fn a_direct_message_that_waits_for_a_link_fails_as_soon_as_its_member_is_gone() 
 }
 
 #[test]
-fn a_restarted_node_delivers_nothing_twice_and_loses_no_order() {
+fn restart_causes_no_duplicates_or_reordering() {
     let mut world = World::full(3, &Config::default());
     world.run_until(5 * SECOND, "complete", |w| w.linked(0, 1) && w.linked(1, 2) && w.linked(0, 2));
     for text in numbers(0..50) {
@@ -492,7 +492,7 @@ fn a_restarted_node_delivers_nothing_twice_and_loses_no_order() {
 }
 
 #[test]
-fn leaving_commits_first() {
+fn leave_commits_pending_messages_first() {
     let mut world = pair();
     world.run_for(SECOND);
     for text in numbers(0..100) {
@@ -507,7 +507,7 @@ fn leaving_commits_first() {
 }
 
 #[test]
-fn leaving_waits_for_a_first_neighbor_and_tells_what_nobody_has() {
+fn leave_waits_for_neighbor_or_reports_uncommitted() {
     let mut world = World::full(2, &Config::default());
     world.publish(0, "x");
     world.with(0, |node, now| node.leave(now));
@@ -527,7 +527,7 @@ fn leaving_waits_for_a_first_neighbor_and_tells_what_nobody_has() {
 }
 
 #[test]
-fn an_idle_pair_is_quiet() {
+fn idle_pair_sends_few_frames() {
     let mut world = pair();
     world.publish(0, "x");
     world.run_for(120 * SECOND);
@@ -539,7 +539,7 @@ fn an_idle_pair_is_quiet() {
 }
 
 #[test]
-fn two_quiet_neighbors_take_turns_to_compare() {
+fn idle_neighbors_share_one_digest_schedule() {
     let mut world = World::full(2, &Config::default());
     world.run_until(SECOND, "linked", |w| w.linked(0, 1));
     world.publish(0, "the only one");
@@ -558,7 +558,7 @@ fn two_quiet_neighbors_take_turns_to_compare() {
 
 /// In a fully connected mesh, the origin sends each message directly to every member.
 #[test]
-fn in_a_small_mesh_each_member_receives_each_message_once() {
+fn small_mesh_sends_no_duplicate_messages() {
     let mut world = World::full(6, &Config::default());
     world.run_for(20 * SECOND); // messages are forwarded to new neighbors at first
     let copies = |world: &mut World| -> u64 { (0..6).map(|i| world.node(i).stats().duplicates).sum() };
@@ -578,7 +578,7 @@ fn in_a_small_mesh_each_member_receives_each_message_once() {
 
 /// With forty members of eight neighbors each, flooding every link would deliver six duplicates per member.
 #[test]
-fn in_a_large_mesh_messages_come_along_a_tree() {
+fn large_mesh_uses_a_tree_with_few_duplicates() {
     let mut world = World::full(40, &Config::default());
     world.run_for(120 * SECOND);
     let publish = |world: &mut World, count: usize| {
@@ -599,7 +599,7 @@ fn in_a_large_mesh_messages_come_along_a_tree() {
 
 /// The joiner knows only its first neighbor, and must not assume that the mesh is fully connected.
 #[test]
-fn what_a_newcomer_publishes_at_once_reaches_a_large_mesh_as_fast_as_anything() {
+fn publish_right_after_join_floods_a_large_mesh() {
     let mut world = World::full(40, &Config::default());
     world.run_for(60 * SECOND);
     world.add(&Config::default(), vec![3]);
@@ -614,13 +614,13 @@ fn what_a_newcomer_publishes_at_once_reaches_a_large_mesh_as_fast_as_anything() 
 
 /// A forwarder that delivers a message sooner than the origin does not become the parent.
 #[test]
-fn a_member_with_a_slow_link_to_the_origin_keeps_it() {
+fn slow_link_to_origin_is_not_cut() {
     let mut world = World::new(6, &Config::default());
     for pair in [(0, 5), (5, 0)] {
         world.distance.insert(pair, 150 * MILLISECOND);
     }
     for index in 0..6 {
-        world.members[index].knows = (0..6).filter(|other| *other != index).collect();
+        world.members[index].bootstrap = (0..6).filter(|other| *other != index).collect();
         world.start(index);
     }
     world.run_for(20 * SECOND);
@@ -633,12 +633,12 @@ fn a_member_with_a_slow_link_to_the_origin_keeps_it() {
 
 /// In a fully connected mesh, announcements reveal a dead link long before the connection times out.
 #[test]
-fn a_dead_link_of_a_small_mesh_delays_messages_by_a_fraction_of_a_second() {
+fn dead_link_in_small_mesh_delays_messages_briefly() {
     let mut world = World::full(6, &Config::default());
     world.run_for(30 * SECOND);
     world.publish(0, "warm");
     world.run_for(SECOND);
-    world.swallow(0, 5);
+    world.blackhole(0, 5);
     for text in numbers(0..12) {
         world.publish(0, &text);
         world.run_for(400 * MILLISECOND);
@@ -651,7 +651,7 @@ mod full {
 
     /// In a large mesh, most members know an origin only from its messages.
     #[test]
-    fn who_was_silent_for_a_day_outside_of_a_sample_is_heard_again() {
+    fn unsampled_origin_is_delivered_after_an_idle_day() {
         let mut config = Config::default();
         config.members_max = 4;
         let mut world = World::full(12, &config);
@@ -666,7 +666,7 @@ mod full {
     }
 
     #[test]
-    fn what_is_history_to_a_newcomer_stays_so_after_a_silent_day() {
+    fn history_is_not_delivered_after_an_idle_day() {
         let mut config = Config::default();
         config.members_max = 4;
         let mut world = World::full(12, &config);

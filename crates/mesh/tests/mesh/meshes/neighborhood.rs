@@ -14,7 +14,7 @@ use crate::world::{World, address, node_id, sign};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a mesh at two sites with a round trip of 40 ms: even nodes at one, odd nodes at the other.
-fn two_places(count: usize, config: &Config) -> World {
+fn two_sites(count: usize, config: &Config) -> World {
     let mut world = World::new(count, config);
     for a in 0..count {
         for b in (0..count).filter(|b| a % 2 != b % 2) {
@@ -27,7 +27,7 @@ fn two_places(count: usize, config: &Config) -> World {
 
 fn join_one_by_one(world: &mut World, count: usize) {
     for index in 0..count {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0, index / 2] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index / 2] };
         world.start(index);
         world.run_for(SECOND / 10);
     }
@@ -64,9 +64,9 @@ fn near_ms(world: &World) -> f64 {
 }
 
 #[test]
-fn a_mesh_keeps_far_links_and_brings_near_ones_nearer() {
+fn swaps_shorten_near_links_and_keep_far_links() {
     let config = Config::default();
-    let mut world = two_places(40, &config);
+    let mut world = two_sites(40, &config);
     world.run_for(20 * SECOND);
     let early = near_ms(&world);
     world.run_for(400 * SECOND);
@@ -75,8 +75,8 @@ fn a_mesh_keeps_far_links_and_brings_near_ones_nearer() {
     assert!(total(&world, |s| s.swaps) > 0);
     assert!(late < early * 0.8, "{early:.1} ms, then {late:.1} ms");
     for index in 0..40 {
-        let own_far = links(&world, index).iter().filter(|link| link.far && link.opened_by_us).count();
-        assert!(own_far >= 1, "node {index} has {own_far} far links of its own choice");
+        let outbound_far = links(&world, index).iter().filter(|link| link.far && link.opened_by_us).count();
+        assert!(outbound_far >= 1, "node {index} has {outbound_far} far links of its own choice");
     }
     let crossing = (0..40)
         .flat_map(|index| links(&world, index).into_iter().map(move |link| (index, link)))
@@ -86,8 +86,8 @@ fn a_mesh_keeps_far_links_and_brings_near_ones_nearer() {
 }
 
 #[test]
-fn a_settled_mesh_stops_swapping() {
-    let mut world = two_places(30, &Config::default());
+fn settled_mesh_stops_swapping_links() {
+    let mut world = two_sites(30, &Config::default());
     world.run_for(600 * SECOND);
     let before = total(&world, |s| s.links_made);
     let (mut seen, mut below) = (BTreeMap::new(), [0; 30]);
@@ -110,8 +110,8 @@ fn a_settled_mesh_stops_swapping() {
 }
 
 #[test]
-fn shuffles_are_relayed_over_a_few_links_and_end() {
-    let mut world = two_places(40, &Config::default());
+fn shuffles_end_after_a_few_hops() {
+    let mut world = two_sites(40, &Config::default());
     world.run_for(120 * SECOND);
     let (sent, received) = (total(&world, |s| s.shuffles_sent), total(&world, |s| s.shuffles_received));
     assert!(sent >= 40 * 4, "{sent} in two minutes");
@@ -119,14 +119,14 @@ fn shuffles_are_relayed_over_a_few_links_and_end() {
 }
 
 #[test]
-fn without_the_feature_nothing_new_is_said_and_the_mesh_still_holds() {
+fn legacy_links_carry_no_neighborhood_frames() {
     let config = Config::default();
     let mut world = World::new(30, &config);
     // `World` encodes any frame, so the core itself must not send unsupported ones.
     world.features = |index| if index % 2 == 0 { Features::NONE } else { Features::SUPPORTED };
     join_one_by_one(&mut world, 30);
     world.run_for(120 * SECOND);
-    assert!(!world.spoke_without_feature, "a shuffle, a coordinate or a balance on an old link");
+    assert!(!world.sent_without_feature, "a shuffle, a coordinate or a balance on an old link");
     // Older nodes cannot set `lacking`, so each is accepted above the high limit. Wait for the excess link to
     // be pruned.
     for _ in 0..5 {
@@ -139,7 +139,7 @@ fn without_the_feature_nothing_new_is_said_and_the_mesh_still_holds() {
 }
 
 #[test]
-fn in_a_small_mesh_nothing_is_swapped_shuffled_or_rotated() {
+fn small_mesh_never_swaps_shuffles_or_rotates() {
     let mut world = World::full(9, &Config::default());
     world.run_for(1500 * SECOND);
     for index in 0..9 {
@@ -150,11 +150,11 @@ fn in_a_small_mesh_nothing_is_swapped_shuffled_or_rotated() {
 }
 
 #[test]
-fn a_crowd_that_knows_one_node_finds_its_links() {
+fn mass_join_through_one_seed_meets_degree_limits() {
     let config = Config::default();
     let mut world = World::new(60, &config);
     for index in 0..60 {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![0] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0] };
         world.start(index);
     }
     world.run_for(40 * SECOND);
@@ -163,7 +163,7 @@ fn a_crowd_that_knows_one_node_finds_its_links() {
 }
 
 #[test]
-fn a_node_that_cannot_be_dialed_has_enough_links_by_its_own_dials() {
+fn undialable_node_gets_enough_outbound_links() {
     let config = Config::default();
     let mut world = World::new(40, &config);
     // Every third node cannot be dialed.
@@ -181,7 +181,7 @@ fn a_node_that_cannot_be_dialed_has_enough_links_by_its_own_dials() {
 }
 
 #[test]
-fn above_the_high_limit_only_who_lacks_links_is_taken_in() {
+fn above_high_limit_only_lacking_peers_are_accepted() {
     let config = Config::default();
     let mut world = World::new(40, &config);
     // One node in four is dialable. These carry the links of all others.
@@ -197,7 +197,7 @@ fn above_the_high_limit_only_who_lacks_links_is_taken_in() {
     let before = world.neighbors(0);
     assert!(before >= config.neighbors_high && before + 2 < config.dialable_high, "{before}");
     let refused = world.node(0).stats().refused_full;
-    let mut stranger = |number: usize, lacking: bool| {
+    let mut unknown_peer = |number: usize, lacking: bool| {
         let (node, link) = (node_id(100 + number), LinkId(90_000 + number as u64));
         let opened = LinkOpened {
             link,
@@ -226,13 +226,13 @@ fn above_the_high_limit_only_who_lacks_links_is_taken_in() {
         world.input(0, Input::Control { link, frame: ControlFrame::Connect(connect) });
         (world.neighbors(0), world.node(0).stats().refused_full)
     };
-    assert_eq!(stranger(1, false), (before, refused + 1));
-    assert_eq!(stranger(2, true), (before + 1, refused + 1));
+    assert_eq!(unknown_peer(1, false), (before, refused + 1));
+    assert_eq!(unknown_peer(2, true), (before + 1, refused + 1));
 }
 
 #[test]
 fn far_links_are_rotated_and_anchors_remembered() {
-    let mut world = two_places(24, &Config::default());
+    let mut world = two_sites(24, &Config::default());
     world.run_for(3600 * SECOND);
     let rotations = total(&world, |s| s.rotations);
     assert!(rotations >= 48, "about one and a half each in half an hour, {rotations} in twice that");
@@ -240,7 +240,7 @@ fn far_links_are_rotated_and_anchors_remembered() {
     assert_eq!(anchors.len(), 2);
     // A restarted node rejoins through its anchors alone.
     world.kill(5, Duration::ZERO);
-    world.members[5].knows = Vec::new();
+    world.members[5].bootstrap = Vec::new();
     world.start(5);
     world.with(5, |node, now| {
         let own = Candidate { node: Some(node_id(5)), addresses: vec![address(5)] };
@@ -250,9 +250,9 @@ fn far_links_are_rotated_and_anchors_remembered() {
 }
 
 #[test]
-fn half_of_a_mesh_dies_and_the_rest_repairs_itself_at_once() {
+fn survivors_regain_neighbors_after_half_crash() {
     let config = Config::default();
-    let mut world = two_places(40, &config);
+    let mut world = two_sites(40, &config);
     world.run_for(60 * SECOND);
     for index in 0..20 {
         world.kill(index, 5 * SECOND);
@@ -267,7 +267,7 @@ fn half_of_a_mesh_dies_and_the_rest_repairs_itself_at_once() {
 /// Rule 2 of docs/protocol.md section 3.4: below ten members, no node prunes, swaps, rotates, shuffles or
 /// distinguishes far from near links. The high limit still applies.
 #[test]
-fn with_the_peer_channel_preset_meshes_of_four_to_nine_only_keep_their_limits() {
+fn small_preset_mesh_only_enforces_degree_limits() {
     let config = Config::peer_channel();
     for count in 4..=9 {
         let mut world = World::full(count, &config);

@@ -10,11 +10,11 @@ use crate::grown::{complete, failures, grown, statuses};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
+fn stopped_node_rejoins_within_five_seconds() {
     let mut world = grown(30, &Config::default());
     world.stop(4);
     world.run_for(8 * SECOND);
-    world.give_up(4);
+    world.time_out_links(4);
     world.run_for(52 * SECOND);
     assert!(failures(&world, |i| i == 4) == 29, "it was reported");
     world.cont(4);
@@ -25,12 +25,12 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
 
 /// Otherwise a hundred nodes that wake together would flood probes for eight hundred neighbors, twice.
 #[test]
-fn a_node_that_slept_asks_nobody_about_the_links_it_lost_by_that() {
+fn links_lost_during_sleep_are_not_probed() {
     let mut world = grown(30, &Config::default());
     let gone = (0..30).find(|other| *other != 4 && world.linked(4, *other)).unwrap();
     world.stop(4);
     world.run_for(8 * SECOND);
-    world.give_up(4);
+    world.time_out_links(4);
     world.kill(gone, 7 * SECOND);
     world.run_for(52 * SECOND);
     let before = world.node(4).stats().suspects_vouched;
@@ -43,11 +43,11 @@ fn a_node_that_slept_asks_nobody_about_the_links_it_lost_by_that() {
 }
 
 #[test]
-fn the_last_neighbor_of_a_node_that_slept_is_missed_all_the_same() {
+fn crash_of_last_neighbor_is_detected_after_sleep() {
     let mut world = grown(2, &Config::default());
     world.stop(0);
     world.run_for(8 * SECOND);
-    world.give_up(0);
+    world.time_out_links(0);
     world.kill(1, SECOND);
     world.run_for(30 * SECOND);
     world.cont(0);
@@ -58,7 +58,7 @@ fn the_last_neighbor_of_a_node_that_slept_is_missed_all_the_same() {
 }
 
 #[test]
-fn a_node_that_was_stopped_without_knowing_accuses_nobody() {
+fn unreported_pause_causes_no_false_failures() {
     let mut world = grown(30, &Config::default());
     for node in 0..30 {
         world.stop(node);
@@ -72,11 +72,11 @@ fn a_node_that_was_stopped_without_knowing_accuses_nobody() {
 }
 
 #[test]
-fn a_clock_that_slept_too_does_not_hide_dead_links() {
+fn dead_links_close_after_sleep_with_frozen_clock() {
     let mut world = grown(20, &Config::default());
     let linked: Vec<usize> = (0..20).filter(|other| world.linked(3, *other)).collect();
     for other in linked.iter().skip(2) {
-        world.swallow(3, *other);
+        world.blackhole(3, *other);
     }
     // The monotonic clock advances only three seconds during eight hours of sleep.
     world.stop(3);
@@ -89,11 +89,11 @@ fn a_clock_that_slept_too_does_not_hide_dead_links() {
 }
 
 #[test]
-fn after_a_change_of_network_dead_links_are_given_up_at_once() {
+fn network_change_closes_dead_links_promptly() {
     let mut world = grown(20, &Config::default());
     let linked: Vec<usize> = (0..20).filter(|other| world.linked(3, *other)).collect();
     for other in linked.iter().skip(2) {
-        world.swallow(3, *other);
+        world.blackhole(3, *other);
     }
     world.input(3, Input::NetworkChanged);
     world.run_for(2 * SECOND);

@@ -15,7 +15,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const SIZE: usize = 8 * 1024;
 
 /// Number of warm-up messages published before a test begins.
-const WARM: usize = 16;
+const WARM_UP: usize = 16;
 
 /// Returns a configuration with small buffers, so that publishing too fast soon causes gaps.
 fn small() -> Config {
@@ -31,7 +31,7 @@ fn small() -> Config {
 fn settled(count: usize, config: &Config) -> (World, usize) {
     let mut world = World::new(count, config);
     for index in 0..count {
-        world.members[index].knows = if index == 0 { vec![] } else { vec![index / 2, index - 1] };
+        world.members[index].bootstrap = if index == 0 { vec![] } else { vec![index / 2, index - 1] };
         world.start(index);
         world.run_for(SECOND / 10);
     }
@@ -46,7 +46,7 @@ fn settled(count: usize, config: &Config) -> (World, usize) {
     assert_eq!(far.len(), count, "one mesh");
     assert!(!world.linked(0, last), "it is no neighbor");
     // An origin floods every link until its tree is established.
-    for _ in 0..WARM {
+    for _ in 0..WARM_UP {
         world.publish(0, "hello");
         world.run_for(SECOND / 2);
     }
@@ -73,7 +73,7 @@ fn gaps(world: &World, index: usize) -> u64 {
 }
 
 #[test]
-fn an_origin_slows_down_to_a_member_far_away_that_keeps_the_least_rate() {
+fn origin_paces_itself_to_slow_distant_member() {
     let (mut world, far) = settled(60, &small());
     // 3 MiB at 400 KiB/s take 8 s, and late messages that are pulled arrive twice.
     world.throttle(far, 400 << 10);
@@ -81,7 +81,7 @@ fn an_origin_slows_down_to_a_member_far_away_that_keeps_the_least_rate() {
     assert!(took > 6 * SECOND, "it did not wait: {took:?}");
     world.run_for(30 * SECOND);
     for index in 1..60 {
-        assert_eq!((world.texts(index).len(), gaps(&world, index)), (WARM + 384, 0), "node {index}");
+        assert_eq!((world.texts(index).len(), gaps(&world, index)), (WARM_UP + 384, 0), "node {index}");
     }
     let left: u64 = (0..60).map(|index| world.node(index).stats().left_behind).sum();
     assert_eq!(left, 0);
@@ -89,7 +89,7 @@ fn an_origin_slows_down_to_a_member_far_away_that_keeps_the_least_rate() {
 
 /// At first, the children of the slow forwarder cannot distinguish its uplink from their own downlink.
 #[test]
-fn a_member_that_sends_slowly_is_replaced_by_others_on_the_way() {
+fn slow_forwarder_is_replaced_in_the_tree() {
     // Runs are deterministic, so the tree has the same inner nodes in the runs below.
     let (mut world, _) = settled(40, &small());
     let forwarded =
@@ -109,14 +109,14 @@ fn a_member_that_sends_slowly_is_replaced_by_others_on_the_way() {
         assert!(took < 3 * SECOND, "{took:?} with node {slow} on the way");
         world.run_for(10 * SECOND);
         for index in 1..40 {
-            assert_eq!((world.texts(index).len(), gaps(&world, index)), (WARM + 256, 0), "node {index}");
+            assert_eq!((world.texts(index).len(), gaps(&world, index)), (WARM_UP + 256, 0), "node {index}");
         }
     }
 }
 
 /// Each origin alone could fill a large part of the retention.
 #[test]
-fn eight_busy_origins_slow_down_to_the_slowest_together() {
+fn eight_origins_pace_themselves_to_slowest_member() {
     let (mut world, far) = settled(60, &small());
     world.throttle(far, 1600 << 10);
     let (text, origins) = ("x".repeat(SIZE), (0..60).filter(|index| *index != far).take(8));
@@ -137,11 +137,11 @@ fn eight_busy_origins_slow_down_to_the_slowest_together() {
     for index in 0..60 {
         assert_eq!(gaps(&world, index), 0, "node {index}, where {far} is slow");
     }
-    assert_eq!(world.texts(far).len(), WARM + 8 * 96);
+    assert_eq!(world.texts(far).len(), WARM_UP + 8 * 96);
 }
 
 #[test]
-fn a_member_that_stalls_holds_up_the_origin_for_ten_seconds_and_alone_has_gaps() {
+fn straggler_stalls_origin_briefly_and_alone_has_gaps() {
     let (mut world, far) = settled(60, &small());
     world.throttle(far, 1 << 10);
     let took = publish_all(&mut world, SIZE, 384);
@@ -149,16 +149,16 @@ fn a_member_that_stalls_holds_up_the_origin_for_ten_seconds_and_alone_has_gaps()
     world.throttle(far, 10 << 20);
     world.run_for(120 * SECOND);
     for index in (1..60).filter(|index| *index != far) {
-        assert_eq!((world.texts(index).len(), gaps(&world, index)), (WARM + 384, 0), "node {index}");
+        assert_eq!((world.texts(index).len(), gaps(&world, index)), (WARM_UP + 384, 0), "node {index}");
     }
     assert!(gaps(&world, far) > 0);
-    let told = world.texts(far).len() as u64 + gaps(&world, far);
-    assert_eq!(told, WARM as u64 + 384, "each is delivered or told as missing");
+    let accounted_for = world.texts(far).len() as u64 + gaps(&world, far);
+    assert_eq!(accounted_for, WARM_UP as u64 + 384, "each is delivered or told as missing");
 }
 
 /// The member's backlog is always old, and it stops receiving once for a few seconds.
 #[test]
-fn a_slow_member_that_keeps_up_is_never_left_behind_though_it_pauses() {
+fn slow_member_that_pauses_is_not_a_straggler() {
     for count in [50, 62, 66] {
         let (mut world, far) = settled(count, &small());
         world.throttle(far, 200 << 10);
@@ -173,13 +173,13 @@ fn a_slow_member_that_keeps_up_is_never_left_behind_though_it_pauses() {
         for index in 0..count {
             assert_eq!(world.node(index).stats().left_behind, 0, "by node {index} of {count}, {far} is slow");
         }
-        assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + 384, 0), "{count} nodes");
+        assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM_UP + 384, 0), "{count} nodes");
     }
 }
 
 /// The straggler moves to faster neighbors, which must not each wait as long as the first did.
 #[test]
-fn a_member_that_stalls_costs_its_next_neighbors_two_seconds_each() {
+fn straggler_delays_each_new_neighbor_only_briefly() {
     for count in [50, 62, 66] {
         let (mut world, far) = settled(count, &small());
         world.throttle(far, 1 << 10);
@@ -199,7 +199,7 @@ fn five(config: &Config) -> World {
 }
 
 #[test]
-fn a_frozen_neighbor_does_not_hold_up_what_retention_covers() {
+fn frozen_neighbor_does_not_block_within_retention() {
     let mut config = small();
     config.retention_bytes = 8 << 20;
     let usual = publish_all(&mut five(&config), SIZE, 850);
@@ -215,7 +215,7 @@ fn a_frozen_neighbor_does_not_hold_up_what_retention_covers() {
 }
 
 #[test]
-fn a_frozen_member_is_waited_for_before_retention_evicts_what_it_lacks() {
+fn frozen_member_blocks_origin_before_eviction() {
     let (mut world, far) = settled(60, &small());
     world.stop(far);
     let (text, mut published) = ("x".repeat(SIZE), 0);
@@ -230,18 +230,18 @@ fn a_frozen_member_is_waited_for_before_retention_evicts_what_it_lacks() {
     world.cont(far);
     publish_all(&mut world, SIZE, 384 - published);
     world.run_for(30 * SECOND);
-    assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + 384, 0));
+    assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM_UP + 384, 0));
 }
 
 /// Starts counting the members that have the last message of node 0. The result arrives as an event.
-fn ask(world: &mut World, within: Duration) -> (u64, Sequence) {
+fn start_count(world: &mut World, within: Duration) -> (u64, Sequence) {
     let (mut token, now) = (0, world.now);
     let last = world.sequence(0);
     world.with(0, |node, _| token = node.count_members_with(now, &channel("c"), last, within).unwrap());
     (token, last)
 }
 
-fn answers(world: &World) -> BTreeMap<u64, (usize, usize)> {
+fn count_results(world: &World) -> BTreeMap<u64, (usize, usize)> {
     let reached = |event: &Event| match event {
         Event::Reached { token, members, of } => Some((*token, (*members, *of))),
         _ => None,
@@ -250,7 +250,7 @@ fn answers(world: &World) -> BTreeMap<u64, (usize, usize)> {
 }
 
 #[test]
-fn an_origin_can_tell_when_everybody_has_a_message() {
+fn member_count_reports_when_all_have_message() {
     for (count, older) in [(2, false), (6, false), (40, false), (6, true)] {
         let mut world = World::new(0, &Config::default());
         world.features = if older {
@@ -266,9 +266,9 @@ fn an_origin_can_tell_when_everybody_has_a_message() {
         for _ in 0..12 {
             world.publish(0, "hello");
             let began = world.now;
-            let (token, _) = ask(&mut world, 10 * SECOND);
-            world.run_until(11 * SECOND, "an answer", |world| answers(world).contains_key(&token));
-            assert_eq!(answers(&world)[&token], (count - 1, count - 1), "of {count}");
+            let (token, _) = start_count(&mut world, 10 * SECOND);
+            world.run_until(11 * SECOND, "an answer", |world| count_results(world).contains_key(&token));
+            assert_eq!(count_results(&world)[&token], (count - 1, count - 1), "of {count}");
             assert!(world.now.since(began) < 3 * SECOND, "{:?}", world.now.since(began));
         }
     }
@@ -276,7 +276,7 @@ fn an_origin_can_tell_when_everybody_has_a_message() {
 
 /// While links break and members join and pause, a count may be too low but never too high.
 #[test]
-fn no_answer_counts_more_members_than_have_the_message() {
+fn member_count_never_exceeds_actual_receivers() {
     let mut world = World::new(0, &Config::default());
     for index in 0..30 {
         world.add(&Config::default(), if index == 0 { vec![] } else { vec![0, index / 2, index - 1] });
@@ -288,7 +288,7 @@ fn no_answer_counts_more_members_than_have_the_message() {
     let mut checked = 0;
     for round in 0..40usize {
         world.publish(0, "hello");
-        let (token, sequence) = ask(&mut world, SECOND * u32::try_from(round % 4 + 1).unwrap());
+        let (token, sequence) = start_count(&mut world, SECOND * u32::try_from(round % 4 + 1).unwrap());
         asked.insert(token, sequence);
         match round % 5 {
             0 => world.break_link(round % 30, (round * 7 + 3) % 30),
@@ -303,7 +303,7 @@ fn no_answer_counts_more_members_than_have_the_message() {
         }
         for _ in 0..20 {
             world.run_for(SECOND / 40);
-            for (token, (members, of)) in answers(&world) {
+            for (token, (members, of)) in count_results(&world) {
                 let Some(sequence) = asked.remove(&token) else { continue };
                 let has =
                     |index: &usize| world.members[*index].delivered.iter().any(|d| d.sequence == sequence);
@@ -322,7 +322,7 @@ mod full {
 
     /// The member's bandwidth suffices for one copy of each message and little more.
     #[test]
-    fn a_member_on_a_slow_line_is_sent_few_copies_and_waited_for() {
+    fn low_bandwidth_member_gets_all_with_few_duplicates() {
         for (count, rate, size, messages) in [
             (50, 80, SIZE, 256),
             (58, 80, SIZE, 256),
@@ -341,7 +341,7 @@ mod full {
             world.run_for(60 * SECOND);
             let context =
                 format!("{messages} messages of {size} B for node {far} of {count} at {rate} KiB/s");
-            assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM + messages, 0), "{context}");
+            assert_eq!((world.texts(far).len(), gaps(&world, far)), (WARM_UP + messages, 0), "{context}");
             let left: u64 = (0..count).map(|index| world.node(index).stats().left_behind).sum();
             assert_eq!(left, 0, "{context}");
             let copies = world.node(far).stats().duplicates - before;

@@ -16,7 +16,7 @@ const PROMPT: Duration = Duration::from_millis(400);
 
 #[test]
 fn table_is_requested_on_an_inbound_link() {
-    let mut world = after_visitors(1);
+    let mut world = after_short_joins(1);
     let joiner = add(&mut world, vec![]);
     dial(&mut world, 0, joiner);
     assert_members_known(&mut world, joiner, 2, PROMPT);
@@ -25,7 +25,7 @@ fn table_is_requested_on_an_inbound_link() {
 #[test]
 fn table_is_requested_again_when_a_duplicate_link_closes() {
     for (visitors, offset) in (1..=4).flat_map(|visitors| (0..8).map(move |offset| (visitors, offset))) {
-        let mut world = after_visitors(visitors);
+        let mut world = after_short_joins(visitors);
         let joiner = add(&mut world, vec![0, 0]);
         world.run_for(DELAY * offset);
         dial(&mut world, 0, joiner);
@@ -34,7 +34,7 @@ fn table_is_requested_again_when_a_duplicate_link_closes() {
 }
 
 #[test]
-fn nodes_that_start_together_do_not_wait_for_the_limit() {
+fn concurrent_starters_learn_members_before_timeout() {
     for size in 3..=8 {
         let mut world = World::new(0, &Config::default());
         for index in 0..size {
@@ -48,14 +48,14 @@ fn nodes_that_start_together_do_not_wait_for_the_limit() {
 
 #[test]
 fn many_departed_members_do_not_delay_a_join() {
-    let mut world = after_visitors(150);
+    let mut world = after_short_joins(150);
     let joiner = add(&mut world, vec![0]);
     assert_members_known(&mut world, joiner, 2, PROMPT);
     assert!(!world.saw(joiner, |event| matches!(event, Event::Overloaded(_))));
 }
 
 #[test]
-fn joining_nodes_do_not_confirm_each_other_while_one_awaits_an_established_neighbor() {
+fn members_known_waits_for_an_established_neighbor() {
     let mut world = grown(10, &Config::default());
     let (first, second) = (10, 11);
     world.cut.extend((1..10).flat_map(|other| [(first, other), (other, first)]));
@@ -70,7 +70,7 @@ fn joining_nodes_do_not_confirm_each_other_while_one_awaits_an_established_neigh
 }
 
 #[test]
-fn joining_nodes_do_not_confirm_each_other_while_a_dial_is_pending() {
+fn members_known_waits_for_pending_dials() {
     for count in 2..=5 {
         let mut world = grown(10, &Config::default());
         // The joiners form a chain before any of them is linked to the mesh. The first is closest to it.
@@ -90,7 +90,7 @@ fn joining_nodes_do_not_confirm_each_other_while_a_dial_is_pending() {
 }
 
 #[test]
-fn concurrent_joins_over_slow_links_learn_every_established_member() {
+fn slow_concurrent_joins_learn_all_existing_members() {
     for (seed, established) in (0..40).map(|seed| (seed, if seed < 2 { 70 } else { 15 })) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut below = |end: usize| rng.next_u32() as usize % end;
@@ -124,7 +124,7 @@ fn concurrent_joins_over_slow_links_learn_every_established_member() {
 }
 
 #[test]
-fn joining_nodes_with_enough_links_to_each_other_still_dial_members_discovered_later() {
+fn interlinked_joiners_still_dial_existing_members() {
     let mut world = grown(10, &Config::default());
     for joiner in 10..18 {
         world.add(&Config::default(), (10..18).filter(|other| *other != joiner).collect());
@@ -134,12 +134,12 @@ fn joining_nodes_with_enough_links_to_each_other_still_dial_members_discovered_l
         world.node(joiner).resolve_in_parts(true);
     }
     world.run_for(SECOND / 2);
-    (10..18).for_each(|joiner| world.members[joiner].knows.push(joiner - 10));
+    (10..18).for_each(|joiner| world.members[joiner].bootstrap.push(joiner - 10));
     (10..18).for_each(|joiner| assert_members_known(&mut world, joiner, 18, 3 * SECOND));
 }
 
 /// Returns one remaining member, after `count` short-lived nodes have joined and left.
-fn after_visitors(count: usize) -> World {
+fn after_short_joins(count: usize) -> World {
     let mut world = grown(1, &Config::default());
     for _ in 0..count {
         let visitor = add(&mut world, vec![0]);
@@ -150,9 +150,9 @@ fn after_visitors(count: usize) -> World {
     world
 }
 
-fn add(world: &mut World, knows: Vec<usize>) -> usize {
+fn add(world: &mut World, bootstrap: Vec<usize>) -> usize {
     let index = world.members.len();
-    world.add(&Config::default(), knows);
+    world.add(&Config::default(), bootstrap);
     world.start(index);
     index
 }

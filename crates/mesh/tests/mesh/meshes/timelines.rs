@@ -8,11 +8,11 @@ use crate::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Links nodes 0 and 1, and starts the other nodes without peers between two messages of node 0.
+/// Links nodes 0 and 1, and starts nodes 2 and up, without peers, between two messages of node 0.
 fn late_link(count: usize, publisher_clock_ms: u64) -> World {
     let mut world = World::new(count, &Config::default());
     world.members[0].clock_ms = publisher_clock_ms;
-    world.members[0].knows = vec![1];
+    world.members[0].bootstrap = vec![1];
     (0..2).for_each(|index| world.start(index));
     world.publish(0, "before");
     world.run_for(3 * SECOND);
@@ -23,13 +23,13 @@ fn late_link(count: usize, publisher_clock_ms: u64) -> World {
 }
 
 fn introduce(world: &mut World, node: usize, to: usize) {
-    world.members[node].knows = vec![to];
+    world.members[node].bootstrap = vec![to];
     world.with(node, Node::refresh);
     world.run_for(10 * SECOND);
 }
 
 #[test]
-fn a_node_gets_exactly_what_was_published_since_its_join() {
+fn joiner_gets_exactly_the_messages_since_its_join() {
     for clock_ms in [1, 1_000_000, 100_000_000] {
         for (publisher_leaves, pause) in [(false, SECOND), (true, SECOND), (true, 900 * SECOND)] {
             for own_mesh_first in [false, true] {
@@ -54,7 +54,7 @@ fn a_node_gets_exactly_what_was_published_since_its_join() {
 }
 
 #[test]
-fn a_younger_neighbor_that_never_had_the_message_still_causes_a_gap() {
+fn gap_is_detected_through_a_later_joiner() {
     let mut world = late_link(3, 1);
     world.add(&Config::default(), vec![1]);
     world.start(3);
@@ -70,7 +70,7 @@ fn a_younger_neighbor_that_never_had_the_message_still_causes_a_gap() {
 }
 
 #[test]
-fn time_in_which_the_monotonic_clock_stood_still_counts() {
+fn message_age_includes_time_with_frozen_clock() {
     let mut world = late_link(2, 1);
     world.add(&Config::default(), Vec::new());
     world.start(2);
@@ -82,17 +82,17 @@ fn time_in_which_the_monotonic_clock_stood_still_counts() {
 }
 
 #[test]
-fn a_returning_custodian_offers_what_only_it_holds() {
+fn resumed_custodian_serves_messages_only_it_holds() {
     let mut world = World::full(4, &Config::default());
     world.run_for(100 * SECOND);
     world.cut.extend([(0, 2), (2, 0), (0, 3), (3, 0), (1, 2), (2, 1), (1, 3), (3, 1)]);
-    [(0, 2), (0, 3), (1, 2), (1, 3)].into_iter().for_each(|(a, b)| world.swallow(a, b));
+    [(0, 2), (0, 3), (1, 2), (1, 3)].into_iter().for_each(|(a, b)| world.blackhole(a, b));
     world.publish(0, "x");
     world.with(0, Node::leave);
     world.run_for(SECOND);
     world.with(1, Node::suspend);
     world.run_for(SECOND);
-    world.notice_dead();
+    world.detect_dead_links();
     world.run_for(150 * SECOND);
     world.cut.retain(|(from, _)| *from != 1);
     world.with(1, Node::resume);

@@ -9,9 +9,9 @@ use peerchannel_wire::{
     Revocation, RollCall, Route, Sequence, Shuffle, ShuffledNode, StreamId, StreamRange, Tree, TreeProbe,
 };
 
-use crate::stage::{Did, SECOND, Stage, id};
+use crate::stage::{Action, SECOND, Stage, id};
 
-const LIAR: u16 = 1;
+const ATTACKER: u16 = 1;
 
 /// Per-packet overhead in bytes: IP, UDP and QUIC headers, and the AEAD tag.
 const PACKET: usize = 55;
@@ -20,32 +20,32 @@ const PACKET: usize = 55;
 const LIMIT: f64 = 8.0;
 
 /// Returns the wire bytes of the control frames that the node sent to its honest neighbors.
-fn told(stage: &Stage) -> usize {
-    let to_others = stage.log.iter().filter(|(_, peer, _)| *peer != LIAR);
+fn bytes_to_others(stage: &Stage) -> usize {
+    let to_others = stage.log.iter().filter(|(_, peer, _)| *peer != ATTACKER);
     to_others
-        .map(|(.., did)| if let Did::Send(frame) = did { PACKET + frame.encode().len() } else { 0 })
+        .map(|(.., action)| if let Action::Send(frame) = action { PACKET + frame.encode().len() } else { 0 })
         .sum()
 }
 
 /// Returns the bytes that the attacker sent in a minute, and the bytes that this added to the node's normal
 /// traffic.
-fn caused(frames_sent: u32, mut make: impl FnMut(u64) -> ControlFrame) -> (usize, usize) {
+fn measure_traffic(frames_sent: u32, mut make: impl FnMut(u64) -> ControlFrame) -> (usize, usize) {
     let run = |frames: &mut dyn FnMut(u64) -> Option<ControlFrame>| {
         let mut stage = Stage::without_audits(Config::default());
         // Use the usual maximum of neighbors, each of which receives the forwarded frames.
-        stage.near(1..=12);
+        stage.connect_near(1..=12);
         stage.run_for(10 * SECOND);
-        let (before, mut sent) = (told(&stage), 0);
+        let (before, mut sent) = (bytes_to_others(&stage), 0);
         for number in 0..u64::from(frames_sent) {
-            if let Some(frame) = frames(number).filter(|_| stage.is_neighbor(LIAR)) {
+            if let Some(frame) = frames(number).filter(|_| stage.is_neighbor(ATTACKER)) {
                 sent += PACKET + frame.encode().len();
-                let link = stage.link(LIAR);
+                let link = stage.link(ATTACKER);
                 stage.input(Input::Control { link, frame });
             }
             stage.run_for(60 * SECOND / frames_sent);
         }
         stage.run_for(10 * SECOND);
-        (sent, told(&stage) - before)
+        (sent, bytes_to_others(&stage) - before)
     };
     let (_, usual) = run(&mut |_| None);
     let (sent, all) = run(&mut |number| Some(make(number)));
@@ -54,14 +54,14 @@ fn caused(frames_sent: u32, mut make: impl FnMut(u64) -> ControlFrame) -> (usize
 
 /// Returns the bytes sent to other neighbors per byte from the attacker.
 fn factor(frames: u32, what: &str, make: &mut dyn FnMut(u64) -> ControlFrame) -> f64 {
-    let (sent, caused) = caused(frames, make);
+    let (sent, caused) = measure_traffic(frames, make);
     let factor = caused as f64 / sent as f64;
     println!("{what:<28}{sent:>9} bytes cause {caused:>9}: {factor:.2}");
     factor
 }
 
 #[test]
-fn nothing_that_a_neighbor_says_costs_the_others_more_than_eight_times_as_much() {
+fn control_frame_amplification_is_at_most_eightfold() {
     let stage = Stage::new(&Config::default());
     let peer = |number: u64| 100 + u16::try_from(number % 20_000).unwrap();
     let mut worst = 0.0_f64;
@@ -69,7 +69,7 @@ fn nothing_that_a_neighbor_says_costs_the_others_more_than_eight_times_as_much()
         worst = worst.max(factor(frames, what, make));
     };
     // Send introductions at the highest rate that is still forwarded.
-    for (what, frames, caller) in [("introductions", 60, LIAR), ("introductions of others", 250, 99)] {
+    for (what, frames, caller) in [("introductions", 60, ATTACKER), ("introductions of others", 250, 99)] {
         check_at(frames, what, &mut |nonce| {
             let seen = Some(([192, 0, 2, 1], 4000).into());
             let (node, caller) = (id(peer(nonce)), id(caller));
@@ -105,12 +105,12 @@ fn nothing_that_a_neighbor_says_costs_the_others_more_than_eight_times_as_much()
         ControlFrame::Shuffle(Shuffle::new(8, vec![ShuffledNode { address, coordinate: None, age_s: 0 }]))
     });
     check("roots of trees", &mut |number| {
-        let root = id(LIAR);
+        let root = id(ATTACKER);
         let probe = TreeProbe { tree: Tree::Own(root), root, round: number, distance_us: 0, limb: 0 };
         ControlFrame::TreeProbes(vec![probe])
     });
     check("many of them at once", &mut |round| {
-        let root = id(LIAR);
+        let root = id(ATTACKER);
         let probe = |number| TreeProbe { tree: Tree::Shared(number), root, round, distance_us: 0, limb: 0 };
         ControlFrame::TreeProbes((0..8).map(probe).collect())
     });
@@ -120,15 +120,18 @@ fn nothing_that_a_neighbor_says_costs_the_others_more_than_eight_times_as_much()
 
 /// These frames are broadcasts, which are forwarded like messages.
 #[test]
-fn what_is_for_all_members_costs_each_other_neighbor_as_much_as_it_cost_its_sender() {
+fn broadcast_frames_are_forwarded_once_per_neighbor() {
     let revoked = factor(1000, "revoked tickets", &mut |number| {
         let mut grant = [7; 16];
         grant[..8].copy_from_slice(&number.to_be_bytes());
         let expires_ms = 60 * 60 * 1000;
         ControlFrame::Revocations(vec![Revocation { grant: GrantId::from_bytes(grant), expires_ms }])
     });
-    let stream =
-        StreamId { origin: id(LIAR), epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() };
+    let stream = StreamId {
+        origin: id(ATTACKER),
+        epoch: Epoch::new(1).unwrap(),
+        channel: ChannelName::new("c").unwrap(),
+    };
     let messages = StreamRange::new(stream, Sequence::new(1).unwrap(), Sequence::new(1).unwrap()).unwrap();
     let called = factor(3000, "questions who has a message", &mut |nonce| {
         ControlFrame::RollCall(RollCall {

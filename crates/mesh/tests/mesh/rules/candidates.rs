@@ -9,26 +9,26 @@ use peerchannel_wire::{
     ShuffledNode,
 };
 
-use crate::stage::forty::{linked, quiet};
-use crate::stage::{Answer, Did, ME, SECOND, Stage, id, number};
+use crate::stage::forty::{linked, no_audits};
+use crate::stage::{Action, DialResponse, ME, SECOND, Stage, id, number};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn told(stage: &Stage, n: u16, age_s: u32) -> ShuffledNode {
+fn shuffle_entry(stage: &Stage, n: u16, age_s: u32) -> ShuffledNode {
     let address = NodeAddress::new(id(n), [stage.address(n)]).unwrap();
     ShuffledNode { address, coordinate: None, age_s }
 }
 
 fn shuffle(stage: &mut Stage, by: u16, hops_left: u32, nodes: impl IntoIterator<Item = u16>) {
-    let nodes = nodes.into_iter().map(|n| told(stage, n, 0)).collect();
+    let nodes = nodes.into_iter().map(|n| shuffle_entry(stage, n, 0)).collect();
     let link = stage.link(by);
     stage.control(link, ControlFrame::Shuffle(Shuffle::new(hops_left, nodes)));
 }
 
 /// Returns the time, recipient and content of each shuffle that the node sent.
 fn shuffles(stage: &Stage) -> Vec<(Time, u16, Shuffle)> {
-    let sent = stage.log.iter().filter_map(|(at, n, did)| match did {
-        Did::Send(ControlFrame::Shuffle(shuffle)) => Some((*at, *n, shuffle.clone())),
+    let sent = stage.log.iter().filter_map(|(at, n, action)| match action {
+        Action::Send(ControlFrame::Shuffle(shuffle)) => Some((*at, *n, shuffle.clone())),
         _ => None,
     });
     sent.collect()
@@ -36,13 +36,13 @@ fn shuffles(stage: &Stage) -> Vec<(Time, u16, Shuffle)> {
 
 /// Section 3.8, rule 2: the documented delay for each outcome of a dial.
 #[test]
-fn each_failure_has_its_own_pause() {
-    let refused = |reason, retry_after| Answer::Fail(DialFailure::Refused { reason, retry_after });
+fn each_dial_failure_has_its_own_backoff() {
+    let refused = |reason, retry_after| DialResponse::Fail(DialFailure::Refused { reason, retry_after });
     let ask = |secs| Some(Duration::from_secs(secs));
     // The dialed node's response, and the minimum and maximum backoff in ms.
     let cases = [
-        (Answer::Shut, 1_000, 1_100),
-        (Answer::Refuse(RefuseReason::StaleEpoch), 10_000, 10_200),
+        (DialResponse::CloseSilently, 1_000, 1_100),
+        (DialResponse::Refuse(RefuseReason::StaleEpoch), 10_000, 10_200),
         (refused(AdmissionRefusal::BadCredential, None), 30_000, 30_200),
         (refused(AdmissionRefusal::Version, None), 30_000, 30_200),
         (refused(AdmissionRefusal::Malformed, None), 30_000, 30_200),
@@ -50,13 +50,13 @@ fn each_failure_has_its_own_pause() {
         (refused(AdmissionRefusal::Busy, ask(200)), 200_000, 200_200),
         (refused(AdmissionRefusal::Busy, ask(3600)), 300_000, 300_200),
         (refused(AdmissionRefusal::UnknownMesh, None), 300, 700),
-        (Answer::Fail(DialFailure::Oneself), 60_000, 60_200),
-        (Answer::Fail(DialFailure::Unreachable(String::new())), 300, 700),
+        (DialResponse::Fail(DialFailure::Oneself), 60_000, 60_200),
+        (DialResponse::Fail(DialFailure::Unreachable(String::new())), 300, 700),
     ];
     for (answer, least, most) in cases {
-        let mut stage = linked(&quiet(), 3, |_| ());
+        let mut stage = linked(&no_audits(), 3, |_| ());
         stage.answers.insert(20, answer.clone());
-        stage.name([20]);
+        stage.resolve([20]);
         stage.run_for(6 * MINUTE);
         let dials = stage.dials_of(20);
         let pause = dials[1].since(dials[0]);
@@ -68,13 +68,13 @@ fn each_failure_has_its_own_pause() {
 /// Section 3.8, rule 2: the backoff doubles from 0.5 s to 60 s, jittered by a quarter. A refusing peer can
 /// lengthen it but not shorten it.
 #[test]
-fn pauses_between_failed_dials_double_to_a_minute() {
+fn dial_backoff_doubles_up_to_a_minute() {
     let at_once = Some(Duration::from_millis(1));
     let hasty = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: at_once };
-    for answer in [None, Some(Answer::Fail(hasty))] {
-        let mut stage = linked(&quiet(), 3, |_| ());
+    for answer in [None, Some(DialResponse::Fail(hasty))] {
+        let mut stage = linked(&no_audits(), 3, |_| ());
         stage.answers.extend(answer.clone().map(|answer| (20, answer)));
-        stage.name([20]);
+        stage.resolve([20]);
         stage.run_for(10 * MINUTE);
         let dials = stage.dials_of(20);
         for (index, pair) in dials.windows(2).enumerate() {
@@ -89,34 +89,34 @@ fn pauses_between_failed_dials_double_to_a_minute() {
 
 /// Section 3.8, rule 4.
 #[test]
-fn a_shuffle_tells_of_the_node_itself_of_two_that_it_dialed_and_of_three_that_can_be_dialed() {
-    let mut stage = linked(&quiet(), 2, |_| ());
+fn shuffle_lists_self_two_neighbors_three_candidates() {
+    let mut stage = linked(&no_audits(), 2, |_| ());
     // Four dialed neighbors, six candidates from a shuffle, and six members not known to be dialable.
-    stage.answers.extend((20..24).map(|n| (n, Answer::Welcome)));
-    stage.name(20..24);
+    stage.answers.extend((20..24).map(|n| (n, DialResponse::Welcome)));
+    stage.resolve(20..24);
     stage.run_for(30 * SECOND);
-    stage.near(3..=8);
+    stage.connect_near(3..=8);
     shuffle(&mut stage, 1, 0, 30..36);
-    stage.addressed.extend(50..56);
-    stage.teach(1, 50..56);
+    stage.dialable_peers.extend(50..56);
+    stage.report_alive(1, 50..56);
     // The node has enough neighbors, so it does not dial.
     let (before, dialed) = (stage.now, stage.dials().len());
     stage.run_for(8 * MINUTE);
     assert_eq!(stage.dials().len(), dialed);
     let sent: Vec<_> = shuffles(&stage).into_iter().filter(|(at, ..)| *at > before).collect();
     assert!(sent.len() >= 10);
-    let mut told = BTreeSet::new();
+    let mut listed = BTreeSet::new();
     for (_, to, shuffle) in sent {
         let nodes: Vec<_> = shuffle.nodes().iter().map(|node| node.address.node()).collect();
         assert_eq!((nodes.len(), shuffle.hops_left()), (6, 3), "four links in all");
         assert_eq!(nodes[0], ME, "it was dialed");
         let neighbors = [number(nodes[1]), number(nodes[2])];
         assert!(neighbors.iter().all(|n| (20..24).contains(n) && *n != to), "{neighbors:?}");
-        assert!(stage.own_far().contains(&to), "over a far link");
-        told.extend(nodes[3..].iter().map(|node| number(*node)));
+        assert!(stage.outbound_far().contains(&to), "over a far link");
+        listed.extend(nodes[3..].iter().map(|node| number(*node)));
     }
-    assert!((30..36).all(|n| told.contains(&n)), "{told:?}");
-    assert!(told.iter().all(|n| (20..36).contains(n)), "none that perhaps cannot be dialed: {told:?}");
+    assert!((30..36).all(|n| listed.contains(&n)), "{listed:?}");
+    assert!(listed.iter().all(|n| (20..36).contains(n)), "none that perhaps cannot be dialed: {listed:?}");
     // Candidates last seen more than ten minutes ago are omitted.
     stage.run_for(5 * MINUTE);
     let (.., last) = shuffles(&stage).pop().unwrap();
@@ -125,13 +125,13 @@ fn a_shuffle_tells_of_the_node_itself_of_two_that_it_dialed_and_of_three_that_ca
 
 /// Section 3.8, rule 4: a node lists itself only after it has been dialed.
 #[test]
-fn a_node_that_nobody_dialed_does_not_tell_of_itself() {
-    let mut stage = Stage::new(&quiet());
-    stage.answers.extend((20..40).map(|n| (n, Answer::Welcome)));
-    stage.name([20]);
+fn never_dialed_node_omits_itself_from_shuffles() {
+    let mut stage = Stage::new(&no_audits());
+    stage.answers.extend((20..40).map(|n| (n, DialResponse::Welcome)));
+    stage.resolve([20]);
     stage.run_for(SECOND);
-    stage.teach(20, 101..140);
-    stage.name(21..40);
+    stage.report_alive(20, 101..140);
+    stage.resolve(21..40);
     stage.run_for(5 * MINUTE);
     let sent = shuffles(&stage);
     assert!(sent.len() >= 8);
@@ -140,8 +140,8 @@ fn a_node_that_nobody_dialed_does_not_tell_of_itself() {
 
 /// Section 3.8, rule 4: every 10 s, plus or minus half, and every 30 s after two minutes.
 #[test]
-fn shuffles_go_every_ten_seconds_at_first_and_then_every_thirty() {
-    let mut stage = linked(&quiet(), 8, |_| ());
+fn shuffle_interval_grows_from_ten_to_thirty_seconds() {
+    let mut stage = linked(&no_audits(), 8, |_| ());
     stage.run_for(20 * MINUTE);
     let times: Vec<Time> = shuffles(&stage).into_iter().map(|(at, ..)| at).collect();
     let young = Time::ZERO + 2 * MINUTE;
@@ -156,10 +156,10 @@ fn shuffles_go_every_ten_seconds_at_first_and_then_every_thirty() {
 
 /// Section 3.8, rule 5.
 #[test]
-fn a_relay_takes_in_two_of_a_shuffle_and_the_end_of_the_walk_all() {
+fn shuffle_forwarder_keeps_two_entries_last_hop_all() {
     // Remaining hops, number of links, and the expected number of new candidates.
     for (hops_left, links, taken) in [(3, 4, 2), (1, 4, 2), (0, 4, 6), (3, 1, 6)] {
-        let mut stage = linked(&quiet(), links, |_| ());
+        let mut stage = linked(&no_audits(), links, |_| ());
         for n in 2..=links {
             let far = stage.link(n);
             assert!(stage.node.neighbors().count() > 1, "{far:?}");
@@ -183,10 +183,10 @@ fn a_relay_takes_in_two_of_a_shuffle_and_the_end_of_the_walk_all() {
 
 /// Section 3.8, rule 5: each relay chooses a far link.
 #[test]
-fn a_relay_sends_a_shuffle_on_by_a_far_link() {
-    let mut stage = linked(&quiet(), 6, |_| ());
-    stage.opens(7, |connect| connect.kind = LinkKind::Far);
-    stage.opens(8, |connect| connect.kind = LinkKind::Far);
+fn shuffle_is_forwarded_on_a_far_link() {
+    let mut stage = linked(&no_audits(), 6, |_| ());
+    stage.peer_connects(7, |connect| connect.kind = LinkKind::Far);
+    stage.peer_connects(8, |connect| connect.kind = LinkKind::Far);
     for _ in 0..10 {
         shuffle(&mut stage, 7, 3, [30]);
         let (_, to, _) = shuffles(&stage).pop().unwrap();
@@ -196,8 +196,8 @@ fn a_relay_sends_a_shuffle_on_by_a_far_link() {
 
 /// Section 3.8, rule 6.
 #[test]
-fn a_neighbor_may_send_sixteen_shuffles_at_once_and_two_a_second() {
-    let mut stage = linked(&quiet(), 8, |_| ());
+fn shuffles_are_rate_limited_per_neighbor() {
+    let mut stage = linked(&no_audits(), 8, |_| ());
     let taken = |stage: &Stage| stage.node.stats().shuffles_received;
     for _ in 0..40 {
         shuffle(&mut stage, 1, 3, [30]);
@@ -216,12 +216,12 @@ fn a_neighbor_may_send_sixteen_shuffles_at_once_and_two_a_second() {
 
 /// Section 3.8, rule 7.
 #[test]
-fn without_the_feature_no_shuffle_is_sent_and_one_that_comes_is_a_violation() {
-    let mut stage = linked(&quiet(), 8, |stage| stage.features = Features::MEMBERSHIP);
+fn shuffle_on_legacy_link_is_a_violation() {
+    let mut stage = linked(&no_audits(), 8, |stage| stage.features = Features::MEMBERSHIP);
     stage.run_for(5 * MINUTE);
     assert!(shuffles(&stage).is_empty());
     stage.features = Features::SUPPORTED;
-    stage.near([9]);
+    stage.connect_near([9]);
     shuffle(&mut stage, 9, 3, [30]);
     assert!(shuffles(&stage).is_empty(), "nobody else understands it");
     shuffle(&mut stage, 2, 3, [30]);
@@ -230,65 +230,68 @@ fn without_the_feature_no_shuffle_is_sent_and_one_that_comes_is_a_violation() {
 }
 
 /// Returns the intervals between resolver queries, excluding the response time of 10 ms.
-fn pauses(stage: &Stage, from: Time) -> Vec<Duration> {
+fn resolver_intervals(stage: &Stage, from: Time) -> Vec<Duration> {
     let times: Vec<Time> = stage.resolved.iter().copied().filter(|at| *at >= from).collect();
     times.windows(2).map(|pair| pair[1].since(pair[0]).saturating_sub(SECOND / 100)).collect()
 }
 
-fn about(pause: Duration, usual: Duration) -> bool {
+fn within_jitter(pause: Duration, usual: Duration) -> bool {
     (usual * 3 / 4..=usual * 5 / 4).contains(&pause)
 }
 
 /// Section 3.9: the interval between resolver queries.
 #[test]
-fn resolvers_are_asked_every_thirty_seconds_alone_every_minute_in_need_and_else_every_five() {
+fn resolver_interval_depends_on_neighbor_count() {
     // Neighbors, other members, and the longest interval in seconds.
     let cases = [(0, 0, 30), (1, 8, 60), (5, 39, 60), (6, 39, 300), (8, 39, 300), (1, 1, 300), (4, 4, 300)];
     for (neighbors, members, most) in cases {
-        let mut stage = Stage::new(&quiet());
-        stage.near(1..=neighbors);
+        let mut stage = Stage::new(&no_audits());
+        stage.connect_near(1..=neighbors);
         if neighbors > 0 {
-            stage.teach(1, 101..101 + members - neighbors);
+            stage.report_alive(1, 101..101 + members - neighbors);
         }
         stage.run_for(60 * MINUTE);
-        let pauses = pauses(&stage, Time::ZERO);
-        for (index, pause) in pauses.iter().enumerate() {
+        let resolver_intervals = resolver_intervals(&stage, Time::ZERO);
+        for (index, pause) in resolver_intervals.iter().enumerate() {
             // After the join, the interval grows from one second.
             let usual = Duration::from_secs((1 << index.min(12)).min(most));
-            assert!(about(*pause, usual), "{neighbors} of {members}, {index}: {pause:?}, not {usual:?}");
+            assert!(
+                within_jitter(*pause, usual),
+                "{neighbors} of {members}, {index}: {pause:?}, not {usual:?}"
+            );
         }
-        assert!(pauses.len() as u64 >= 3600 / most, "{pauses:?}");
+        assert!(resolver_intervals.len() as u64 >= 3600 / most, "{resolver_intervals:?}");
     }
 }
 
 /// Section 3.9: the resolver backoff restarts whenever the last neighbor is lost.
 #[test]
-fn who_lost_its_last_neighbor_asks_resolvers_at_once_and_again_after_a_second() {
-    let mut stage = Stage::new(&quiet());
-    stage.near([1]);
+fn losing_last_neighbor_resets_resolver_backoff() {
+    let mut stage = Stage::new(&no_audits());
+    stage.connect_near([1]);
     stage.run_for(30 * MINUTE);
     let lost = stage.now;
-    stage.leaves(1, DisconnectReason::LeavingMesh);
+    stage.peer_disconnects(1, DisconnectReason::LeavingMesh);
     assert_eq!(stage.resolved.last(), Some(&lost));
     stage.run_for(3 * MINUTE);
-    for (index, pause) in pauses(&stage, lost).into_iter().enumerate() {
+    for (index, pause) in resolver_intervals(&stage, lost).into_iter().enumerate() {
         let usual = Duration::from_secs((1 << index.min(12)).min(30));
-        assert!(about(pause, usual), "{index}: {pause:?}");
+        assert!(within_jitter(pause, usual), "{index}: {pause:?}");
     }
 }
 
 /// Section 3.9: the loss may come just after a query that scheduled the long interval.
 #[test]
-fn who_lost_some_of_its_neighbors_asks_resolvers_within_a_minute() {
-    let mut stage = Stage::new(&quiet());
-    stage.near(1..=6);
-    stage.teach(1, 101..134);
+fn below_low_limit_node_resolves_within_a_minute() {
+    let mut stage = Stage::new(&no_audits());
+    stage.connect_near(1..=6);
+    stage.report_alive(1, 101..134);
     stage.run_for(30 * MINUTE);
     let asked = stage.resolved.len();
     stage.run_until(6 * MINUTE, "asked", |stage| stage.resolved.len() > asked);
     stage.run_for(SECOND);
     let lost = stage.now;
-    stage.leaves(6, DisconnectReason::LeavingMesh);
+    stage.peer_disconnects(6, DisconnectReason::LeavingMesh);
     stage.run_for(MINUTE + SECOND);
     assert!(stage.resolved.iter().any(|at| *at > lost), "{:?}", stage.resolved.last());
 }
@@ -296,10 +299,10 @@ fn who_lost_some_of_its_neighbors_asks_resolvers_within_a_minute() {
 /// Section 3.9: the backoff per candidate grows from 0.5 s to 5 s with up to ten candidates, and to 30 s with
 /// sixty or more. Anchors are dialed first.
 #[test]
-fn alone_each_candidate_is_tried_within_five_seconds_or_thirty_where_there_are_many() {
+fn offline_dial_backoff_scales_with_candidate_count() {
     for (candidates, most) in [(1, 5), (10, 5), (20, 10), (60, 30), (100, 30)] {
-        let mut stage = Stage::new(&quiet());
-        stage.name(20..20 + candidates);
+        let mut stage = Stage::new(&no_audits());
+        stage.resolve(20..20 + candidates);
         stage.run_for(10 * MINUTE);
         let most = Duration::from_secs(most);
         for n in 20..20 + candidates {
@@ -313,12 +316,12 @@ fn alone_each_candidate_is_tried_within_five_seconds_or_thirty_where_there_are_m
 
 /// Section 3.8: otherwise a peer could make a node dial its own machine.
 #[test]
-fn a_loopback_address_by_hearsay_is_dialed_by_those_who_are_on_one_themselves() {
+fn loopback_referral_is_dialed_only_from_loopback() {
     let dialed = |own: [u8; 4], neighbor: [u8; 4]| {
-        let mut stage = Stage::with(&quiet(), 1, |me| me.addresses = vec![(own, 999).into()]);
+        let mut stage = Stage::with(&no_audits(), 1, |me| me.addresses = vec![(own, 999).into()]);
         stage.at.insert(1, (neighbor, 999).into());
-        stage.near([1]);
-        stage.teach(1, 101..140);
+        stage.connect_near([1]);
+        stage.report_alive(1, 101..140);
         shuffle(&mut stage, 1, 0, [20]); // at 127.0.0.1
         stage.at.insert(21, (own, 999).into());
         shuffle(&mut stage, 1, 0, [21]);
@@ -333,9 +336,9 @@ fn a_loopback_address_by_hearsay_is_dialed_by_those_who_are_on_one_themselves() 
 
 /// Section 3.8, the rule about `referrals`.
 #[test]
-fn who_is_to_tell_of_nobody_passes_no_shuffle_on() {
+fn shuffles_are_not_forwarded_with_referrals_off() {
     let passed_on = |referrals| {
-        let mut config = quiet();
+        let mut config = no_audits();
         config.referrals = referrals;
         let mut stage = Stage::new(&config);
         stage.link_in_forty(8);

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use peerchannel_mesh::{Config, DirectError, Event, Input, Lane, LinkId};
 use peerchannel_wire::{ControlFrame, DisconnectReason};
 
-use crate::stage::{Answer, GREATER, SECOND, Stage, goodbye, id};
+use crate::stage::{DialResponse, GREATER, SECOND, Stage, disconnect, id};
 
 /// Returns a node that dialed peer 1 and has one unacknowledged message to it, with the link and the nonce.
 fn with_message_in_flight() -> (Stage, LinkId, u64) {
     let mut stage = Stage::of(GREATER, &Config::default(), 1);
-    stage.answers.insert(1, Answer::Welcome);
-    stage.addressed.insert(1);
-    stage.name([1]);
+    stage.answers.insert(1, DialResponse::Welcome);
+    stage.dialable_peers.insert(1);
+    stage.resolve([1]);
     stage.run_until(SECOND, "the link is up", |stage| stage.is_neighbor(1));
     let nonce = stage.node.send_direct(stage.now, id(1), Bytes::from_static(b"hello")).unwrap();
     stage.drain();
@@ -34,9 +34,9 @@ fn results(stage: &Stage) -> Vec<Result<(), DirectError>> {
 }
 
 #[test]
-fn a_link_that_loses_the_tie_break_ends_after_its_acknowledgements() {
+fn duplicate_link_closes_after_its_pending_acks() {
     let (mut stage, loser, nonce) = with_message_in_flight();
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     assert_ne!(stage.link(1), loser);
     assert_eq!(stage.drops(), []);
 
@@ -50,37 +50,37 @@ fn a_link_that_loses_the_tie_break_ends_after_its_acknowledgements() {
 }
 
 #[test]
-fn a_message_that_crosses_the_disconnect_of_a_duplicate_is_sent_on_the_link_that_stays() {
+fn message_on_closed_duplicate_link_is_resent() {
     for winner_is_up_first in [true, false] {
         let (mut stage, loser, nonce) = with_message_in_flight();
-        let early = winner_is_up_first.then(|| stage.opens(1, |_| ()));
-        stage.control(loser, goodbye(DisconnectReason::DuplicateNeighbor));
-        let winner = early.unwrap_or_else(|| stage.opens(1, |_| ()));
+        let early = winner_is_up_first.then(|| stage.peer_connects(1, |_| ()));
+        stage.control(loser, disconnect(DisconnectReason::DuplicateNeighbor));
+        let winner = early.unwrap_or_else(|| stage.peer_connects(1, |_| ()));
         stage.control(winner, ControlFrame::DirectAck { nonce });
         assert_eq!((results(&stage), copies_sent(&stage)), (vec![Ok(())], 2));
     }
 }
 
 #[test]
-fn a_message_that_crosses_the_disconnect_of_a_pruned_link_gets_a_link_of_its_own() {
+fn message_on_pruned_link_is_resent_on_new_link() {
     let (mut stage, ..) = with_message_in_flight();
-    stage.leaves(1, DisconnectReason::NotUsefulNeighbor);
+    stage.peer_disconnects(1, DisconnectReason::NotUsefulNeighbor);
     stage.run_for(SECOND / 2);
     assert_eq!((results(&stage), copies_sent(&stage)), (vec![], 2));
 }
 
 #[test]
-fn a_message_on_a_link_that_breaks_may_have_arrived_and_is_not_sent_again() {
+fn message_on_broken_link_is_not_resent() {
     let (mut stage, ..) = with_message_in_flight();
-    stage.lose(1);
-    stage.opens(1, |_| ());
+    stage.lose_link(1);
+    stage.peer_connects(1, |_| ());
     assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Lost)], 1));
 }
 
 #[test]
-fn a_message_that_arrives_after_the_disconnect_was_sent_is_not_accepted() {
+fn message_after_own_disconnect_is_ignored() {
     let (mut stage, loser, nonce) = with_message_in_flight();
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     stage.control(loser, ControlFrame::DirectAck { nonce });
     stage.control(loser, ControlFrame::Direct { nonce: 7, payload: Bytes::new() });
     assert_eq!(stage.sent(1, |frame| matches!(frame, ControlFrame::DirectAck { .. })), []);
@@ -88,25 +88,25 @@ fn a_message_that_arrives_after_the_disconnect_was_sent_is_not_accepted() {
 }
 
 #[test]
-fn a_message_that_crosses_a_disconnect_for_a_fault_is_not_sent_again() {
+fn message_is_not_resent_after_error_disconnect() {
     let (mut stage, ..) = with_message_in_flight();
-    stage.leaves(1, DisconnectReason::NodeTooSlow);
+    stage.peer_disconnects(1, DisconnectReason::NodeTooSlow);
     stage.run_for(SECOND * 3);
     assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Lost)], 1));
 }
 
 #[test]
-fn a_full_control_queue_replaces_the_delayed_farewell() {
+fn full_control_queue_overrides_deferred_disconnect() {
     let (mut stage, loser, _) = with_message_in_flight();
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     stage.input(Input::QueueFull { link: loser, lane: Lane::Control });
     assert_eq!(stage.drops(), [(stage.now, 1, DisconnectReason::NodeTooSlow)]);
 }
 
 #[test]
-fn a_delayed_farewell_is_sent_even_if_no_acknowledgement_comes() {
+fn deferred_disconnect_is_sent_after_ack_timeout() {
     let (mut stage, ..) = with_message_in_flight();
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     let due = stage.now + SECOND * 4;
     stage.run_for(SECOND * 5);
     assert_eq!(stage.drops(), [(due, 1, DisconnectReason::DuplicateNeighbor)]);
@@ -114,9 +114,9 @@ fn a_delayed_farewell_is_sent_even_if_no_acknowledgement_comes() {
 }
 
 #[test]
-fn a_later_message_does_not_overtake_one_on_the_link_that_ends() {
+fn messages_stay_in_order_across_link_replacement() {
     let (mut stage, loser, nonce) = with_message_in_flight();
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     stage.node.send_direct(stage.now, id(1), Bytes::from_static(b"hello")).unwrap();
     stage.drain();
     assert_eq!(copies_sent(&stage), 1);
@@ -125,7 +125,7 @@ fn a_later_message_does_not_overtake_one_on_the_link_that_ends() {
 }
 
 #[test]
-fn a_burst_is_sent_as_acknowledgements_make_room() {
+fn direct_burst_is_paced_by_acknowledgements() {
     let (mut stage, link, _) = with_message_in_flight();
     let large = Bytes::from(vec![1; 32 * 1024]);
     let nonces = [(); 10].map(|()| stage.node.send_direct(stage.now, id(1), large.clone()).unwrap());
@@ -139,18 +139,18 @@ fn a_burst_is_sent_as_acknowledgements_make_room() {
 }
 
 #[test]
-fn a_peer_that_keeps_ending_links_is_sent_a_message_three_times() {
+fn direct_message_is_sent_at_most_three_times() {
     let (mut stage, ..) = with_message_in_flight();
     for _ in 0..4 {
-        stage.leaves(1, DisconnectReason::Idle);
-        stage.opens(1, |_| ());
+        stage.peer_disconnects(1, DisconnectReason::Idle);
+        stage.peer_connects(1, |_| ());
     }
     assert_eq!((results(&stage), copies_sent(&stage)), (vec![Err(DirectError::Unreachable)], 3));
     assert_eq!(stage.dials_of(1).len(), 2, "the first link, and one dial for all attempts");
 }
 
 #[test]
-fn expired_messages_make_no_room_in_the_window() {
+fn expired_messages_do_not_free_the_window() {
     let (mut stage, ..) = with_message_in_flight();
     let large = Bytes::from(vec![1; 32 * 1024]);
     for _ in 0..10 {

@@ -11,7 +11,7 @@ use crate::stage::{ME, SECOND, Stage, id};
 
 fn linked() -> Stage {
     let mut stage = Stage::new(&Config::default());
-    stage.near([1, 2]);
+    stage.connect_near([1, 2]);
     stage
 }
 
@@ -24,7 +24,7 @@ fn raises(stage: &Stage) -> usize {
 }
 
 #[test]
-fn an_unsigned_claim_counts_only_at_startup_and_below_the_cap() {
+fn unsigned_claim_counts_only_at_startup_below_cap() {
     for (uptime, epoch, expected) in [(0, 5, 1), (31, 5, 0), (0, (1 << 48) + 1, 0), (0, SEQUENCE_MAX, 0)] {
         let mut stage = linked();
         stage.run_for(uptime * SECOND);
@@ -40,13 +40,13 @@ fn repeated_unsigned_claims_are_limited() {
         stage.control(stage.link(1), claim(ME, 10 * round));
         assert!(stage.node.rejoin(stage.now, Epoch::new(10 * round + 1).unwrap(), None));
         stage.drain();
-        stage.near([1]);
+        stage.connect_near([1]);
     }
     assert_eq!(raises(&stage), 4);
 }
 
 #[test]
-fn a_forged_record_has_no_effect() {
+fn forged_epoch_notice_has_no_effect() {
     for state in [JoinState::Ended, JoinState::Listed, JoinState::Running] {
         let mut stage = linked();
         stage.events.clear();

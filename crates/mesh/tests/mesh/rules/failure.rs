@@ -7,56 +7,56 @@ use peerchannel_wire::{
     Balance, ControlFrame, DisconnectReason, LinkKind, Member, MemberFacts, MemberStatus, Signature,
 };
 
-use crate::stage::forty::{linked, quiet};
-use crate::stage::{Answer, SECOND, Stage, id};
+use crate::stage::forty::{linked, no_audits};
+use crate::stage::{DialResponse, SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Section 3.10: a suspect is probed again after 12 s and after 5 min. After three answers it must refute a
 /// doubt itself.
 #[test]
-fn a_suspect_for_whom_others_answer_is_asked_about_after_twelve_seconds_and_five_minutes() {
-    let mut stage = linked(&quiet(), 8, |_| ());
+fn vouched_suspect_is_reprobed_twice_then_doubted() {
+    let mut stage = linked(&no_audits(), 8, |_| ());
     stage.run_for(MINUTE);
     let lost = stage.now;
-    stage.lose(8);
+    stage.lose_link(8);
     stage.run_for(311 * SECOND);
     let doubts = |stage: &Stage| stage.sent(2, |frame| matches!(frame, ControlFrame::MemberDoubt(_))).len();
-    assert_eq!((doubts(&stage), stage.told_failed(8)), (0, false));
+    assert_eq!((doubts(&stage), stage.reported_failed(8)), (0, false));
     stage.run_for(2 * SECOND);
     for peer in [1, 5, 7] {
-        let asked: Vec<Duration> = stage.questions(peer, 8).into_iter().map(|at| at.since(lost)).collect();
+        let asked: Vec<Duration> = stage.probes_sent(peer, 8).into_iter().map(|at| at.since(lost)).collect();
         // Each time the answer takes a round trip.
         let trip = SECOND / 100;
         assert_eq!(asked, [Duration::ZERO, 12 * SECOND + trip, 312 * SECOND + 2 * trip], "to {peer}");
     }
     assert_eq!(doubts(&stage), 1, "after the third answer everybody is told a doubt");
-    assert!(!stage.told_failed(8));
+    assert!(!stage.reported_failed(8));
     stage.run_for(15 * SECOND);
-    assert!(stage.told_failed(8), "it said nothing");
+    assert!(stage.reported_failed(8), "it said nothing");
 }
 
 /// Section 3.10: probes are repeated only if nothing else was heard from the suspect.
 #[test]
-fn a_suspect_that_speaks_is_not_asked_about_again() {
+fn suspect_with_new_record_is_not_reprobed() {
     for speaks_after in [5, 100] {
-        let mut stage = linked(&quiet(), 8, |_| ());
-        stage.lose(8);
+        let mut stage = linked(&no_audits(), 8, |_| ());
+        stage.lose_link(8);
         stage.run_for(speaks_after * SECOND);
-        let asked = stage.questions(1, 8).len();
+        let asked = stage.probes_sent(1, 8).len();
         // The suspect rejoins through other neighbors.
         let record = stage.record(8, 2);
         let member = Member { status: MemberStatus::Alive, record };
         let link = stage.link(1);
         stage.control(link, ControlFrame::Members(vec![member]));
         stage.run_for(10 * MINUTE);
-        assert_eq!(stage.questions(1, 8).len(), asked);
+        assert_eq!(stage.probes_sent(1, 8).len(), asked);
     }
 }
 
 /// Section 3.10: the probe timeout.
 #[test]
-fn a_verdict_takes_eight_round_trips_of_the_slowest_link_or_four_where_all_are_neighbors() {
+fn probe_timeout_scales_with_slowest_link_rtt() {
     // Whether the mesh is fully connected, the slowest round trip in ms, and the timeout in ms.
     let cases = [
         (false, 10, 1000),
@@ -67,53 +67,53 @@ fn a_verdict_takes_eight_round_trips_of_the_slowest_link_or_four_where_all_are_n
         (true, 900, 3000),
     ];
     for (all, slowest, wait) in cases {
-        let mut stage = Stage::new(&quiet());
+        let mut stage = Stage::new(&no_audits());
         stage.vouch = false;
         stage.rtt.insert(3, Duration::from_millis(slowest));
-        stage.near(1..=5);
+        stage.connect_near(1..=5);
         if !all {
-            stage.teach(1, 101..140);
+            stage.report_alive(1, 101..140);
         }
         stage.run_for(MINUTE);
-        stage.lose(5);
+        stage.lose_link(5);
         stage.run_for(Duration::from_millis(wait - 1));
-        assert!(!stage.told_failed(5), "{all}, {slowest} ms");
+        assert!(!stage.reported_failed(5), "{all}, {slowest} ms");
         stage.run_for(Duration::from_millis(2));
-        assert!(stage.told_failed(5), "{all}, {slowest} ms");
+        assert!(stage.reported_failed(5), "{all}, {slowest} ms");
     }
 }
 
 /// Section 3.10: a node without neighbors sends no probe and waits 3 s.
 #[test]
-fn without_a_neighbor_a_verdict_takes_three_seconds() {
-    let mut stage = Stage::new(&quiet());
-    stage.near([1]);
+fn offline_node_reports_failure_after_three_seconds() {
+    let mut stage = Stage::new(&no_audits());
+    stage.connect_near([1]);
     stage.run_for(MINUTE);
-    stage.lose(1);
+    stage.lose_link(1);
     stage.run_for(3 * SECOND - SECOND / 100);
-    assert!(!stage.told_failed(1));
+    assert!(!stage.reported_failed(1));
     stage.run_for(SECOND / 50);
-    assert!(stage.told_failed(1));
+    assert!(stage.reported_failed(1));
 }
 
 /// Returns a settled node in a mesh with twenty dialable members.
 fn auditing(config: &Config, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = linked(config, 6, |stage| {
-        stage.addressed.extend(101..121);
+        stage.dialable_peers.extend(101..121);
         // Peers have spare links, so that each rotation drops one.
         let spare = Balance { spare: 2, surplus: 0 };
         stage.balance.extend((101..121).map(|n| (n, spare)));
-        stage.answers.extend((101..121).map(|n| (n, Answer::Welcome)));
+        stage.answers.extend((101..121).map(|n| (n, DialResponse::Welcome)));
         change(stage);
     });
-    stage.run_until(5 * MINUTE, "its far links", |s| s.own_far().len() == 2);
+    stage.run_until(5 * MINUTE, "its far links", |s| s.outbound_far().len() == 2);
     stage.run_for(MINUTE);
     stage
 }
 
 /// Section 3.10: every 5 min, jittered, a random member without a link is audited.
 #[test]
-fn every_five_minutes_a_random_member_is_dialed_and_let_go_if_it_answers() {
+fn audit_dials_random_member_and_closes_the_link() {
     let mut stage = auditing(&Config::default(), |_| ());
     let (before, neighbors) = (stage.now, stage.neighbors());
     let audits = stage.node.stats().audits;
@@ -141,7 +141,7 @@ fn every_five_minutes_a_random_member_is_dialed_and_let_go_if_it_answers() {
 
 /// Section 3.10: a member that does not answer the audit's dial is probed once.
 #[test]
-fn a_member_that_answers_no_audit_is_asked_about_and_fails_if_nobody_knows_it() {
+fn unreachable_audited_member_fails_unless_vouched() {
     for vouch in [true, false] {
         let mut stage = auditing(&Config::default(), |_| ());
         stage.answers.clear();
@@ -150,35 +150,35 @@ fn a_member_that_answers_no_audit_is_asked_about_and_fails_if_nobody_knows_it() 
         let at = stage.now;
         stage.run_for(10 * SECOND);
         let (_, audited) = stage.dials().into_iter().rfind(|(dialed, _)| *dialed < at).unwrap();
-        assert_eq!(stage.questions(1, audited), [at]);
-        assert_eq!(stage.told_failed(audited), !vouch);
+        assert_eq!(stage.probes_sent(1, audited), [at]);
+        assert_eq!(stage.reported_failed(audited), !vouch);
     }
 }
 
 /// Section 3.8, rule 1: otherwise the node would dial its own machine.
 #[test]
-fn a_member_that_says_it_is_on_this_machine_is_not_looked_for_there() {
+fn audit_does_not_dial_loopback_addresses() {
     let mut config = Config::default();
     (config.audit_interval, config.origin_auth) = (10 * SECOND, false);
     let mut stage = Stage::with(&config, 1, |me| me.addresses = vec![([192, 0, 2, 99], 9).into()]);
     for n in 1..=12 {
         stage.at.insert(n, ([192, 0, 2, 1], 2000 + n).into());
     }
-    stage.near(1..=12);
-    stage.addressed.extend(50..70);
-    stage.teach(1, 50..70);
+    stage.connect_near(1..=12);
+    stage.dialable_peers.extend(50..70);
+    stage.report_alive(1, 50..70);
     stage.run_for(120 * MINUTE);
     assert!(stage.node.stats().audits > 0, "it is asked about");
     assert_eq!(stage.dials(), []);
 }
 
 /// Returns a node with former neighbors, numbered from 20, that a neighbor has reported with `status`.
-fn remembering(neighbors: u16, others: u16, status: MemberStatus) -> Stage {
+fn with_former_neighbors(neighbors: u16, others: u16, status: MemberStatus) -> Stage {
     let past = 20..20 + others;
-    let mut stage = linked(&quiet(), neighbors, |stage| stage.addressed.extend(past.clone()));
-    stage.near(past.clone());
+    let mut stage = linked(&no_audits(), neighbors, |stage| stage.dialable_peers.extend(past.clone()));
+    stage.connect_near(past.clone());
     for n in past.clone() {
-        stage.leaves(n, DisconnectReason::NodeTooSlow);
+        stage.peer_disconnects(n, DisconnectReason::NodeTooSlow);
     }
     stage.report(1, past, status);
     stage
@@ -187,8 +187,8 @@ fn remembering(neighbors: u16, others: u16, status: MemberStatus) -> Stage {
 /// Section 3.11: a reservoir entry that is not alive is dialed with a backoff from 20 s to an hour, until
 /// nineteen consecutive dials have failed.
 #[test]
-fn a_member_of_the_past_is_dialed_ever_more_seldom_and_nineteen_times() {
-    let mut stage = remembering(2, 1, MemberStatus::Failed);
+fn reservoir_entry_is_dialed_with_limited_retries() {
+    let mut stage = with_former_neighbors(2, 1, MemberStatus::Failed);
     stage.run_for(20 * 60 * MINUTE);
     let dials = stage.dials_of(20);
     assert_eq!(dials.len(), 19, "{dials:?}");
@@ -202,11 +202,11 @@ fn a_member_of_the_past_is_dialed_ever_more_seldom_and_nineteen_times() {
 
 /// Section 3.11: a reservoir entry is dialed as a far neighbor, with `healing` set.
 #[test]
-fn a_member_of_the_past_that_answers_becomes_a_far_neighbor_again() {
-    let mut stage = remembering(8, 1, MemberStatus::Failed);
-    stage.answers.insert(20, Answer::Welcome);
+fn reservoir_entry_reconnects_as_far_healing_link() {
+    let mut stage = with_former_neighbors(8, 1, MemberStatus::Failed);
+    stage.answers.insert(20, DialResponse::Welcome);
     stage.run_for(2 * MINUTE);
-    assert_eq!(stage.own_far(), [20]);
+    assert_eq!(stage.outbound_far(), [20]);
     let healing = stage.sent(20, |frame| {
         matches!(frame, ControlFrame::Connect(connect) if connect.healing && connect.kind == LinkKind::Far)
     });
@@ -215,28 +215,28 @@ fn a_member_of_the_past_that_answers_becomes_a_far_neighbor_again() {
 
 /// Section 3.11: a member's own `LeavingMesh` removes it from the reservoir.
 #[test]
-fn a_member_that_said_goodbye_itself_is_never_dialed_again() {
-    let mut stage = linked(&quiet(), 2, |stage| stage.addressed.extend([20]));
-    stage.near([20]);
-    stage.leaves(20, DisconnectReason::LeavingMesh);
+fn member_that_left_is_never_dialed_again() {
+    let mut stage = linked(&no_audits(), 2, |stage| stage.dialable_peers.extend([20]));
+    stage.connect_near([20]);
+    stage.peer_disconnects(20, DisconnectReason::LeavingMesh);
     stage.run_for(2 * 60 * MINUTE);
     assert_eq!(stage.dials_of(20), []);
 }
 
 /// Section 3.11: third-party reports are unsigned.
 #[test]
-fn a_member_of_which_only_others_say_that_it_left_is_looked_for() {
-    let mut stage = remembering(2, 1, MemberStatus::Left);
+fn member_reported_left_by_others_is_still_dialed() {
+    let mut stage = with_former_neighbors(2, 1, MemberStatus::Left);
     stage.run_for(2 * 60 * MINUTE);
     assert!(stage.dials_of(20).len() >= 5, "{:?}", stage.dials_of(20));
 }
 
 /// Section 3.11: no reservoir entry is removed while a partition is suspected or the node has no neighbor.
 #[test]
-fn without_a_neighbor_a_member_of_the_past_is_dialed_without_end() {
-    let mut stage = remembering(8, 1, MemberStatus::Failed);
+fn offline_node_dials_reservoir_without_limit() {
+    let mut stage = with_former_neighbors(8, 1, MemberStatus::Failed);
     for n in 1..=8 {
-        stage.leaves(n, DisconnectReason::LeavingMesh);
+        stage.peer_disconnects(n, DisconnectReason::LeavingMesh);
     }
     stage.run_for(60 * MINUTE);
     let dials = stage.dials_of(20);
@@ -249,15 +249,15 @@ fn without_a_neighbor_a_member_of_the_past_is_dialed_without_end() {
 /// Section 3.11: one dial every 2 s for half an hour, with a backoff of at most 20 s per entry. No entry is
 /// removed.
 #[test]
-fn while_a_split_is_suspected_members_of_the_past_are_dialed_every_two_seconds() {
-    let mut stage = remembering(8, 8, MemberStatus::Failed);
+fn suspected_partition_speeds_up_reservoir_dials() {
+    let mut stage = with_former_neighbors(8, 8, MemberStatus::Failed);
     stage.vouch = false;
     stage.run_for(10 * MINUTE);
     let before = stage.dials().len();
     assert!((15..=25).contains(&before), "one in half a minute: {before}");
     // Lose at least a quarter of the links, and at least two.
     for n in 6..=8 {
-        stage.lose(n);
+        stage.lose_link(n);
     }
     let suspected = stage.now;
     stage.run_for(29 * MINUTE);
@@ -278,16 +278,16 @@ fn while_a_split_is_suspected_members_of_the_past_are_dialed_every_two_seconds()
 
 /// Section 5.4: a neighbor outside the sample stays in the table only while it has a link.
 #[test]
-fn a_coarser_sample_keeps_nobody_whose_link_was_lost() {
+fn resampling_evicts_former_neighbors_outside_sample() {
     let mut config = Config::default();
     config.members_max = 4;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=7);
+    stage.connect_near(1..=7);
     stage.run_for(10 * SECOND);
     for n in 2..=7 {
-        stage.lose(n);
+        stage.lose_link(n);
     }
-    stage.teach(1, 100..200);
+    stage.report_alive(1, 100..200);
     let stats = stage.node.stats();
     assert_eq!(stats.neighbors, 1);
     assert!(stats.members <= 4 + 1 + 1, "{} members are known, of which 4 may be", stats.members);
@@ -295,15 +295,15 @@ fn a_coarser_sample_keeps_nobody_whose_link_was_lost() {
 
 /// Feeds the node statements about member 20, each as delay in seconds, status, epoch and incarnation.
 /// Returns the time of each resulting event, with `true` for `MemberUp`.
-fn told(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
-    let mut stage = linked(&quiet(), 8, |_| ());
+fn member_events(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
+    let mut stage = linked(&no_audits(), 8, |_| ());
     let begun = stage.now;
-    let mut told = Vec::new();
+    let mut member_events = Vec::new();
     let mut listen = |stage: &mut Stage, until: Time| {
         while stage.now < until {
             stage.run_for(SECOND / 2);
             let at = stage.now.since(begun).as_secs();
-            told.extend(std::mem::take(&mut stage.events).iter().filter_map(|event| match event {
+            member_events.extend(std::mem::take(&mut stage.events).iter().filter_map(|event| match event {
                 Event::MemberUp { node, .. } if *node == id(20) => Some((at, true)),
                 Event::MemberDown { node, .. } if *node == id(20) => Some((at, false)),
                 _ => None,
@@ -318,21 +318,21 @@ fn told(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
         stage.control(link, ControlFrame::Members(vec![Member { status: *status, record }]));
     }
     listen(&mut stage, begun + MINUTE);
-    told
+    member_events
 }
 
 /// Section 3.10: the return of a failed member is reported no earlier than 10 s after its failure.
 #[test]
-fn a_crash_is_told_once_though_the_last_words_come_late() {
+fn late_alive_record_does_not_flap_failed_member() {
     use MemberStatus::{Alive, Failed};
     let crash = [(5, Alive, 1, 0), (10, Failed, 1, 0), (12, Alive, 1, 1)];
-    assert_eq!(told(&crash), [(5, true), (10, false), (20, true)], "it was a false alarm");
+    assert_eq!(member_events(&crash), [(5, true), (10, false), (20, true)], "it was a false alarm");
     let twice = [&crash[..], &[(15, Failed, 1, 1)]].concat();
-    assert_eq!(told(&twice), [(5, true), (10, false)]);
+    assert_eq!(member_events(&twice), [(5, true), (10, false)]);
     let again = [&twice[..], &[(17, Alive, 1, 2)]].concat();
-    assert_eq!(told(&again), [(5, true), (10, false), (20, true)], "whatever else was said of it");
+    assert_eq!(member_events(&again), [(5, true), (10, false), (20, true)], "whatever else was said of it");
     let anew = [&crash[..], &[(15, Alive, 2, 0)]].concat();
-    assert_eq!(told(&anew), [(5, true), (10, false), (15, true)], "a new epoch is no last word");
+    assert_eq!(member_events(&anew), [(5, true), (10, false), (15, true)], "a new epoch is no last word");
     let late = [&crash[..2], &[(25, Alive, 1, 1)]].concat();
-    assert_eq!(told(&late), [(5, true), (10, false), (25, true)]);
+    assert_eq!(member_events(&late), [(5, true), (10, false), (25, true)]);
 }

@@ -9,8 +9,8 @@ use peerchannel_wire::{
     ShuffledNode,
 };
 
-use crate::stage::forty::quiet;
-use crate::stage::{Answer, SECOND, Stage, id, number};
+use crate::stage::forty::no_audits;
+use crate::stage::{DialResponse, SECOND, Stage, id, number};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -23,14 +23,14 @@ fn linked(count: u16, change: impl FnOnce(&mut Stage)) -> Stage {
 }
 
 fn linked_by(seed: u8, count: u16, change: impl FnOnce(&mut Stage)) -> Stage {
-    let mut stage = Stage::seeded(&quiet(), seed);
+    let mut stage = Stage::seeded(&no_audits(), seed);
     change(&mut stage);
     stage.link_in_forty(count);
     stage
 }
 
 fn welcoming(stage: &mut Stage, peers: impl IntoIterator<Item = u16>) {
-    stage.answers.extend(peers.into_iter().map(|n| (n, Answer::Welcome)));
+    stage.answers.extend(peers.into_iter().map(|n| (n, DialResponse::Welcome)));
 }
 
 fn far_dials(stage: &Stage) -> Vec<u16> {
@@ -41,10 +41,10 @@ fn far_dials(stage: &Stage) -> Vec<u16> {
 /// Section 3.5, rule 2: a quarter of the target is dialed as far links first, and the rest of the far half
 /// one minute after the join.
 #[test]
-fn of_the_links_it_dials_the_first_two_are_far_and_the_rest_of_the_half_after_a_minute() {
+fn far_links_are_dialed_in_two_stages() {
     let mut stage = linked(1, |_| ());
     welcoming(&mut stage, 20..60);
-    stage.name(20..60);
+    stage.resolve(20..60);
     stage.run_for(50 * SECOND);
     let early: Vec<LinkKind> = stage.connects().into_iter().map(|(.., kind)| kind).collect();
     assert!(early.len() >= 4, "{early:?}");
@@ -56,51 +56,51 @@ fn of_the_links_it_dials_the_first_two_are_far_and_the_rest_of_the_half_after_a_
     for _ in 0..6 {
         let near = stage.node.neighbors().find(|link| !link.far).map(|link| number(link.node));
         if let Some(near) = near {
-            stage.leaves(near, DisconnectReason::LeavingMesh);
+            stage.peer_disconnects(near, DisconnectReason::LeavingMesh);
         }
         stage.run_for(2 * MINUTE);
     }
     assert_eq!(far_dials(&stage).len(), 4, "{:?}", stage.connects());
-    assert_eq!(stage.own_far().len(), 4);
+    assert_eq!(stage.outbound_far().len(), 4);
 }
 
 /// Section 3.5, rule 2: inbound far links count toward the far half, but not toward the outbound quarter.
 #[test]
-fn a_node_to_which_others_opened_far_links_still_dials_two_of_its_own() {
-    let mut stage = Stage::new(&quiet());
-    stage.near([1]);
-    stage.teach(1, 101..140);
+fn inbound_far_links_do_not_replace_outbound_ones() {
+    let mut stage = Stage::new(&no_audits());
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
     for n in 2..=8 {
-        stage.opens(n, |connect| connect.kind = LinkKind::Far);
+        stage.peer_connects(n, |connect| connect.kind = LinkKind::Far);
     }
     welcoming(&mut stage, 20..60);
-    stage.name(20..60);
+    stage.resolve(20..60);
     stage.run_for(10 * MINUTE);
-    assert_eq!(stage.own_far().len(), 2, "although it has its target of links");
+    assert_eq!(stage.outbound_far().len(), 2, "although it has its target of links");
     assert_eq!(stage.connects().len(), 2);
     // A lost outbound far link is replaced, even above the target.
-    let lost = stage.own_far()[0];
-    stage.leaves(lost, DisconnectReason::LeavingMesh);
+    let lost = stage.outbound_far()[0];
+    stage.peer_disconnects(lost, DisconnectReason::LeavingMesh);
     stage.run_for(10 * MINUTE);
-    assert_eq!((stage.own_far().len(), far_dials(&stage).len()), (2, 3));
+    assert_eq!((stage.outbound_far().len(), far_dials(&stage).len()), (2, 3));
 }
 
 /// Section 3.5, rule 2: a node at its limit dials far links one at a time, and drops another link for each.
 #[test]
-fn at_its_limit_a_node_dials_one_far_link_at_a_time_and_another_goes_for_it() {
-    let mut config = quiet();
+fn full_node_swaps_in_far_links_one_by_one() {
+    let mut config = no_audits();
     (config.dialable_high, config.neighbors_high) = (12, 12);
     let mut stage = Stage::new(&config);
-    stage.near([1]);
-    stage.teach(1, 101..140);
-    stage.near(2..=12);
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
+    stage.connect_near(2..=12);
     welcoming(&mut stage, 20..60);
     // Make the peers slow to answer.
     stage.rtt.extend((20..60).map(|n| (n, 5 * SECOND)));
-    stage.name(20..60);
+    stage.resolve(20..60);
     stage.run_for(10 * MINUTE);
     let dials = stage.dials();
-    assert_eq!((dials.len(), stage.own_far().len(), stage.neighbors().len()), (2, 2, 12));
+    assert_eq!((dials.len(), stage.outbound_far().len(), stage.neighbors().len()), (2, 2, 12));
     assert!(dials[1].0.since(dials[0].0) >= 10 * SECOND, "{dials:?}");
     let gone: Vec<u16> = stage.drops().into_iter().map(|(_, n, _)| n).collect();
     assert!(gone.len() == 2 && gone.iter().all(|n| *n <= 12), "{gone:?}");
@@ -108,12 +108,12 @@ fn at_its_limit_a_node_dials_one_far_link_at_a_time_and_another_goes_for_it() {
 
 /// Returns a settled node with a target of 16, half of it far. Peers 20 to 39 get their IPs from `address`.
 fn far_networks(seed: u8, address: impl Fn(u16) -> [u8; 4]) -> Stage {
-    let mut config = quiet();
+    let mut config = no_audits();
     (config.neighbors_target, config.neighbors_high) = (16, 20);
     let mut stage = Stage::seeded(&config, seed);
-    stage.near([1]);
-    stage.teach(1, 101..140);
-    stage.near(2..=8);
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
+    stage.connect_near(2..=8);
     stage.run_for(MINUTE);
     welcoming(&mut stage, 20..40);
     for n in 20..40 {
@@ -124,7 +124,7 @@ fn far_networks(seed: u8, address: impl Fn(u16) -> [u8; 4]) -> Stage {
 
 /// Section 3.5, rule 5.
 #[test]
-fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else() {
+fn far_links_prefer_at_most_two_per_subnet() {
     for seed in 0..20 {
         // Half of the candidates share one subnet.
         let crowd = |n: u16| n < 30;
@@ -145,11 +145,11 @@ fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else(
         let mut checked = 0;
         for _ in 0..60 {
             stage.run_for(30 * SECOND);
-            let own = stage.own_far();
-            let of_crowd = own.iter().filter(|n| crowd(**n)).count();
+            let own = stage.outbound_far();
+            let subnet_links = own.iter().filter(|n| crowd(**n)).count();
             if own.len() <= 4 {
                 checked = checked.max(own.len());
-                assert!(of_crowd <= 2, "seed {seed}: {own:?}");
+                assert!(subnet_links <= 2, "seed {seed}: {own:?}");
             }
         }
         assert!(checked >= 3, "seed {seed}");
@@ -160,9 +160,9 @@ fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else(
             let [_, host] = n.to_be_bytes();
             [network[0], network[1], network[2], host]
         });
-        stage.name(20..40);
+        stage.resolve(20..40);
         stage.run_for(30 * MINUTE);
-        assert!(stage.own_far().len() >= 4, "{network:?}: {:?}", stage.own_far());
+        assert!(stage.outbound_far().len() >= 4, "{network:?}: {:?}", stage.outbound_far());
     }
 }
 
@@ -171,22 +171,22 @@ fn of_its_far_links_a_node_opens_two_to_one_network_unless_there_is_nobody_else(
 fn before_rotation(seed: u8, near: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = linked_by(seed, near, change);
     welcoming(&mut stage, 20..40);
-    stage.name([20, 21]);
-    stage.run_until(5 * MINUTE, "its far links", |s| s.own_far().len() == 2);
-    stage.name(22..40);
+    stage.resolve([20, 21]);
+    stage.run_until(5 * MINUTE, "its far links", |s| s.outbound_far().len() == 2);
+    stage.resolve(22..40);
     stage
 }
 
 /// Section 3.5, rule 6.
 #[test]
-fn every_twenty_minutes_another_far_link_is_dialed_and_the_youngest_that_can_be_spared_goes_for_it() {
+fn rotation_replaces_youngest_spare_far_link() {
     // The number of inbound near links, and the far peers that have a spare link.
     let cases: [(u16, &[u16]); 5] = [(7, &[20, 21]), (7, &[20]), (7, &[21]), (7, &[]), (12, &[20, 21])];
     for (seed, (near, spares)) in (1..).zip(cases) {
         let mut stage = before_rotation(seed, near, |stage| {
             stage.balance.extend(spares.iter().map(|n| (*n, SPARE)));
         });
-        let own = stage.own_far();
+        let own = stage.outbound_far();
         stage.run_for((Time::ZERO + 15 * MINUTE).since(stage.now));
         assert_eq!((far_dials(&stage).len(), stage.drops().len()), (2, 0), "a quarter hour at least");
         stage.run_for(10 * MINUTE + SECOND);
@@ -199,9 +199,9 @@ fn every_twenty_minutes_another_far_link_is_dialed_and_the_youngest_that_can_be_
 
 /// Section 3.5, rule 6: a full node does not rotate.
 #[test]
-fn a_full_node_rotates_nothing() {
+fn full_node_does_not_rotate_far_links() {
     let mut stage = before_rotation(1, 7, |_| ());
-    stage.near(40..63);
+    stage.connect_near(40..63);
     assert_eq!(stage.neighbors().len(), 32);
     let before = stage.dials().len();
     stage.run_for(60 * MINUTE);
@@ -210,11 +210,11 @@ fn a_full_node_rotates_nothing() {
 
 /// Section 3.5, rule 4: a sampler slot is reset when its node leaves.
 #[test]
-fn who_left_is_never_dialed_as_a_far_neighbor() {
-    let mut stage = linked(3, |stage| stage.addressed.extend(20..24));
-    stage.near(20..24);
+fn departed_member_is_not_dialed_as_far_neighbor() {
+    let mut stage = linked(3, |stage| stage.dialable_peers.extend(20..24));
+    stage.connect_near(20..24);
     for n in 20..24 {
-        stage.leaves(n, DisconnectReason::LeavingMesh);
+        stage.peer_disconnects(n, DisconnectReason::LeavingMesh);
     }
     stage.run_for(30 * MINUTE);
     assert_eq!(stage.dials(), []);
@@ -227,7 +227,7 @@ fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = linked(links, |stage| {
         for n in 1..=links {
             let (x, y) = around[usize::from(n) % around.len()];
-            stage.place.insert(n, Coordinate::new(x * 1000, y * 1000, 100, 50));
+            stage.coordinates.insert(n, Coordinate::new(x * 1000, y * 1000, 100, 50));
             stage.rtt.insert(n, SECOND * 20 / 1000);
         }
         stage.balance.insert(1, SPARE);
@@ -237,20 +237,20 @@ fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     });
     // Give the node its outbound far links, so that it dials no more of them.
     welcoming(&mut stage, [20, 21]);
-    stage.name([20, 21]);
-    stage.run_until(5 * MINUTE, "its far links", |s| s.own_far().len() == 2);
+    stage.resolve([20, 21]);
+    stage.run_until(5 * MINUTE, "its far links", |s| s.outbound_far().len() == 2);
     stage.run_for(2 * MINUTE);
     stage
 }
 
 /// Sends a shuffle that lists peer `n` at a predicted distance of `ms`.
-fn tell_of(stage: &mut Stage, n: u16, ms: i32) {
+fn advertise(stage: &mut Stage, n: u16, ms: i32) {
     let me = stage.ping(1).coordinate.unwrap();
     let coordinate = Some(Coordinate::new(me.x() + ms * 1000, me.y(), 0, 50));
     let address = NodeAddress::new(id(n), [stage.address(n)]).unwrap();
-    let told = ShuffledNode { address, coordinate, age_s: 0 };
+    let entry = ShuffledNode { address, coordinate, age_s: 0 };
     let link = stage.link(1);
-    stage.control(link, ControlFrame::Shuffle(Shuffle::new(0, vec![told])));
+    stage.control(link, ControlFrame::Shuffle(Shuffle::new(0, vec![entry])));
 }
 
 fn trials(stage: &Stage) -> Vec<Time> {
@@ -260,9 +260,9 @@ fn trials(stage: &Stage) -> Vec<Time> {
 
 /// Section 3.7, rules 1 to 3.
 #[test]
-fn a_nearer_node_is_tried_and_takes_the_place_of_the_slowest_that_can_be_spared() {
+fn successful_trial_replaces_slowest_spare_link() {
     let mut stage = trial(6, |_| ());
-    tell_of(&mut stage, 50, 4);
+    advertise(&mut stage, 50, 4);
     stage.run_for(2 * MINUTE);
     let pings = stage.sent(50, |frame| matches!(frame, ControlFrame::Ping(_)));
     assert_eq!(trials(&stage).len(), 1);
@@ -275,10 +275,10 @@ fn a_nearer_node_is_tried_and_takes_the_place_of_the_slowest_that_can_be_spared(
 
 /// Section 3.7, rules 1 and 5: conditions that prevent a trial.
 #[test]
-fn nobody_is_tried_where_nothing_is_to_be_gained_or_nobody_may_go() {
+fn no_trial_without_gain_or_replaceable_link() {
     let check = |what: &str, links: u16, change: &dyn Fn(&mut Stage), ms: i32| {
         let mut stage = trial(links, change);
-        tell_of(&mut stage, 50, ms);
+        advertise(&mut stage, 50, ms);
         stage.run_for(4 * MINUTE);
         assert_eq!(trials(&stage), [], "{what}");
     };
@@ -299,11 +299,11 @@ fn nobody_is_tried_where_nothing_is_to_be_gained_or_nobody_may_go() {
 
 /// Section 3.7, rule 3: the measured round-trip time decides, not the predicted one.
 #[test]
-fn a_trial_that_is_slower_than_it_promised_goes_again() {
+fn trial_link_is_dropped_if_measured_too_slow() {
     // The measured round-trip time in ms, and the peer that is dropped.
     for (ms, goes) in [(5, 1), (16, 1), (17, 50), (60, 50)] {
         let mut stage = trial(6, |stage| _ = stage.rtt.insert(50, SECOND * ms / 1000));
-        tell_of(&mut stage, 50, 4);
+        advertise(&mut stage, 50, 4);
         stage.run_for(2 * MINUTE);
         let gone: Vec<u16> = stage.drops().into_iter().map(|(_, n, _)| n).collect();
         assert_eq!((gone, trials(&stage).len()), (vec![goes], 1), "measured {ms} ms");
@@ -312,12 +312,12 @@ fn a_trial_that_is_slower_than_it_promised_goes_again() {
 
 /// Section 3.7, rule 4.
 #[test]
-fn refused_trials_are_made_ever_more_seldom_down_to_one_in_ten_minutes() {
+fn refused_trials_back_off_to_ten_minutes() {
     let mut stage = trial(6, |stage| {
-        stage.answers.extend((50..60).map(|n| (n, Answer::Refuse(RefuseReason::NodeBusy))));
+        stage.answers.extend((50..60).map(|n| (n, DialResponse::Refuse(RefuseReason::NodeBusy))));
     });
     for n in 50..60 {
-        tell_of(&mut stage, n, 4);
+        advertise(&mut stage, n, 4);
     }
     stage.run_for(60 * MINUTE);
     let times = trials(&stage);

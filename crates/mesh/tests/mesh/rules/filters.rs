@@ -14,7 +14,7 @@ fn stage() -> Stage {
     let mut config = Config::default();
     (config.origin_auth, config.max_message, config.hold_back_bytes) = (false, 30_000, 65_536);
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=3);
+    stage.connect_near(1..=3);
     stage.run_for(10 * SECOND);
     stage.node.set_filter(Some(Box::new(|view: &FilterView<'_>| {
         if view.payload.starts_with(b"s") { Verdict::Local } else { Verdict::LocalAndRemote }
@@ -39,7 +39,7 @@ fn pull(stage: &mut Stage, by: u16, sequence: u64) {
 }
 
 #[test]
-fn what_finds_no_room_in_the_hold_back_is_barred_all_the_same() {
+fn filtered_message_is_not_served_if_buffer_is_full() {
     let mut stage = stage();
     for sequence in 2..10 {
         let secret = flood(&stage, sequence, vec![vec![b's'; 20_000].into()]);
@@ -50,7 +50,7 @@ fn what_finds_no_room_in_the_hold_back_is_barred_all_the_same() {
 }
 
 #[test]
-fn what_comes_again_beside_something_new_stays_barred() {
+fn filtered_message_stays_blocked_when_received_again() {
     let mut stage = stage();
     let whole = flood(&stage, 1, vec!["secret".into(), "public".into()]);
     let part = Arc::new(whole.batch.withhold(|sequence| sequence.get() == 2).unwrap());

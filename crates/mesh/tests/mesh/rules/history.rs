@@ -9,7 +9,7 @@ use peerchannel_wire::{
     HistoryPart, HistoryPull, Member, MemberStatus, Route, Sequence, StreamId, StreamRange, UnsignedBatch,
 };
 
-use crate::stage::{Did, SECOND, Stage, id};
+use crate::stage::{Action, SECOND, Stage, id};
 
 fn channel() -> ChannelName {
     ChannelName::new("c").unwrap()
@@ -31,15 +31,15 @@ fn flood(origin: u16, first: u64, payloads: Vec<Bytes>, route: Route) -> DataFra
 /// Returns a node with neighbors 1 and 2 whose baseline is established.
 fn stage() -> Stage {
     let mut stage = Stage::new(&Config::default());
-    stage.near([1, 2]);
+    stage.connect_near([1, 2]);
     stage.run_for(10 * SECOND);
     stage
 }
 
 /// Returns the frames sent to a neighbor, filtered and mapped by `pick`.
 fn sent<T>(stage: &Stage, to: u16, pick: impl Fn(&ControlFrame) -> Option<T>) -> Vec<T> {
-    let frame = |(_, peer, did): &(_, u16, Did)| match did {
-        Did::Send(frame) if *peer == to => pick(frame),
+    let frame = |(_, peer, action): &(_, u16, Action)| match action {
+        Action::Send(frame) if *peer == to => pick(frame),
         _ => None,
     };
     stage.log.iter().filter_map(frame).collect()
@@ -62,7 +62,7 @@ fn pulls(stage: &Stage, to: u16) -> Vec<HistoryPull> {
 }
 
 #[test]
-fn what_is_served_at_a_time_is_bounded_and_waits_for_what_is_said_now() {
+fn history_responses_are_bounded_and_yield_to_live_data() {
     let mut stage = stage();
     let (one, two) = (stage.link(1), stage.link(2));
     for first in 1..=20 {
@@ -91,7 +91,7 @@ fn what_is_served_at_a_time_is_bounded_and_waits_for_what_is_said_now() {
 }
 
 #[test]
-fn a_neighbor_that_asks_without_end_is_answered_so_often_in_a_minute() {
+fn history_requests_are_rate_limited_per_neighbor() {
     let mut stage = stage();
     let link = stage.link(1);
     for nonce in 0..1000 {
@@ -104,7 +104,7 @@ fn a_neighbor_that_asks_without_end_is_answered_so_often_in_a_minute() {
 }
 
 #[test]
-fn what_was_not_pulled_is_not_taken() {
+fn unsolicited_history_batch_is_ignored() {
     let mut stage = stage();
     let link = stage.link(1);
     let frame = flood(50, 1, vec![Bytes::from_static(b"x")], Route::History);
@@ -115,7 +115,7 @@ fn what_was_not_pulled_is_not_taken() {
 
 /// Neighbor 1 lists a long stream and handles pulls with `then`. Neighbor 2 has two messages. Returns the
 /// history and its duration in seconds.
-fn with_a_liar(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
+fn history_with_attacker(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
     let mut stage = stage();
     let (now, began) = (stage.now, stage.now);
     let nonce = stage.node.history(now, &channel(), History::Last(10), 8 << 20);
@@ -126,7 +126,7 @@ fn with_a_liar(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
         stage.control(link, ControlFrame::HistoryList(list));
     }
     let mut answered = [0, 0];
-    while stage.pasts.is_empty() {
+    while stage.histories.is_empty() {
         stage.run_for(SECOND / 20);
         for n in [1, 2_u16] {
             let all = pulls(&stage, n);
@@ -149,7 +149,7 @@ fn with_a_liar(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
             }
         }
     }
-    let texts = stage.pasts[0].items.iter().map(|item| match item {
+    let texts = stage.histories[0].items.iter().map(|item| match item {
         PastItem::Message(delivery) => String::from_utf8_lossy(&delivery.payload).into_owned(),
         PastItem::Gap { first, last, .. } => format!("{first}..{last}"),
     });
@@ -157,18 +157,18 @@ fn with_a_liar(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
 }
 
 #[test]
-fn a_neighbor_that_lies_can_neither_hide_nor_invent_nor_delay_for_long() {
+fn lying_neighbor_cannot_alter_or_stall_history() {
     let honest = ["4", "5"];
-    let silent = with_a_liar(|_, _| ());
+    let silent = history_with_attacker(|_, _| ());
     assert_eq!(silent.0, honest);
     assert!(silent.1 <= 6, "{} s", silent.1);
-    let refuses = with_a_liar(|stage, pull| {
+    let refuses = history_with_attacker(|stage, pull| {
         let link = stage.link(1);
         let answer = HistoryAnswer { nonce: pull.nonce, gone: pull.ranges, ..HistoryAnswer::default() };
         stage.control(link, ControlFrame::HistoryAnswer(answer));
     });
     assert_eq!((refuses.0, refuses.1), (honest.map(str::to_owned).to_vec(), 0));
-    let puts_off = with_a_liar(|stage, pull| {
+    let puts_off = history_with_attacker(|stage, pull| {
         let link = stage.link(1);
         let answer = HistoryAnswer { nonce: pull.nonce, later: pull.ranges, ..HistoryAnswer::default() };
         stage.control(link, ControlFrame::HistoryAnswer(answer));
@@ -179,7 +179,7 @@ fn a_neighbor_that_lies_can_neither_hide_nor_invent_nor_delay_for_long() {
 
 /// The next cursor is newer than these messages, so they would never be listed again.
 #[test]
-fn after_a_cursor_what_is_listed_and_never_sent_is_a_gap() {
+fn listed_but_unsent_range_after_cursor_is_a_gap() {
     let mut stage = stage();
     let cursor = Cursor { channel: channel(), since_ms: 0, positions: [].into() };
     let nonce = stage.node.history(stage.now, &channel(), History::From(cursor), 8 << 20);
@@ -190,27 +190,30 @@ fn after_a_cursor_what_is_listed_and_never_sent_is_a_gap() {
     stage.run_for(31 * SECOND);
     let (stream, first, last) = (listed.stream().clone(), listed.first(), listed.last());
     assert_eq!(
-        stage.pasts[0].items,
+        stage.histories[0].items,
         [PastItem::Gap { stream, first, last, reason: GapReason::TimedOut, hearsay: true }]
     );
-    assert!(!stage.pasts[0].read.positions.keys().any(|(origin, _)| *origin == id(60)), "it may be a lie");
+    assert!(
+        !stage.histories[0].read.positions.keys().any(|(origin, _)| *origin == id(60)),
+        "it may be a lie"
+    );
 }
 
 #[test]
-fn of_a_full_batch_only_what_is_wanted_counts_against_a_small_history() {
+fn only_requested_messages_count_against_history_limit() {
     let mut stage = stage();
     let (link, frame) = (stage.link(1), flood(50, 1, vec![Bytes::from_static(b"x"); 200], Route::AllLinks));
     stage.input(Input::Data { link, frame });
     stage.node.history(stage.now, &channel(), History::Last(1), 20_000);
     stage.drain();
-    assert_eq!(stage.pasts[0].items.len(), 1);
+    assert_eq!(stage.histories[0].items.len(), 1);
 }
 
 /// A busy neighbor sends 300 messages, four per second, and defers every second pull. Returns the length of
 /// the history.
 fn from_a_busy_neighbor(bytes: usize) -> usize {
     let mut stage = Stage::without_audits(Config::default());
-    stage.near([1]);
+    stage.connect_near([1]);
     stage.run_for(10 * SECOND);
     let (link, nonce) =
         (stage.link(1), stage.node.history(stage.now, &channel(), History::Last(300), 16 << 20));
@@ -228,11 +231,11 @@ fn from_a_busy_neighbor(bytes: usize) -> usize {
         stage.input(Input::Data { link, frame });
         stage.control(link, put_off(sequence + 1));
     }
-    stage.pasts[0].items.len()
+    stage.histories[0].items.len()
 }
 
 #[test]
-fn a_history_is_waited_for_while_it_comes_at_the_least_rate() {
+fn history_timeout_extends_while_above_minimum_rate() {
     assert_eq!(from_a_busy_neighbor(20_000), 300, "75 s at 80 kB/s");
     let trickled = from_a_busy_neighbor(10);
     assert!((115..125).contains(&trickled), "{trickled}: those of 30 s");
@@ -254,7 +257,7 @@ fn lists(stage: &mut Stage, neighbor: u16, nonce: u64, ranges: Vec<StreamRange>)
 }
 
 #[test]
-fn where_nothing_may_be_missing_a_list_that_comes_after_a_pause_counts() {
+fn late_list_is_used_for_cursor_and_latest_history() {
     for wanted in [from_the_start(), History::Latest] {
         let mut stage = stage();
         let nonce = begin(&mut stage, wanted.clone());
@@ -267,12 +270,12 @@ fn where_nothing_may_be_missing_a_list_that_comes_after_a_pause_counts() {
 }
 
 #[test]
-fn where_no_neighbor_has_answered_the_next_one_is_asked() {
+fn unanswered_history_request_goes_to_new_neighbor() {
     for wanted in [from_the_start(), History::Latest] {
         let mut stage = stage();
         let nonce = begin(&mut stage, wanted.clone());
         stage.run_for(12 * SECOND);
-        stage.near([3]);
+        stage.connect_near([3]);
         lists(&mut stage, 3, nonce, vec![range(60, 1, 1)]);
         stage.run_for(11 * SECOND);
         assert!(!pulls(&stage, 3).is_empty(), "{wanted:?}");
@@ -280,17 +283,17 @@ fn where_no_neighbor_has_answered_the_next_one_is_asked() {
 }
 
 #[test]
-fn a_cursor_about_which_nobody_answered_keeps_its_time() {
+fn unanswered_history_does_not_advance_cursor_time() {
     let mut stage = stage();
     begin(&mut stage, from_the_start());
     stage.run_for(31 * SECOND);
-    assert_eq!(stage.pasts[0].read.since_ms, 0);
+    assert_eq!(stage.histories[0].read.since_ms, 0);
 }
 
 #[test]
-fn after_a_cursor_the_only_neighbor_is_waited_for_while_it_is_busy() {
+fn cursor_history_waits_for_its_only_busy_source() {
     let mut stage = Stage::without_audits(Config::default());
-    stage.near([1]);
+    stage.connect_near([1]);
     stage.run_for(10 * SECOND);
     let (link, nonce) = (stage.link(1), begin(&mut stage, from_the_start()));
     lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);
@@ -302,11 +305,11 @@ fn after_a_cursor_the_only_neighbor_is_waited_for_while_it_is_busy() {
     }
     stage.input(Input::Data { link, frame: flood(60, 1, vec![Bytes::from_static(b"x")], Route::History) });
     stage.control(link, answer(vec![]));
-    assert!(matches!(stage.pasts[0].items[..], [PastItem::Message(_)]), "{:?}", stage.pasts);
+    assert!(matches!(stage.histories[0].items[..], [PastItem::Message(_)]), "{:?}", stage.histories);
 }
 
 #[test]
-fn a_value_that_does_not_come_is_a_gap_unless_who_listed_it_takes_it_back() {
+fn missing_value_is_a_gap_unless_its_source_retracts() {
     for (refuses, gaps) in [(1, 1), (2, 0)] {
         let mut stage = stage();
         let nonce = begin(&mut stage, History::Latest);
@@ -317,13 +320,13 @@ fn a_value_that_does_not_come_is_a_gap_unless_who_listed_it_takes_it_back() {
             stage.control(stage.link(refuses), ControlFrame::HistoryAnswer(answer));
             stage.run_for(SECOND);
         }
-        assert_eq!(stage.pasts[0].items.len(), gaps, "neighbor {refuses} refuses");
+        assert_eq!(stage.histories[0].items.len(), gaps, "neighbor {refuses} refuses");
     }
 }
 
 /// Two restarted nodes may meet each other before they meet the publisher.
 #[test]
-fn a_cursor_keeps_the_youngest_streams_that_no_neighbor_knows() {
+fn cursor_keeps_newest_streams_unknown_to_neighbors() {
     let mut stage = stage();
     let key = |epoch| (id(60), Epoch::new(epoch).unwrap());
     let positions = (1..=300).map(|epoch| (key(epoch), Sequence::new(10).unwrap())).collect();
@@ -331,16 +334,16 @@ fn a_cursor_keeps_the_youngest_streams_that_no_neighbor_knows() {
     lists(&mut stage, 1, nonce, vec![]);
     lists(&mut stage, 2, nonce, vec![]);
     stage.run_for(2 * SECOND);
-    let kept = stage.pasts[0].read.positions.keys().filter(|(origin, _)| *origin == id(60));
+    let kept = stage.histories[0].read.positions.keys().filter(|(origin, _)| *origin == id(60));
     assert!(kept.copied().eq((45..=300).map(key)));
 }
 
 #[test]
-fn what_comes_meanwhile_and_is_too_old_to_be_delivered_stays_in_the_history() {
+fn old_message_pushed_during_request_joins_history() {
     let mut stage = Stage::with(&Config::default(), 1, |me| me.wall_ms = 1_000_000);
     // Wall clocks decide only for neighbors that send no timelines.
     stage.features = stage.features & !peerchannel_wire::Features::CUSTODY;
-    stage.near([1]);
+    stage.connect_near([1]);
     stage.run_for(10 * SECOND);
     let (link, restarted) =
         (stage.link(1), Member { status: MemberStatus::Alive, record: stage.record(60, 2) });
@@ -349,26 +352,26 @@ fn what_comes_meanwhile_and_is_too_old_to_be_delivered_stays_in_the_history() {
     stage.input(Input::Data { link, frame: flood(60, 1, vec![Bytes::from_static(b"x")], Route::AllLinks) });
     lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);
     stage.run_for(31 * SECOND);
-    assert!(matches!(stage.pasts[0].items[..], [PastItem::Message(_)]), "{:?}", stage.pasts);
+    assert!(matches!(stage.histories[0].items[..], [PastItem::Message(_)]), "{:?}", stage.histories);
 }
 
 #[test]
-fn many_histories_at_once_ask_each_neighbor_once_each() {
+fn concurrent_histories_send_one_request_each() {
     let mut stage = stage();
     (0..100).for_each(|_| _ = begin(&mut stage, History::Latest));
     assert_eq!(stage.sent(1, |frame| matches!(frame, ControlFrame::HistoryAsk(_))).len(), 100);
 }
 
 #[test]
-fn values_are_pulled_while_a_list_is_late_and_from_who_takes_over() {
+fn values_are_pulled_early_and_from_replacement_source() {
     let mut stage = stage();
     let nonce = begin(&mut stage, History::Latest);
     lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);
     stage.run_for(2 * SECOND);
     assert_eq!(pulls(&stage, 1).len(), 1);
-    stage.near([3]);
+    stage.connect_near([3]);
     lists(&mut stage, 3, nonce, vec![range(60, 1, 1)]);
-    stage.lose(1);
+    stage.lose_link(1);
     stage.run_for(SECOND);
     assert_eq!(pulls(&stage, 3).len(), 1);
 }

@@ -8,7 +8,7 @@ use peerchannel_wire::{
     Features, Large, Route, Sequence, Signature, StreamId, StreamRange, Supply, UnsignedBatch,
 };
 
-use crate::stage::{Did, SECOND, Stage, id};
+use crate::stage::{Action, SECOND, Stage, id};
 
 const ORIGIN: u16 = 0x7000;
 
@@ -40,7 +40,7 @@ fn chunk(sequence: u64, index: u32, fill: u8) -> DataFrame {
 /// Returns a node with neighbors 1 to `count` whose baseline is established.
 fn stage(count: u16, config: &Config) -> Stage {
     let mut stage = Stage::new(config);
-    stage.near(1..=count);
+    stage.connect_near(1..=count);
     stage.run_for(10 * SECOND);
     stage.log.clear();
     stage
@@ -53,8 +53,8 @@ fn data(stage: &mut Stage, by: u16, frame: DataFrame) {
 
 /// Returns the recipient and chunk count of each `ChunkPull`, in order.
 fn pulls(stage: &Stage) -> Vec<(u16, usize)> {
-    let pull = |(_, to, did): &(_, u16, Did)| match did {
-        Did::Send(ControlFrame::ChunkPull(pull)) => Some((*to, pull.chunks.len())),
+    let pull = |(_, to, action): &(_, u16, Action)| match action {
+        Action::Send(ControlFrame::ChunkPull(pull)) => Some((*to, pull.chunks.len())),
         _ => None,
     };
     stage.log.iter().filter_map(pull).collect()
@@ -63,19 +63,20 @@ fn pulls(stage: &Stage) -> Vec<(u16, usize)> {
 fn dropped(stage: &Stage) -> Vec<u16> {
     let violations =
         stage.drops().into_iter().filter(|(.., why)| *why == DisconnectReason::ProtocolViolation);
-    violations.map(|(_, who, _)| who).collect()
+    violations.map(|(_, peer, _)| peer).collect()
 }
 
 #[test]
-fn one_neighbor_is_asked_and_each_chunk_goes_on_as_it_comes() {
+fn chunks_are_pulled_once_and_forwarded_on_arrival() {
     let mut stage = stage(3, &Config::default());
     let large = batch(1, 4, 9);
     data(&mut stage, 1, manifest(&large, Supply::Asked));
     data(&mut stage, 2, manifest(&large, Supply::Asked));
     assert_eq!(pulls(&stage), [(1, 4)], "the second has it too, and is not asked");
     // Neighbor 3 received the manifest, and pulls the chunks.
-    let told = |(to, frame): &(u16, DataFrame)| matches!(frame, DataFrame::Large(_)).then_some(*to);
-    assert!(stage.large.iter().filter_map(told).any(|to| to == 3));
+    let manifest_recipient =
+        |(to, frame): &(u16, DataFrame)| matches!(frame, DataFrame::Large(_)).then_some(*to);
+    assert!(stage.large.iter().filter_map(manifest_recipient).any(|to| to == 3));
     let three = stage.link(3);
     let (stream, sequence, chunks) = (stream(), seq(1), ChunkSet::first_of(4));
     stage.control(three, ControlFrame::ChunkPull(ChunkPull { stream, sequence, chunks }));
@@ -97,7 +98,7 @@ fn one_neighbor_is_asked_and_each_chunk_goes_on_as_it_comes() {
 }
 
 #[test]
-fn a_lost_sender_is_replaced_for_what_is_missing() {
+fn missing_chunks_are_pulled_elsewhere_after_link_loss() {
     let mut stage = stage(3, &Config::default());
     let large = batch(1, 10, 9);
     data(&mut stage, 1, manifest(&large, Supply::Follows));
@@ -108,12 +109,12 @@ fn a_lost_sender_is_replaced_for_what_is_missing() {
         data(&mut stage, 1, chunk(1, index, 9));
     }
     assert_eq!(pulls(&stage), []);
-    stage.lose(1);
+    stage.lose_link(1);
     assert_eq!(pulls(&stage), [(2, 3), (3, 3)]);
 }
 
 #[test]
-fn whoever_sends_a_wrong_chunk_of_its_own_manifest_is_dropped_and_nobody_else() {
+fn chunk_contradicting_own_manifest_is_a_violation() {
     let mut stage = stage(3, &Config::default());
     let (large, other) = (batch(1, 4, 9), batch(1, 4, 8));
     data(&mut stage, 1, manifest(&large, Supply::Follows));
@@ -126,12 +127,12 @@ fn whoever_sends_a_wrong_chunk_of_its_own_manifest_is_dropped_and_nobody_else() 
 }
 
 #[test]
-fn nothing_of_it_is_said_on_a_link_without_the_feature() {
+fn large_frame_on_legacy_link_is_a_violation() {
     let frames = [manifest(&batch(1, 4, 9), Supply::Asked), chunk(1, 0, 9)];
     for frame in frames {
         let mut stage = Stage::new(&Config::default());
         stage.features = !Features::LARGE_MESSAGES;
-        stage.near([1, 2]);
+        stage.connect_near([1, 2]);
         stage.run_for(10 * SECOND);
         data(&mut stage, 1, frame);
         assert_eq!(dropped(&stage), [1]);
@@ -139,7 +140,7 @@ fn nothing_of_it_is_said_on_a_link_without_the_feature() {
 }
 
 #[test]
-fn memory_is_bounded_and_what_stands_still_makes_room() {
+fn reassembly_is_bounded_and_evicts_stalled_messages() {
     let mut config = Config::default();
     (config.max_message, config.hold_back_bytes) = (40 * CHUNK_BYTES, 40 * CHUNK_BYTES);
     let mut stage = stage(2, &config);
@@ -157,7 +158,7 @@ fn memory_is_bounded_and_what_stands_still_makes_room() {
 }
 
 #[test]
-fn three_are_served_at_a_time_and_the_next_when_one_has_all() {
+fn at_most_three_neighbors_are_served_concurrently() {
     let mut stage = stage(6, &Config::default());
     let large = batch(1, 20, 9);
     data(&mut stage, 1, manifest(&large, Supply::Follows));
@@ -179,12 +180,14 @@ fn three_are_served_at_a_time_and_the_next_when_one_has_all() {
         pull(&mut stage, by, 20);
     }
     assert_eq!(served(&stage), [2, 3, 4].into());
-    let later =
-        |(_, to, did): &(_, u16, Did)| matches!(did, Did::Send(ControlFrame::ChunksLater(_))).then_some(*to);
+    let later = |(_, to, action): &(_, u16, Action)| {
+        matches!(action, Action::Send(ControlFrame::ChunksLater(_))).then_some(*to)
+    };
     assert_eq!(stage.log.iter().filter_map(later).collect::<Vec<_>>(), [5, 6]);
     let announced = |stage: &Stage| {
-        let to =
-            |(_, to, did): &(_, u16, Did)| matches!(did, Did::Send(ControlFrame::Announce(_))).then_some(*to);
+        let to = |(_, to, action): &(_, u16, Action)| {
+            matches!(action, Action::Send(ControlFrame::Announce(_))).then_some(*to)
+        };
         stage.log.iter().filter_map(to).filter(|to| *to > 4).collect::<Vec<_>>()
     };
     pull(&mut stage, 3, 0);
@@ -197,21 +200,21 @@ fn three_are_served_at_a_time_and_the_next_when_one_has_all() {
 }
 
 #[test]
-fn what_is_not_retained_any_more_is_gone() {
+fn pull_of_unretained_chunks_is_answered_with_gone() {
     let mut stage = stage(2, &Config::default());
     let link = stage.link(2);
     let (stream, sequence, chunks) = (stream(), seq(5), ChunkSet::first_of(3));
     stage.control(link, ControlFrame::ChunkPull(ChunkPull { stream: stream.clone(), sequence, chunks }));
     let range = StreamRange::new(stream, sequence, sequence).unwrap();
-    let gone = |(_, to, did): &(_, u16, Did)| {
-        *to == 2 && matches!(did, Did::Send(ControlFrame::Gone(ranges)) if *ranges == [range.clone()])
+    let gone = |(_, to, action): &(_, u16, Action)| {
+        *to == 2 && matches!(action, Action::Send(ControlFrame::Gone(ranges)) if *ranges == [range.clone()])
     };
     assert!(stage.log.iter().any(gone));
 }
 
 /// Each oversized message is held back as a gap marker until it is next in order.
 #[test]
-fn messages_that_are_too_large_take_no_more_than_the_hold_back() {
+fn oversized_messages_are_bounded_by_hold_back_limit() {
     let mut config = Config::default();
     (config.max_message, config.hold_back_bytes) = (4 * CHUNK_BYTES, 4 * CHUNK_BYTES);
     let mut stage = stage(2, &config);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use peerchannel_mesh::{CloseCause, Config, Input, Lane, Time};
 use peerchannel_wire::{ControlFrame, DisconnectReason, Epoch, LinkPurpose, RefuseReason};
 
-use crate::stage::{Answer, GREATER, ME, SECOND, Stage};
+use crate::stage::{DialResponse, GREATER, ME, SECOND, Stage};
 
 fn at(duration: Duration) -> Time {
     Time::ZERO + duration
@@ -14,11 +14,11 @@ fn at(duration: Duration) -> Time {
 
 /// Section 3.1: `Connect` and `Welcome` must arrive within 10 s.
 #[test]
-fn who_sends_no_connect_or_welcome_within_ten_seconds_is_closed() {
+fn link_without_handshake_closes_after_ten_seconds() {
     let mut stage = Stage::new(&Config::default());
-    stage.answers.insert(2, Answer::Silent);
-    stage.admitted(1);
-    stage.name([2]);
+    stage.answers.insert(2, DialResponse::Silent);
+    stage.peer_admitted(1);
+    stage.resolve([2]);
     stage.run_for(10 * SECOND - SECOND / 100);
     assert!(stage.closes().is_empty(), "both have their time");
     stage.run_for(SECOND);
@@ -31,22 +31,22 @@ fn who_sends_no_connect_or_welcome_within_ten_seconds_is_closed() {
 
 /// Section 3.1: a direct link does not count as a neighbor. Section 7: a node accepts 32 of them.
 #[test]
-fn a_node_takes_in_thirty_two_links_for_direct_messages_beside_its_neighbors() {
+fn direct_links_have_their_own_limit_of_32() {
     let mut stage = Stage::new(&Config::default());
     for n in 1..=34 {
-        stage.opens(n, |connect| connect.purpose = LinkPurpose::Direct);
+        stage.peer_connects(n, |connect| connect.purpose = LinkPurpose::Direct);
     }
     assert_eq!(stage.refusals(), [(33, RefuseReason::NodeBusy), (34, RefuseReason::NodeBusy)]);
     assert_eq!(stage.neighbors(), [] as [u16; 0]);
-    stage.near(40..52);
+    stage.connect_near(40..52);
     assert_eq!(stage.neighbors().len(), 12, "they take no neighbor's place");
 }
 
 /// Section 3.1: a link for direct messages is closed when idle.
 #[test]
-fn a_link_for_direct_messages_is_dropped_when_it_is_idle_and_not_before() {
+fn direct_link_is_closed_only_when_idle() {
     let mut stage = Stage::new(&Config::default());
-    let link = stage.opens(1, |connect| connect.purpose = LinkPurpose::Direct);
+    let link = stage.peer_connects(1, |connect| connect.purpose = LinkPurpose::Direct);
     for nonce in 0..4 {
         stage.run_for(20 * SECOND);
         stage.control(link, ControlFrame::Direct { nonce, payload: Bytes::from_static(b"x") });
@@ -58,10 +58,10 @@ fn a_link_for_direct_messages_is_dropped_when_it_is_idle_and_not_before() {
 
 /// Section 3.1: a direct link carries only direct messages.
 #[test]
-fn a_flood_on_a_link_for_direct_messages_is_a_violation() {
+fn flood_on_direct_link_is_a_violation() {
     let mut stage = Stage::new(&Config::default());
-    stage.near([1]);
-    let link = stage.opens(2, |connect| connect.purpose = LinkPurpose::Direct);
+    stage.connect_near([1]);
+    let link = stage.peer_connects(2, |connect| connect.purpose = LinkPurpose::Direct);
     let flood = stage.flood(1, 1);
     stage.input(Input::Data { link, frame: flood });
     assert_eq!(stage.drops(), [(Time::ZERO, 2, DisconnectReason::ProtocolViolation)]);
@@ -69,25 +69,25 @@ fn a_flood_on_a_link_for_direct_messages_is_a_violation() {
 
 /// Section 3.1: the record must match the peer's id and the stated epoch.
 #[test]
-fn a_record_of_another_node_or_epoch_is_a_violation() {
+fn record_with_wrong_id_or_epoch_is_a_violation() {
     let mut stage = Stage::new(&Config::default());
     let (other, later) = (stage.record(3, 1), stage.record(2, 2));
-    stage.opens(1, |connect| connect.member = other);
-    stage.opens(2, |connect| connect.member = later);
+    stage.peer_connects(1, |connect| connect.member = other);
+    stage.peer_connects(2, |connect| connect.member = later);
     let closes: Vec<_> = stage.closes().into_iter().map(|(_, n, cause)| (n, cause)).collect();
     assert_eq!(closes, [(1, CloseCause::Violation), (2, CloseCause::Violation)]);
 }
 
 /// Section 3.2: of two links that wait for the liveness test of an older one, the first is kept.
 #[test]
-fn a_third_link_that_came_up_during_a_test_stays_if_both_were_dialed_by_one_side() {
+fn third_inbound_link_is_refused_during_liveness_test() {
     let mut stage = Stage::new(&Config::default());
     stage.mute.insert(1);
-    let old = stage.opens(1, |_| ());
+    let old = stage.peer_connects(1, |_| ());
     stage.run_for(10 * SECOND);
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     stage.run_for(SECOND / 100);
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     assert_eq!((stage.neighbors(), stage.drops()), (vec![1], vec![]), "the older is tested");
     stage.run_for(SECOND);
     assert_eq!(stage.neighbors(), [1]);
@@ -99,18 +99,18 @@ fn a_third_link_that_came_up_during_a_test_stays_if_both_were_dialed_by_one_side
 /// Section 3.2: an outbound third link is compared with the newer inbound one, and the link dialed by the
 /// larger id is closed.
 #[test]
-fn a_third_link_that_came_up_during_a_test_is_compared_with_the_newer() {
+fn third_outbound_link_is_tie_broken_by_node_id() {
     for (me, own_stays) in [(ME, true), (GREATER, false)] {
         let mut stage = Stage::of(me, &Config::default(), 1);
         stage.mute.insert(1);
-        stage.answers.insert(1, Answer::Welcome);
+        stage.answers.insert(1, DialResponse::Welcome);
         // The node's own dial is slow, and completes while the older link is being tested.
         stage.rtt.insert(1, 10 * SECOND);
-        stage.name([1]);
+        stage.resolve([1]);
         stage.rtt.insert(1, SECOND / 100);
-        stage.opens(1, |_| ());
+        stage.peer_connects(1, |_| ());
         stage.run_for(10 * SECOND - SECOND / 100);
-        let newer = stage.opens(1, |_| ());
+        let newer = stage.peer_connects(1, |_| ());
         stage.run_for(SECOND);
         assert_eq!(stage.neighbors(), [1]);
         assert_eq!(stage.node.neighbors().all(|link| link.opened_by_us), own_stays);
@@ -121,21 +121,21 @@ fn a_third_link_that_came_up_during_a_test_is_compared_with_the_newer() {
 
 /// Section 3.1: the node already knows a later epoch of the peer.
 #[test]
-fn a_connect_of_an_earlier_join_is_refused_as_stale() {
+fn connect_with_old_epoch_is_refused_as_stale() {
     let mut stage = Stage::new(&Config::default());
     let record = stage.record(1, 2);
-    stage.opens(1, |connect| (connect.epoch, connect.member) = (Epoch::new(2).unwrap(), record));
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |connect| (connect.epoch, connect.member) = (Epoch::new(2).unwrap(), record));
+    stage.peer_connects(1, |_| ());
     assert_eq!(stage.refusals(), [(1, RefuseReason::StaleEpoch)]);
     assert_eq!(stage.neighbors(), [1]);
 }
 
 /// Section 3.3: the peer does not read its control lane.
 #[test]
-fn a_full_control_queue_ends_the_link_as_too_slow_and_a_full_data_queue_does_not() {
+fn only_full_control_queue_disconnects_as_too_slow() {
     for (lane, drops) in [(Lane::Data, vec![]), (Lane::Control, vec![DisconnectReason::NodeTooSlow])] {
         let mut stage = Stage::new(&Config::default());
-        stage.near([1, 2]);
+        stage.connect_near([1, 2]);
         let link = stage.link(1);
         stage.input(Input::QueueFull { link, lane });
         let reasons: Vec<_> = stage.drops().into_iter().map(|(.., reason)| reason).collect();
@@ -146,23 +146,23 @@ fn a_full_control_queue_ends_the_link_as_too_slow_and_a_full_data_queue_does_not
 
 /// Section 7: a neighbor that violates the protocol is disconnected with a reason, and refused for a while.
 #[test]
-fn who_broke_the_protocol_is_let_in_again_only_where_there_is_nobody_else() {
+fn violator_is_refused_for_a_while_unless_alone() {
     let mut stage = Stage::new(&Config::default());
-    stage.near(1..=3);
-    stage.floods(1, 1, 1); // without a signature
+    stage.connect_near(1..=3);
+    stage.peer_floods(1, 1, 1); // without a signature
     let dropped: Vec<_> = stage.drops().into_iter().map(|(_, n, reason)| (n, reason)).collect();
     assert_eq!(dropped, [(1, DisconnectReason::ProtocolViolation)]);
     stage.run_for(60 * SECOND);
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     assert!(!stage.is_neighbor(1));
     stage.run_for(600 * SECOND);
-    stage.opens(1, |_| ());
+    stage.peer_connects(1, |_| ());
     assert!(stage.is_neighbor(1), "ten minutes later");
 
     let mut alone = Stage::new(&Config::default());
-    alone.near([1]);
-    alone.floods(1, 1, 1);
+    alone.connect_near([1]);
+    alone.peer_floods(1, 1, 1);
     alone.run_for(SECOND);
-    alone.opens(1, |_| ());
+    alone.peer_connects(1, |_| ());
     assert!(alone.is_neighbor(1));
 }

@@ -6,7 +6,7 @@ use peerchannel_wire::{
     Position, Sequence, StreamId, StreamRange,
 };
 
-use crate::stage::{Did, SECOND, Stage, id};
+use crate::stage::{Action, SECOND, Stage, id};
 
 /// A stream whose channel has the longest name.
 fn stream(origin: u16, number: usize) -> StreamId {
@@ -23,8 +23,8 @@ fn message(stream: StreamId, sequence: u64) -> StreamRange {
 /// each.
 fn following(origins: &[(u16, usize)]) -> Stage {
     let mut stage = Stage::new(&Config::default());
-    stage.near([1]);
-    stage.teach(1, origins.iter().map(|(origin, _)| *origin));
+    stage.connect_near([1]);
+    stage.report_alive(1, origins.iter().map(|(origin, _)| *origin));
     let streams = origins.iter().flat_map(|&(origin, count)| (0..count).map(move |n| stream(origin, n)));
     let positions = streams.map(|stream| Position { stream, contiguous: Sequence::ZERO.next() }).collect();
     stage.control(stage.link(1), ControlFrame::Baseline { positions, last: true });
@@ -32,8 +32,8 @@ fn following(origins: &[(u16, usize)]) -> Stage {
 }
 
 fn frames_to(stage: &Stage, peer: u16) -> impl Iterator<Item = &ControlFrame> {
-    stage.log.iter().filter_map(move |(_, to, did)| match did {
-        Did::Send(frame) if *to == peer => Some(frame),
+    stage.log.iter().filter_map(move |(_, to, action)| match action {
+        Action::Send(frame) if *to == peer => Some(frame),
         _ => None,
     })
 }
@@ -46,11 +46,11 @@ fn baseline_to(stage: &Stage, peer: u16) -> impl Iterator<Item = &Position> {
 }
 
 #[test]
-fn acknowledgements_and_the_baseline_of_a_full_join_wait_for_the_lane() {
+fn large_baseline_and_acks_respect_backpressure() {
     const STREAMS: usize = 32_768;
     let mut stage = following(&[(2, STREAMS)]);
     stage.features = !Features::CUSTODY;
-    stage.opens(2, |connect| connect.joining = true);
+    stage.peer_connects(2, |connect| connect.joining = true);
     let at_once: usize = frames_to(&stage, 2).map(|frame| frame.encode().len()).sum();
     assert!(at_once < 128 * 1024, "{at_once} bytes");
     stage.run_for(SECOND / 2);
@@ -60,17 +60,17 @@ fn acknowledgements_and_the_baseline_of_a_full_join_wait_for_the_lane() {
 }
 
 #[test]
-fn a_legacy_baseline_begins_with_256_streams_of_each_join() {
+fn legacy_baseline_starts_with_256_streams_per_epoch() {
     let mut stage = following(&[(3, 1000), (4, 1)]);
     stage.features = !Features::CUSTODY;
-    stage.opens(2, |connect| connect.joining = true);
+    stage.peer_connects(2, |connect| connect.joining = true);
     stage.run_for(SECOND);
     assert_eq!(baseline_to(&stage, 2).position(|position| position.stream.origin == id(4)), Some(256));
     assert_eq!(baseline_to(&stage, 2).count(), 1001);
 }
 
 #[test]
-fn backfill_pulls_and_their_answers_wait_for_the_lane() {
+fn backfill_pulls_and_answers_respect_backpressure() {
     let mut stage = following(&[(3, 64)]);
     let (link, lane) = (stage.link(1), Lane::Control);
     stage.input(Input::QueueHigh { link, lane });
@@ -89,9 +89,9 @@ fn backfill_pulls_and_their_answers_wait_for_the_lane() {
 }
 
 #[test]
-fn neighbors_are_asked_about_a_refused_stream_between_two_digests() {
+fn refused_pull_triggers_digest_for_that_stream() {
     let mut stage = following(&[(3, 4000)]);
-    stage.near([2]);
+    stage.connect_near([2]);
     let missing = message(stream(3, 7), 2);
     stage.control(stage.link(1), ControlFrame::Announce(vec![missing.clone()]));
     stage.run_until(SECOND, "a pull", |s| !s.sent(1, |f| matches!(f, ControlFrame::Pull(_))).is_empty());

@@ -7,7 +7,7 @@ use peerchannel_wire::{
     Balance, ControlFrame, Coordinate, DisconnectReason, Epoch, Features, LinkKind, RefuseReason,
 };
 
-use crate::stage::{Answer, SECOND, Stage};
+use crate::stage::{DialResponse, SECOND, Stage};
 
 const NOT_USEFUL: DisconnectReason = DisconnectReason::NotUsefulNeighbor;
 
@@ -36,10 +36,10 @@ fn gone(stage: &Stage) -> Vec<u16> {
 /// Rule 5 with the preset limits of 2, 3 and 7, in a mesh of nine: at most seven links, regardless of
 /// `lacking`.
 #[test]
-fn with_the_peer_channel_preset_a_node_takes_in_seven() {
+fn peer_channel_preset_accepts_seven_neighbors() {
     let mut stage = Stage::without_audits(Config::peer_channel());
     for n in 1..=8 {
-        stage.opens(n, |connect| connect.lacking = n % 2 == 0);
+        stage.peer_connects(n, |connect| connect.lacking = n % 2 == 0);
     }
     assert_eq!(stage.neighbors(), [1, 2, 3, 4, 5, 6, 7]);
     assert_eq!(stage.refusals(), [(8, RefuseReason::NodeBusy)]);
@@ -47,10 +47,10 @@ fn with_the_peer_channel_preset_a_node_takes_in_seven() {
 
 /// Rule 3: at most 16 dials run in parallel, and one that is unanswered for 2 s no longer counts as pending.
 #[test]
-fn dials_that_nobody_answers_are_not_counted_on_and_no_more_than_sixteen() {
+fn hanging_dials_are_supplemented_up_to_sixteen() {
     let mut stage = Stage::without_audits(Config::default());
-    stage.answers.extend((20..60).map(|n| (n, Answer::Hang)));
-    stage.name(20..60);
+    stage.answers.extend((20..60).map(|n| (n, DialResponse::Hang)));
+    stage.resolve(20..60);
     stage.run_for(2 * SECOND - SECOND / 100);
     assert_eq!(stage.dials().len(), 12, "as many as it may have in a mesh of which it knows nothing");
     stage.run_for(SECOND / 10);
@@ -62,10 +62,10 @@ fn dials_that_nobody_answers_are_not_counted_on_and_no_more_than_sixteen() {
 /// Rules 3 and 4: a node dials up to *low* minus one in the first 6 s, then up to *low*, and the rest with
 /// delays.
 #[test]
-fn below_its_low_limit_a_node_dials_at_once_and_above_it_now_and_then() {
+fn dials_are_immediate_only_below_low_limit() {
     let mut stage = linked(1);
-    stage.answers.extend((20..60).map(|n| (n, Answer::Welcome)));
-    stage.name(20..60);
+    stage.answers.extend((20..60).map(|n| (n, DialResponse::Welcome)));
+    stage.resolve(20..60);
     stage.run_for(6 * SECOND - SECOND / 10);
     assert_eq!(stage.neighbors().len(), 5, "others dial it meanwhile");
     stage.run_for(SECOND);
@@ -79,7 +79,7 @@ fn below_its_low_limit_a_node_dials_at_once_and_above_it_now_and_then() {
     // After three simultaneous losses, the links below the low limit are replaced immediately.
     let lost = stage.now;
     for n in stage.neighbors().into_iter().take(3) {
-        stage.leaves(n, DisconnectReason::LeavingMesh);
+        stage.peer_disconnects(n, DisconnectReason::LeavingMesh);
     }
     stage.run_for(SECOND);
     let dials: Vec<Time> = stage.dials().into_iter().map(|(at, _)| at).filter(|at| *at >= lost).collect();
@@ -88,11 +88,11 @@ fn below_its_low_limit_a_node_dials_at_once_and_above_it_now_and_then() {
 
 /// Rule 4: the delay grows two to eight times after dials that yielded no neighbor.
 #[test]
-fn dials_in_vain_above_the_low_limit_are_made_ever_more_seldom() {
+fn refused_dials_above_low_limit_back_off() {
     let mut stage = linked(6);
     stage.run_for(10 * SECOND);
-    stage.answers.extend((20..60).map(|n| (n, Answer::Refuse(RefuseReason::NodeBusy))));
-    stage.name(20..60);
+    stage.answers.extend((20..60).map(|n| (n, DialResponse::Refuse(RefuseReason::NodeBusy))));
+    stage.resolve(20..60);
     stage.run_for(600 * SECOND);
     let dials = stage.dials();
     for (index, pair) in dials.windows(2).enumerate() {
@@ -103,12 +103,12 @@ fn dials_in_vain_above_the_low_limit_are_made_ever_more_seldom() {
 }
 
 /// Returns a node whose coordinate has converged at the center of peers 20 ms away.
-fn in_the_middle(count: u16) -> Stage {
+fn centered_node(count: u16) -> Stage {
     let around = [(0, 20), (20, 0), (0, -20), (-20, 0), (14, 14), (-14, 14), (14, -14), (-14, -14)];
     let mut stage = linked_as(count, |mut stage| {
         for n in 1..=count {
             let (x, y) = around[usize::from(n) % around.len()];
-            stage.place.insert(n, Coordinate::new(x * 1000, y * 1000, 100, 50));
+            stage.coordinates.insert(n, Coordinate::new(x * 1000, y * 1000, 100, 50));
             stage.rtt.insert(n, 20 * SECOND / 1000);
         }
         stage
@@ -119,7 +119,7 @@ fn in_the_middle(count: u16) -> Stage {
 
 /// Rule 7.
 #[test]
-fn a_trial_is_refused_by_a_node_with_two_links_above_its_target_unless_it_looks_nearer() {
+fn node_above_target_accepts_only_nearer_trials() {
     // The number of links, the sender's distance in ms and coordinate error, and whether the trial is
     // accepted.
     let cases = [
@@ -132,22 +132,22 @@ fn a_trial_is_refused_by_a_node_with_two_links_above_its_target_unless_it_looks_
         (11, Some((40, 50)), false),
     ];
     for (links, place, let_in) in cases {
-        let mut stage = in_the_middle(links);
+        let mut stage = centered_node(links);
         assert_eq!(stage.neighbors().len(), usize::from(links));
         let me = stage.ping(1).coordinate.unwrap();
         assert!(me.error() <= 500 && me.height() < 1000, "{me:?}");
         let theirs = place.map(|(ms, error)| Coordinate::new(me.x() + ms * 1000, me.y(), 0, error));
-        stage.opens(50, |connect| (connect.kind, connect.coordinate) = (LinkKind::Trial, theirs));
+        stage.peer_connects(50, |connect| (connect.kind, connect.coordinate) = (LinkKind::Trial, theirs));
         assert_eq!(stage.is_neighbor(50), let_in, "{links} links, at {place:?}");
         // A link that is not a trial is accepted.
-        stage.opens(51, |connect| connect.coordinate = theirs);
+        stage.peer_connects(51, |connect| connect.coordinate = theirs);
         assert!(stage.is_neighbor(51));
     }
 }
 
 /// Rule 8 (a).
 #[test]
-fn a_link_too_many_goes_after_thirty_seconds_and_above_the_high_limit_after_three() {
+fn excess_link_is_pruned_only_after_minimum_age() {
     // The number of other links, the minimum age of the prunable link, and the maximum further delay, both in
     // seconds.
     for (others, lived, within) in [(9, 30, 7), (11, 30, 4), (12, 3, 2), (16, 3, 1)] {
@@ -155,7 +155,7 @@ fn a_link_too_many_goes_after_thirty_seconds_and_above_the_high_limit_after_thre
         stage.run_for(60 * SECOND);
         let opened = stage.now;
         stage.balance.insert(50, PLENTY);
-        stage.near([50]);
+        stage.connect_near([50]);
         stage.run_until((lived + within) * SECOND, "it goes", |s| !s.drops().is_empty());
         let (at, n, reason) = stage.drops()[0];
         assert!(at.since(opened) >= lived * SECOND, "beside {others} links: {:?}", at.since(opened));
@@ -165,7 +165,7 @@ fn a_link_too_many_goes_after_thirty_seconds_and_above_the_high_limit_after_thre
 
 /// Rule 8: one link is pruned every 10 s (5 s above *high*), divided by the number of excess links.
 #[test]
-fn links_too_many_go_one_by_one_and_sooner_the_more_there_are() {
+fn prune_interval_shrinks_with_more_excess_links() {
     let mut stage = linked_as(20, |mut stage| {
         stage.balance.extend((1..=20).map(|n| (n, PLENTY)));
         stage
@@ -189,7 +189,7 @@ fn links_too_many_go_one_by_one_and_sooner_the_more_there_are() {
 
 /// Rule 8 (b).
 #[test]
-fn between_target_and_high_limit_only_what_may_be_replaced_goes() {
+fn only_replaceable_links_are_pruned_below_high_limit() {
     // The number of links, how many are inbound far links, the balance of near peers, and the links that
     // remain.
     let cases = [
@@ -206,9 +206,9 @@ fn between_target_and_high_limit_only_what_may_be_replaced_goes() {
         for n in 1..=links {
             let kind = if n <= far { LinkKind::Far } else { LinkKind::Near };
             stage.balance.insert(n, if n <= far { PLENTY } else { near_balance });
-            stage.opens(n, |connect| connect.kind = kind);
+            stage.peer_connects(n, |connect| connect.kind = kind);
             if n == 1 {
-                stage.teach(1, 101..140);
+                stage.report_alive(1, 101..140);
             }
         }
         stage.run_for(150 * SECOND);
@@ -218,7 +218,7 @@ fn between_target_and_high_limit_only_what_may_be_replaced_goes() {
 
 /// Rule 8 (c): a peer that is exactly at its target would dial a replacement.
 #[test]
-fn a_link_goes_only_if_its_peer_has_a_surplus_and_above_the_high_limit_a_spare() {
+fn prune_requires_peer_surplus_or_spare_above_high() {
     for (links, balance, left) in [
         (10, PLENTY, 8),
         (10, SPARE_ONLY, 10),
@@ -238,7 +238,7 @@ fn a_link_goes_only_if_its_peer_has_a_surplus_and_above_the_high_limit_a_spare()
 
 /// Rule 8 (c): the balance is queried by a ping just before pruning.
 #[test]
-fn what_a_peer_says_when_it_is_asked_counts_and_not_what_it_said_before() {
+fn prune_uses_fresh_balance_not_cached_one() {
     let mut stage = linked_as(10, |mut stage| {
         stage.balance.extend((1..=10).map(|n| (n, PLENTY)));
         stage
@@ -253,7 +253,7 @@ fn what_a_peer_says_when_it_is_asked_counts_and_not_what_it_said_before() {
 /// Rule 8: above *high*, a peer that reported no spare link is asked again, once a minute after eight
 /// replies.
 #[test]
-fn above_the_high_limit_who_could_spare_no_link_is_asked_again() {
+fn peer_without_spare_is_requeried_above_high_limit() {
     let mut stage = linked(14);
     stage.run_for(600 * SECOND);
     assert_eq!(stage.drops(), []);
@@ -263,7 +263,7 @@ fn above_the_high_limit_who_could_spare_no_link_is_asked_again() {
 }
 
 /// Returns the peers that are pruned when only 2 and 3 are eligible and `slow` has the longer round trip.
-fn first_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
+fn pruned_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
     let mut stage = linked_as(9, |mut stage| {
         stage.balance.extend([(2, PLENTY), (3, PLENTY)]);
         stage.rtt.insert(slow, SECOND / 10);
@@ -276,42 +276,42 @@ fn first_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
 
 /// Rule 9: links with few first copies are pruned first, and among those the slowest.
 #[test]
-fn the_slowest_of_two_goes_first_unless_it_is_the_more_useful() {
-    assert_eq!(first_of_two(2, |_| ()), [2]);
-    assert_eq!(first_of_two(3, |_| ()), [3]);
+fn slower_link_is_pruned_unless_it_is_useful() {
+    assert_eq!(pruned_of_two(2, |_| ()), [2]);
+    assert_eq!(pruned_of_two(3, |_| ()), [3]);
     // First copies and duplicates from the slow peer. A link is useful if more than a quarter of at least 64
     // copies were first.
     for (first, further, goes) in
         [(64, 1, 3), (17, 47, 3), (16, 48, 2), (62, 1, 2), (101, 299, 3), (100, 300, 2)]
     {
         let copies = |stage: &mut Stage| {
-            stage.floods(1, 1, further);
-            stage.floods(2, 1, further);
-            stage.floods(2, u64::try_from(further).unwrap() + 1, first);
+            stage.peer_floods(1, 1, further);
+            stage.peer_floods(2, 1, further);
+            stage.peer_floods(2, u64::try_from(further).unwrap() + 1, first);
         };
-        assert_eq!(first_of_two(2, copies), [goes], "{first} first copies of {}", first + further);
+        assert_eq!(pruned_of_two(2, copies), [goes], "{first} first copies of {}", first + further);
     }
 }
 
 /// Rule 9: above the high limit inbound far links are eligible too, but near links are pruned first.
 #[test]
-fn a_near_link_goes_before_a_slower_far_one() {
+fn near_link_is_pruned_before_slower_far_link() {
     let mut stage = linked(11);
     stage.rtt.insert(20, SECOND / 10);
-    stage.opens(20, |connect| connect.kind = LinkKind::Far);
-    stage.opens(21, |_| ());
+    stage.peer_connects(20, |connect| connect.kind = LinkKind::Far);
+    stage.peer_connects(21, |_| ());
     stage.balance.extend([(20, PLENTY), (21, PLENTY)]);
     stage.run_for(20 * SECOND);
     assert_eq!(gone(&stage), [21]);
     // The far link is pruned once it is the only eligible link above the limit.
-    stage.opens(22, |_| ());
+    stage.peer_connects(22, |_| ());
     stage.run_for(20 * SECOND);
     assert_eq!(gone(&stage), [21, 20]);
 }
 
 /// Rule 9: peers that reported a spare link are pruned before those that would have to be asked again.
 #[test]
-fn who_said_that_it_can_do_without_goes_before_a_slower_one_that_did_not() {
+fn peer_with_known_spare_is_pruned_before_slower_peer() {
     // Each peer is asked again after 5 s, so try every phase of that interval.
     for seconds in 60..70 {
         let mut stage = linked_as(13, |mut stage| {
@@ -329,15 +329,15 @@ fn who_said_that_it_can_do_without_goes_before_a_slower_one_that_did_not() {
 /// Rule 9: above the current limit, outbound far links are dropped last, and inbound far links before them.
 /// Within a class, the lowest share of first copies goes first, and the newest link on a tie.
 #[test]
-fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_for_safety_last() {
+fn overflow_drops_least_useful_near_link_first() {
     let mut config = Config::default();
     (config.dialable_high, config.origin_auth) = (12, false);
     let mut stage = Stage::without_audits(config);
-    stage.near([3]);
-    stage.teach(3, 101..140);
+    stage.connect_near([3]);
+    stage.report_alive(3, 101..140);
     // Urgent peers may use the slots that are reserved for outbound far links.
     for n in 4..=14 {
-        stage.opens(n, |connect| {
+        stage.peer_connects(n, |connect| {
             connect.kind = if n == 11 { LinkKind::Far } else { LinkKind::Near };
             connect.urgent = true;
         });
@@ -346,12 +346,12 @@ fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_fo
     assert_eq!(stage.neighbors().len(), 12);
     // The two newest neighbors and the oldest deliver all messages.
     for (index, n) in [13, 14, 3].into_iter().enumerate() {
-        stage.floods(n, 1 + 100 * u64::try_from(index).unwrap(), 100);
+        stage.peer_floods(n, 1 + 100 * u64::try_from(index).unwrap(), 100);
     }
     // The node now finds candidates for its far links, which take it above the limit.
-    stage.answers.extend([(1, Answer::Welcome), (2, Answer::Welcome)]);
-    stage.name([1, 2]);
-    stage.run_until(300 * SECOND, "far links of its own", |stage| stage.own_far().len() == 2);
+    stage.answers.extend([(1, DialResponse::Welcome), (2, DialResponse::Welcome)]);
+    stage.resolve([1, 2]);
+    stage.run_until(300 * SECOND, "far links of its own", |stage| stage.outbound_far().len() == 2);
     assert_eq!(gone(&stage), [12, 10], "the newest of those that are of no use");
     assert!([1, 2, 3, 11, 13, 14].iter().all(|n| stage.is_neighbor(*n)));
 }
@@ -359,21 +359,21 @@ fn above_the_limit_in_force_the_least_useful_goes_at_once_and_what_was_chosen_fo
 /// Rules 8 and 9: inbound healing links are accepted above the limit. After their grace period they are
 /// dropped first, newest first, regardless of usefulness.
 #[test]
-fn those_that_came_to_mend_a_split_go_first_when_their_time_is_over() {
+fn healing_links_are_dropped_first_after_grace_period() {
     let mut config = Config::default();
     (config.dialable_high, config.origin_auth) = (12, false);
     let mut stage = Stage::without_audits(config);
-    stage.near([1]);
-    stage.teach(1, 101..140);
-    stage.near(2..=10);
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
+    stage.connect_near(2..=10);
     for n in 11..=16 {
-        stage.opens(n, |connect| {
+        stage.peer_connects(n, |connect| {
             (connect.healing, connect.kind) = (true, LinkKind::Far);
         });
         stage.run_for(SECOND / 10);
     }
     assert_eq!(stage.neighbors().len(), 16);
-    stage.floods(16, 1, 100);
+    stage.peer_floods(16, 1, 100);
     stage.run_for(28 * SECOND);
     assert_eq!(stage.drops(), [], "they have half a minute");
     assert_eq!(stage.ping(1).balance.unwrap(), Balance { spare: 4, surplus: 2 }, "nobody goes for them");
@@ -385,17 +385,17 @@ fn those_that_came_to_mend_a_split_go_first_when_their_time_is_over() {
 
 /// Section 3.11: any peer can set `healing`, so a node with few other links must still dial.
 #[test]
-fn those_that_came_to_mend_a_split_do_not_stand_for_neighbors() {
+fn healing_links_do_not_count_toward_low_limit() {
     let mut stage = linked(2);
     for n in 11..=16 {
-        stage.opens(n, |connect| {
+        stage.peer_connects(n, |connect| {
             (connect.healing, connect.lacking, connect.kind) = (true, false, LinkKind::Far);
         });
     }
     stage.run_for(12 * SECOND);
     assert_eq!(stage.neighbors().len(), 8);
-    stage.answers.insert(20, Answer::Welcome);
-    stage.name([20]);
+    stage.answers.insert(20, DialResponse::Welcome);
+    stage.resolve([20]);
     stage.run_for(SECOND);
     let lacking = |frame: &ControlFrame| matches!(frame, ControlFrame::Connect(connect) if connect.lacking);
     assert_eq!(stage.sent(20, lacking).len(), 1, "{:?}", stage.connects());
@@ -403,23 +403,23 @@ fn those_that_came_to_mend_a_split_do_not_stand_for_neighbors() {
 
 /// Section 3.11: any peer can set `healing`.
 #[test]
-fn a_member_that_comes_again_and_again_to_mend_a_split_is_refused_by_a_full_node() {
+fn healing_links_are_rate_limited_per_member() {
     let mut config = Config::default();
     config.dialable_high = 12;
     let mut stage = Stage::without_audits(config);
-    stage.near([1]);
-    stage.teach(1, 101..140);
-    stage.near(2..=10);
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
+    stage.connect_near(2..=10);
     for n in [11, 12] {
-        stage.opens(n, |connect| connect.urgent = true);
+        stage.peer_connects(n, |connect| connect.urgent = true);
     }
     for epoch in 1..=5 {
         let member = stage.record(20, epoch);
-        stage.opens(20, |connect| {
+        stage.peer_connects(20, |connect| {
             (connect.healing, connect.epoch, connect.member) = (true, Epoch::new(epoch).unwrap(), member);
         });
         if stage.is_neighbor(20) {
-            stage.leaves(20, DisconnectReason::LeavingMesh);
+            stage.peer_disconnects(20, DisconnectReason::LeavingMesh);
         }
         stage.run_for(20 * SECOND);
     }
@@ -427,7 +427,7 @@ fn a_member_that_comes_again_and_again_to_mend_a_split_is_refused_by_a_full_node
     assert_eq!(stage.refusals(), [busy, busy], "the fourth and the fifth time");
     stage.run_for(600 * SECOND);
     let member = stage.record(20, 9);
-    stage.opens(20, |connect| {
+    stage.peer_connects(20, |connect| {
         (connect.healing, connect.epoch, connect.member) = (true, Epoch::new(9).unwrap(), member);
     });
     assert!(stage.is_neighbor(20));
@@ -435,14 +435,14 @@ fn a_member_that_comes_again_and_again_to_mend_a_split_is_refused_by_a_full_node
 
 /// Rule 10: the backoff after a prune or a disconnect.
 #[test]
-fn who_was_dropped_or_refused_is_dialed_after_a_minute_and_in_need_after_ten_seconds() {
+fn redial_after_prune_is_sooner_below_low_limit() {
     let drops = |stage: &mut Stage| {
         // The ninth link exceeds the target and is pruned.
         stage.balance.insert(20, PLENTY);
         stage.run_until(60 * SECOND, "it is dropped", |s| !s.drops().is_empty());
     };
-    let is_dropped = |stage: &mut Stage| stage.leaves(20, NOT_USEFUL);
-    let other_goodbye = |stage: &mut Stage| stage.leaves(20, DisconnectReason::NodeTooSlow);
+    let is_dropped = |stage: &mut Stage| stage.peer_disconnects(20, NOT_USEFUL);
+    let other_goodbye = |stage: &mut Stage| stage.peer_disconnects(20, DisconnectReason::NodeTooSlow);
     // How the link ended, the remaining links, and the earliest and latest redial in seconds.
     let cases = [
         ("this node dropped it", drops as fn(&mut Stage), 6, 60, 130),
@@ -454,13 +454,13 @@ fn who_was_dropped_or_refused_is_dialed_after_a_minute_and_in_need_after_ten_sec
     ];
     for (how, end, left, earliest, latest) in cases {
         let mut stage = linked(8);
-        stage.addressed.insert(20);
-        stage.answers.insert(20, Answer::Welcome);
-        stage.near([20]);
+        stage.dialable_peers.insert(20);
+        stage.answers.insert(20, DialResponse::Welcome);
+        stage.connect_near([20]);
         end(&mut stage);
         let ended = stage.now;
         for n in left + 1..=8 {
-            stage.leaves(n, DisconnectReason::LeavingMesh);
+            stage.peer_disconnects(n, DisconnectReason::LeavingMesh);
         }
         stage.run_for(300 * SECOND);
         let dialed = stage.dials_of(20)[0].since(ended);
@@ -471,12 +471,12 @@ fn who_was_dropped_or_refused_is_dialed_after_a_minute_and_in_need_after_ten_sec
 
 /// Rule 10: the backoff after a refusal as busy.
 #[test]
-fn who_refused_as_busy_is_dialed_after_a_minute_and_in_need_after_ten_seconds() {
+fn redial_after_busy_is_sooner_below_low_limit() {
     for (links, earliest, latest) in [(6, 60, 140), (5, 10, 12)] {
         let mut stage = linked(links);
         stage.run_for(10 * SECOND);
-        stage.answers.insert(20, Answer::Refuse(RefuseReason::NodeBusy));
-        stage.name([20]);
+        stage.answers.insert(20, DialResponse::Refuse(RefuseReason::NodeBusy));
+        stage.resolve([20]);
         stage.run_for(300 * SECOND);
         let dials = stage.dials_of(20);
         let pause = dials[1].since(dials[0]);
@@ -487,12 +487,12 @@ fn who_refused_as_busy_is_dialed_after_a_minute_and_in_need_after_ten_seconds() 
 
 /// Rule 2: in a small mesh, only the ten-second backoff of rule 10 applies.
 #[test]
-fn in_a_small_mesh_nobody_is_left_out_for_a_minute() {
+fn small_mesh_redials_pruned_peer_after_ten_seconds() {
     let mut stage = Stage::without_audits(Config::default());
-    stage.near(1..=7);
-    stage.addressed.insert(20);
-    stage.near([20]);
-    stage.leaves(20, NOT_USEFUL);
+    stage.connect_near(1..=7);
+    stage.dialable_peers.insert(20);
+    stage.connect_near([20]);
+    stage.peer_disconnects(20, NOT_USEFUL);
     stage.run_for(60 * SECOND);
     let dialed = stage.dials_of(20)[0].since(Time::ZERO);
     assert!((10 * SECOND..=11 * SECOND).contains(&dialed), "{dialed:?}");
@@ -500,7 +500,7 @@ fn in_a_small_mesh_nobody_is_left_out_for_a_minute() {
 
 /// Section 3.6, rules 1 and 2.
 #[test]
-fn a_pong_tells_how_many_links_its_sender_could_lose() {
+fn pong_reports_spare_and_surplus_links() {
     for (links, spare, surplus) in [(5, 0, 0), (6, 0, 0), (7, 1, 0), (8, 2, 0), (9, 3, 1), (14, 8, 6)] {
         let mut stage = linked(links);
         assert_eq!(stage.ping(1).balance, Some(Balance { spare, surplus }), "{links} links");
@@ -509,17 +509,17 @@ fn a_pong_tells_how_many_links_its_sender_could_lose() {
     let mut config = Config::default();
     (config.neighbors_low, config.neighbors_target) = (2, 3);
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=8);
+    stage.connect_near(1..=8);
     assert_eq!(stage.ping(1).balance, Some(Balance { spare: 6, surplus: 0 }));
     // Older releases are sent no balance.
     let mut stage = Stage::without_audits(Config::default());
     stage.features = Features::NONE;
-    stage.near(1..=8);
+    stage.connect_near(1..=8);
     assert_eq!(stage.ping(1), peerchannel_wire::Pong::plain(42));
 }
 
 #[test]
-fn a_link_that_was_measured_eight_times_is_measured_once_a_minute_by_the_least_of_the_last_eight() {
+fn rtt_is_minimum_of_last_eight_periodic_samples() {
     let mut stage = linked(1);
     let is_ping = |frame: &ControlFrame| matches!(frame, ControlFrame::Ping(_));
     let rtt = |stage: &Stage| stage.node.neighbors().next().unwrap().rtt;

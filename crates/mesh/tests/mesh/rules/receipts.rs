@@ -10,7 +10,7 @@ use peerchannel_wire::{
     Sequence, StreamId, StreamRange, UnsignedBatch,
 };
 
-use crate::stage::{Did, ME, SECOND, Stage, id};
+use crate::stage::{Action, ME, SECOND, Stage, id};
 
 /// An origin that is not a neighbor.
 const ORIGIN: u16 = 0x7000;
@@ -28,8 +28,8 @@ fn stage(count: u16) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=count);
-    stage.teach(1, (100..120).chain([ORIGIN]));
+    stage.connect_near(1..=count);
+    stage.report_alive(1, (100..120).chain([ORIGIN]));
     let link = stage.link(1);
     stage.control(link, ControlFrame::Baseline { positions: vec![], last: true });
     stage.run_for(6 * SECOND);
@@ -62,8 +62,10 @@ fn answer(stage: &mut Stage, by: u16, nonce: u64, position: u64, members: u32, c
 /// Clears the log, and returns its receipts as recipient, nonce, position, members and whether complete.
 fn answers(stage: &mut Stage) -> Vec<(u16, u64, u64, u32, bool)> {
     let log = std::mem::take(&mut stage.log);
-    let receipts = log.into_iter().filter_map(|(_, to, did)| match did {
-        Did::Send(ControlFrame::Receipt(r)) => Some((to, r.nonce, r.position.get(), r.members, r.complete)),
+    let receipts = log.into_iter().filter_map(|(_, to, action)| match action {
+        Action::Send(ControlFrame::Receipt(r)) => {
+            Some((to, r.nonce, r.position.get(), r.members, r.complete))
+        }
         _ => None,
     });
     receipts.collect()
@@ -72,15 +74,15 @@ fn answers(stage: &mut Stage) -> Vec<(u16, u64, u64, u32, bool)> {
 /// Clears the log, and returns the recipient and nonce of each roll call in it.
 fn asked(stage: &mut Stage) -> Vec<(u16, u64)> {
     let log = std::mem::take(&mut stage.log);
-    let calls = log.into_iter().filter_map(|(_, to, did)| match did {
-        Did::Send(ControlFrame::RollCall(call)) => Some((to, call.nonce)),
+    let calls = log.into_iter().filter_map(|(_, to, action)| match action {
+        Action::Send(ControlFrame::RollCall(call)) => Some((to, call.nonce)),
         _ => None,
     });
     calls.collect()
 }
 
 #[test]
-fn a_call_goes_on_and_comes_back_as_one_sum() {
+fn roll_call_is_forwarded_and_receipts_are_summed() {
     let mut stage = stage(4);
     push(&mut stage, 1, 1);
     stage.log.clear();
@@ -100,7 +102,7 @@ fn a_call_goes_on_and_comes_back_as_one_sum() {
 
 /// Two neighbors that ask each other must not deadlock, and no member is counted twice.
 #[test]
-fn who_asks_later_is_told_that_there_is_nothing_to_add() {
+fn duplicate_roll_call_gets_an_empty_receipt() {
     let mut stage = stage(3);
     push(&mut stage, 1, 1);
     stage.log.clear();
@@ -116,7 +118,7 @@ fn who_asks_later_is_told_that_there_is_nothing_to_add() {
 }
 
 #[test]
-fn a_call_that_overtakes_its_messages_waits_for_them() {
+fn early_roll_call_waits_for_its_messages() {
     let mut stage = stage(1);
     call(&mut stage, 1, 7, 1, 2);
     stage.run_for(SECOND);
@@ -130,7 +132,7 @@ fn a_call_that_overtakes_its_messages_waits_for_them() {
 
 /// A member that opted out counts once the neighbor that retains the stream for it has the message.
 #[test]
-fn who_does_without_a_message_is_not_counted_before_this_node_has_it() {
+fn unsubscribed_neighbor_counts_once_message_is_here() {
     let mut stage = stage(2);
     let link = stage.link(2);
     stage.control(link, ControlFrame::Unwanted(vec![stream()]));
@@ -144,7 +146,7 @@ fn who_does_without_a_message_is_not_counted_before_this_node_has_it() {
 
 /// A position advances past gaps, so it does not prove that the node has the messages.
 #[test]
-fn a_gap_is_passed_and_not_counted() {
+fn gap_advances_position_but_is_not_counted() {
     let mut stage = stage(1);
     push(&mut stage, 1, 3);
     stage.run_for(40 * SECOND);
@@ -156,7 +158,7 @@ fn a_gap_is_passed_and_not_counted() {
 }
 
 #[test]
-fn who_lacks_what_was_there_for_ten_seconds_is_left_behind_until_it_catches_up() {
+fn straggler_is_not_awaited_until_it_catches_up() {
     let mut stage = stage(3);
     push(&mut stage, 1, 1);
     call(&mut stage, 1, 7, 1, 1);
@@ -176,7 +178,7 @@ fn who_lacks_what_was_there_for_ten_seconds_is_left_behind_until_it_catches_up()
 }
 
 #[test]
-fn what_a_neighbor_counted_stays_when_its_link_breaks() {
+fn partial_count_is_kept_after_link_loss() {
     let mut stage = stage(3);
     push(&mut stage, 1, 1);
     stage.log.clear();
@@ -184,7 +186,7 @@ fn what_a_neighbor_counted_stays_when_its_link_breaks() {
     answer(&mut stage, 2, 7, 1, 4, false);
     answer(&mut stage, 3, 7, 1, 1, true);
     assert_eq!(answers(&mut stage), [], "2 has more to say");
-    stage.lose(2);
+    stage.lose_link(2);
     assert_eq!(answers(&mut stage), [(1, 7, 1, 6, true)]);
 }
 
@@ -207,7 +209,7 @@ fn reached(stage: &Stage, token: u64) -> Option<(usize, usize)> {
 }
 
 #[test]
-fn an_origin_asks_again_until_everybody_has_it_or_time_is_over() {
+fn roll_call_repeats_until_complete_or_timeout() {
     for all in [true, false] {
         let mut stage = stage(2);
         let members = stage.node.members().count() - 1;
@@ -234,12 +236,12 @@ fn an_origin_asks_again_until_everybody_has_it_or_time_is_over() {
 }
 
 #[test]
-fn neighbors_of_earlier_releases_count_by_their_acknowledgement() {
+fn legacy_neighbors_are_counted_by_their_acks() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
     stage.features = Features::NEIGHBORHOOD | Features::MEMBERSHIP | Features::TREES;
-    stage.near([1, 2]);
+    stage.connect_near([1, 2]);
     stage.run_for(6 * SECOND);
     stage.log.clear();
     let token = count(&mut stage, 5 * SECOND);

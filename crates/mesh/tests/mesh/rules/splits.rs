@@ -7,29 +7,29 @@ use std::time::Duration;
 use peerchannel_mesh::{Input, Output};
 use peerchannel_wire::{DisconnectReason, LinkKind, MemberFacts, MemberStatus, RefuseReason, Signature};
 
-use crate::stage::forty::quiet;
+use crate::stage::forty::no_audits;
 use crate::stage::{SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Returns a node at its limit of twelve neighbors in a mesh of fifty.
 fn full() -> Stage {
-    let mut config = quiet();
+    let mut config = no_audits();
     config.dialable_high = 12;
     let mut stage = Stage::new(&config);
-    stage.near([1]);
-    stage.teach(1, 101..140);
-    stage.near(2..=10);
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
+    stage.connect_near(2..=10);
     for n in [11, 12] {
-        stage.opens(n, |connect| connect.urgent = true);
+        stage.peer_connects(n, |connect| connect.urgent = true);
     }
     assert_eq!(stage.neighbors().len(), 12);
     stage
 }
 
 /// Has peer `n` open a healing link.
-fn heals(stage: &mut Stage, n: u16) {
-    stage.opens(n, |connect| (connect.healing, connect.kind) = (true, LinkKind::Far));
+fn open_healing_link(stage: &mut Stage, n: u16) {
+    stage.peer_connects(n, |connect| (connect.healing, connect.kind) = (true, LinkKind::Far));
 }
 
 /// Clears the log, and returns the peers that were dialed in it.
@@ -41,15 +41,15 @@ fn dialed(stage: &mut Stage) -> BTreeSet<u16> {
 
 /// Section 3.11: a record may list more than four addresses.
 #[test]
-fn of_a_member_of_the_past_four_addresses_are_dialed() {
-    let mut stage = Stage::new(&quiet());
-    stage.near([1]);
-    stage.teach(1, 101..140);
+fn reservoir_dial_uses_at_most_four_addresses() {
+    let mut stage = Stage::new(&no_audits());
+    stage.connect_near([1]);
+    stage.report_alive(1, 101..140);
     let addresses: Vec<SocketAddr> = (1..=6).map(|port| ([127, 0, 0, 1], port).into()).collect();
     let facts = stage.record(20, 1).facts().clone();
     let record = MemberFacts { addresses: addresses.clone(), ..facts }.unsigned();
-    stage.opens(20, |connect| connect.member = record.sign(Signature::from_bytes([7; 64])));
-    stage.leaves(20, DisconnectReason::NodeTooSlow);
+    stage.peer_connects(20, |connect| connect.member = record.sign(Signature::from_bytes([7; 64])));
+    stage.peer_disconnects(20, DisconnectReason::NodeTooSlow);
     stage.report(1, [20], MemberStatus::Failed);
     // `Stage` does not log dialed addresses, so poll the node directly.
     let dialed = (0..1000).find_map(|_| {
@@ -65,34 +65,34 @@ fn of_a_member_of_the_past_four_addresses_are_dialed() {
 
 /// Section 3.11: in a large mesh, other nodes dial the entries outside the sample.
 #[test]
-fn of_the_past_only_members_of_the_sample_are_dialed_unless_the_node_is_alone() {
-    let mut config = quiet();
+fn only_sampled_entries_are_dialed_unless_offline() {
+    let mut config = no_audits();
     config.members_max = 16;
     let mut stage = Stage::new(&config);
     let past = 20..32;
-    stage.addressed.extend(past.clone());
-    stage.near([1]);
-    stage.teach(1, past.clone());
+    stage.dialable_peers.extend(past.clone());
+    stage.connect_near([1]);
+    stage.report_alive(1, past.clone());
     stage.run_for(SECOND);
     stage.report(1, past.clone(), MemberStatus::Failed);
     assert!(stage.node.members_complete());
-    stage.teach(1, 101..141);
+    stage.report_alive(1, 101..141);
     let sampled: BTreeSet<u16> = past.clone().filter(|n| stage.node.member(id(*n)).is_some()).collect();
     assert!((2..=10).contains(&sampled.len()), "{sampled:?}");
     dialed(&mut stage);
     stage.run_for(10 * MINUTE);
     assert_eq!(dialed(&mut stage), sampled);
-    stage.leaves(1, DisconnectReason::LeavingMesh);
+    stage.peer_disconnects(1, DisconnectReason::LeavingMesh);
     stage.run_for(10 * MINUTE);
     assert_eq!(dialed(&mut stage), past.collect());
 }
 
 /// Section 3.11: a partition is suspected when a quarter of the links or of the members are lost.
 #[test]
-fn resolvers_are_asked_as_soon_as_a_split_is_suspected() {
+fn suspected_partition_queries_resolvers_immediately() {
     type Loss = fn(&mut Stage);
     let cases: [(&str, Loss, Loss); 2] = [
-        ("links", |stage| stage.lose(7), |stage| stage.lose(8)),
+        ("links", |stage| stage.lose_link(7), |stage| stage.lose_link(8)),
         (
             "members",
             |stage| stage.report(1, 101..112, MemberStatus::Failed),
@@ -100,7 +100,7 @@ fn resolvers_are_asked_as_soon_as_a_split_is_suspected() {
         ),
     ];
     for (what, less, a_quarter) in cases {
-        let mut stage = Stage::new(&quiet());
+        let mut stage = Stage::new(&no_audits());
         stage.link_in_forty(8);
         stage.run_for(30 * MINUTE);
         less(&mut stage);
@@ -112,15 +112,15 @@ fn resolvers_are_asked_as_soon_as_a_split_is_suspected() {
 
 /// Section 3.11: further healing links would displace neighbors.
 #[test]
-fn a_node_with_four_links_above_its_limit_dials_nobody_of_the_past() {
+fn reservoir_dials_stop_four_links_above_limit() {
     for (above, dials) in [(3, true), (4, false)] {
         let mut stage = full();
-        stage.addressed.extend(20..30);
-        stage.teach(1, 20..30);
+        stage.dialable_peers.extend(20..30);
+        stage.report_alive(1, 20..30);
         // Enough members fail that a partition is suspected, and one is dialed every two seconds.
         stage.report(1, (20..30).chain(101..120), MemberStatus::Failed);
         for n in 41..41 + above {
-            heals(&mut stage, n);
+            open_healing_link(&mut stage, n);
         }
         assert_eq!(stage.neighbors().len(), 12 + usize::from(above));
         stage.run_for(SECOND);
@@ -132,11 +132,11 @@ fn a_node_with_four_links_above_its_limit_dials_nobody_of_the_past() {
 
 /// Section 3.11: a member that is listed as alive was not partitioned from this node.
 #[test]
-fn a_member_that_is_known_as_alive_gets_no_place_above_the_limit_to_mend_a_split() {
+fn healing_link_from_live_member_is_refused_when_full() {
     let mut stage = full();
     stage.report(1, [102], MemberStatus::Failed);
     for (n, taken) in [(101, false), (102, true), (50, true)] {
-        heals(&mut stage, n);
+        open_healing_link(&mut stage, n);
         assert_eq!(stage.is_neighbor(n), taken, "{n}");
     }
     assert_eq!(stage.refusals(), [(101, RefuseReason::NodeBusy)]);

@@ -12,15 +12,15 @@ use peerchannel_wire::{
     StreamRange, StreamTimeline, Supply, Tree, TreeProbe, UnsignedBatch,
 };
 
-use crate::stage::{Did, SECOND, Stage, id};
+use crate::stage::{Action, SECOND, Stage, id};
 
 /// Neighbors advertise five messages of a stream and serve none. Returns the number of gaps.
-fn gaps_of_what_nobody_has(members_max: usize, origin: u16, epoch: u64) -> usize {
+fn gaps_for_evicted_stream(members_max: usize, origin: u16, epoch: u64) -> usize {
     let mut config = Config::default();
     config.members_max = members_max;
     let mut stage = Stage::new(&config);
-    stage.near([1, 2]);
-    stage.teach(1, 100..160);
+    stage.connect_near([1, 2]);
+    stage.report_alive(1, 100..160);
     stage.run_for(10 * SECOND);
     let stream = StreamId {
         origin: id(origin),
@@ -47,13 +47,13 @@ fn gaps_of_what_nobody_has(members_max: usize, origin: u16, epoch: u64) -> usize
 
 /// Messages before the baseline are history, never a gap.
 #[test]
-fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_node() {
+fn evicted_stream_is_a_gap_unless_it_predates_join() {
     let sample = 16;
-    assert_eq!(gaps_of_what_nobody_has(sample, 50, 1), 0, "nobody who is known, joined before this node");
-    assert_eq!(gaps_of_what_nobody_has(sample, 50, 2), 1, "joined later");
-    assert_eq!(gaps_of_what_nobody_has(sample, 2, 1), 1, "a member that is there");
+    assert_eq!(gaps_for_evicted_stream(sample, 50, 1), 0, "nobody who is known, joined before this node");
+    assert_eq!(gaps_for_evicted_stream(sample, 50, 2), 1, "joined later");
+    assert_eq!(gaps_for_evicted_stream(sample, 2, 1), 1, "a member that is there");
     assert_eq!(
-        gaps_of_what_nobody_has(10_000, 50, 1),
+        gaps_for_evicted_stream(10_000, 50, 1),
         1,
         "neighbors with complete tables do not speak of it"
     );
@@ -62,8 +62,8 @@ fn a_stream_of_which_nothing_is_left_is_a_gap_only_if_it_may_have_been_for_this_
 /// Returns a node that joined a second ago and has an empty baseline from the custodians 1 and 2.
 fn newcomer(config: &Config) -> Stage {
     let mut stage = Stage::with(config, 1, |me| me.wall_ms = 10_000_000);
-    stage.near([1, 2]);
-    stage.teach(1, 100..160);
+    stage.connect_near([1, 2]);
+    stage.report_alive(1, 100..160);
     for n in [1, 2] {
         let mut status = PeerStatus::default();
         status.custodian = true;
@@ -77,7 +77,7 @@ fn newcomer(config: &Config) -> Stage {
 
 /// A pull is answered on a data lane, so it can overtake the timeline that marks its messages as history.
 #[test]
-fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() {
+fn possible_history_is_not_pulled_before_its_timeline() {
     for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
         let mut config = Config::default();
         config.members_max = members_max;
@@ -88,7 +88,7 @@ fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() 
         let digest = ControlFrame::Digest(vec![DigestRange { from: None, until: None, content }]);
         if first_source_is_lost {
             stage.control(stage.link(1), digest.clone());
-            stage.lose(1);
+            stage.lose_link(1);
             stage.run_for(2 * SECOND);
         }
         stage.control(stage.link(2), digest);
@@ -108,7 +108,7 @@ fn a_stream_that_may_be_history_is_not_pulled_before_its_source_could_date_it() 
 
 /// The first neighbor may have been cut off before the publisher's last messages.
 #[test]
-fn a_later_timeline_extends_the_history_of_an_ended_stream() {
+fn later_timeline_extends_history_of_ended_stream() {
     for digest_comes_first in [false, true] {
         let mut stage = newcomer(&Config::default());
         let DataFrame::Flood(Flood { stream, .. }) = stage.flood(9, 1) else { unreachable!() };
@@ -137,7 +137,7 @@ fn a_later_timeline_extends_the_history_of_an_ended_stream() {
 }
 
 #[test]
-fn a_source_that_never_sends_the_timeline_is_asked_again_and_pulled_from_before_the_repair_limit() {
+fn missing_timeline_is_retried_then_stream_is_pulled() {
     for repair_limit in [2 * SECOND, 30 * SECOND] {
         let mut config = Config::default();
         (config.members_max, config.repair_limit) = (16, repair_limit);
@@ -175,15 +175,15 @@ fn pulling_an_undated_stream() -> (Stage, StreamRange) {
 }
 
 #[test]
-fn a_batch_dated_before_the_join_is_delivered_only_if_its_timeline_says_that_it_is_new() {
+fn old_batch_is_delivered_only_if_timeline_says_new() {
     for (age, expected) in [(600 * SECOND, 0), (SECOND, 1)] {
         let (mut stage, range) = pulling_an_undated_stream();
-        stage.floods(1, 1, 1);
+        stage.peer_floods(1, 1, 1);
         let position = Position { stream: range.stream().clone(), contiguous: range.last() };
         let streams =
             vec![StreamTimeline { position, checkpoints: vec![Checkpoint { through: range.last(), age }] }];
         stage.control(stage.link(1), Extension::Timelines { streams, ends_baseline: false }.to_frame());
-        stage.floods(1, 1, 1);
+        stage.peer_floods(1, 1, 1);
         assert_eq!(stage.node.stats().delivered, expected, "{age:?}");
     }
 }
@@ -226,14 +226,14 @@ fn offered_an_old_message(prior: Prior, offer: Offer, age: Duration) -> Stage {
         Prior::Nothing => {}
         Prior::LostSource => {
             stage.control(stage.link(1), ControlFrame::Announce(range(first, fifth)));
-            stage.lose(1);
+            stage.lose_link(1);
             stage.run_for(17 * SECOND);
         }
         Prior::PartialTimeline => stage.control(stage.link(1), timeline(&[(fifth, 900 * SECOND)])),
     }
 
     match offer {
-        Offer::Batch => stage.floods(2, 6, 1),
+        Offer::Batch => stage.peer_floods(2, 6, 1),
         Offer::LargeMessage => {
             let body = Bytes::from(vec![0; 3 * CHUNK_BYTES]);
             let batch = UnsignedBatch::new(sixth, 0, vec![body]).unwrap().sign(None);
@@ -251,13 +251,13 @@ fn offered_an_old_message(prior: Prior, offer: Offer, age: Duration) -> Stage {
     let request = Extension::TimelineRequest(stream.clone()).to_frame();
     assert_ne!(stage.sent(2, |frame| *frame == request), [], "{prior:?}, {offer:?}");
     stage.control(stage.link(2), timeline(&[(fifth, 900 * SECOND), (sixth, age)]));
-    stage.floods(2, 6, 1);
+    stage.peer_floods(2, 6, 1);
     stage.run_for(60 * SECOND);
     stage
 }
 
 #[test]
-fn history_of_a_publisher_outside_the_member_sample_is_neither_delivered_nor_a_gap() {
+fn history_of_unsampled_origin_causes_no_delivery_or_gap() {
     for prior in [Prior::LostSource, Prior::Nothing, Prior::PartialTimeline] {
         for offer in [Offer::Batch, Offer::LargeMessage, Offer::AnnouncementThenGone] {
             let stats = offered_an_old_message(prior, offer, 800 * SECOND).node.stats();
@@ -267,7 +267,7 @@ fn history_of_a_publisher_outside_the_member_sample_is_neither_delivered_nor_a_g
 }
 
 #[test]
-fn a_new_message_of_a_publisher_with_a_slow_clock_is_delivered_after_its_timeline() {
+fn new_message_from_slow_clock_is_still_delivered() {
     for prior in [Prior::PartialTimeline, Prior::LostSource, Prior::Nothing] {
         let stats = offered_an_old_message(prior, Offer::Batch, SECOND).node.stats();
         assert_eq!((stats.delivered, stats.gaps), (1, 0), "{prior:?}");
@@ -275,7 +275,7 @@ fn a_new_message_of_a_publisher_with_a_slow_clock_is_delivered_after_its_timelin
 }
 
 #[test]
-fn a_stream_that_was_presumed_to_be_history_is_not_dated_for_others() {
+fn no_timeline_is_served_for_presumed_history() {
     let (mut stage, range) = pulling_an_undated_stream();
     stage.control(stage.link(1), ControlFrame::Gone(vec![range.clone()]));
     stage.run_for(10 * SECOND);
@@ -289,7 +289,7 @@ fn a_stream_that_was_presumed_to_be_history_is_not_dated_for_others() {
 
 /// Otherwise a node that stored signed messages could replay them to every joiner.
 #[test]
-fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
+fn old_epoch_messages_from_before_join_are_history() {
     let joined_ms = 10_000_000;
     let delivered = |epoch: u64, published_ms: u64| {
         let mut config = Config::default();
@@ -297,7 +297,7 @@ fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
         let mut stage = Stage::with(&config, 1, |me| me.wall_ms = joined_ms);
         // Wall clocks decide only for neighbors that send no timelines.
         stage.features = stage.features & !peerchannel_wire::Features::CUSTODY;
-        stage.near([1, 2]);
+        stage.connect_near([1, 2]);
         let member = Member { status: MemberStatus::Alive, record: stage.record(50, 2) };
         let link = stage.link(1);
         stage.control(link, ControlFrame::Members(vec![member]));
@@ -318,26 +318,27 @@ fn messages_of_an_earlier_join_are_history_to_who_came_after_them() {
 
 /// Of neighbors 1 to 4, the first announces each message but ignores pulls. The second sends the message half
 /// a second later. Returns when the first was dropped.
-fn dropped_for_silence(crowd: u16, speaks: bool) -> Option<Time> {
+fn dropped_for_withholding(crowd: u16, speaks: bool) -> Option<Time> {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=4);
-    stage.teach(1, 100..100 + crowd);
+    stage.connect_near(1..=4);
+    stage.report_alive(1, 100..100 + crowd);
     stage.run_for(10 * SECOND);
     let begun = stage.now;
     let DataFrame::Flood(flood) = stage.flood(1, 1) else { unreachable!() };
     for sequence in 1..=10 {
         let at = Sequence::new(sequence).unwrap_or(Sequence::ZERO);
-        let told = || ControlFrame::Announce(vec![StreamRange::new(flood.stream.clone(), at, at).unwrap()]);
+        let announcement =
+            || ControlFrame::Announce(vec![StreamRange::new(flood.stream.clone(), at, at).unwrap()]);
         let link = stage.is_neighbor(1).then(|| stage.link(1));
         for _ in 0..10 {
             if let Some(link) = link.filter(|_| speaks || stage.now == begun) {
-                stage.control(link, told());
+                stage.control(link, announcement());
             }
             stage.run_for(SECOND / 20);
         }
-        stage.floods(2, sequence, 1);
+        stage.peer_floods(2, sequence, 1);
     }
     let not_useful = |(at, n, reason): &(Time, u16, DisconnectReason)| {
         (*n == 1 && *reason == DisconnectReason::NotUsefulNeighbor).then_some(*at)
@@ -345,7 +346,7 @@ fn dropped_for_silence(crowd: u16, speaks: bool) -> Option<Time> {
     let dropped = stage.drops().iter().find_map(not_useful);
     assert!(dropped.is_none() || !stage.is_neighbor(1));
     if dropped.is_some() {
-        stage.opens(1, |_| ());
+        stage.peer_connects(1, |_| ());
         assert!(!stage.is_neighbor(1), "it is let in again later, if there are others");
     }
     dropped
@@ -353,15 +354,15 @@ fn dropped_for_silence(crowd: u16, speaks: bool) -> Option<Time> {
 
 /// Every neighbor has message 2 and none has message 1, so none is at fault.
 #[test]
-fn no_neighbor_is_dropped_for_a_message_that_none_has() {
+fn message_missing_everywhere_drops_no_neighbor() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=4);
-    stage.teach(1, 100..160);
+    stage.connect_near(1..=4);
+    stage.report_alive(1, 100..160);
     stage.run_for(10 * SECOND);
     for n in 1..=4 {
-        stage.floods(n, 2, 1);
+        stage.peer_floods(n, 2, 1);
     }
     for _ in 0..200 {
         stage.run_for(SECOND / 10);
@@ -374,21 +375,21 @@ fn no_neighbor_is_dropped_for_a_message_that_none_has() {
 
 /// A neighbor that leaves four pulls unanswered over at least two seconds is dropped.
 #[test]
-fn a_neighbor_that_tells_of_messages_and_sends_none_is_dropped_where_there_are_others() {
-    let dropped = dropped_for_silence(60, true).expect("it is of no use");
+fn withholding_neighbor_is_dropped_in_large_mesh() {
+    let dropped = dropped_for_withholding(60, true).expect("it is of no use");
     assert!(dropped >= Time::ZERO + 12 * SECOND, "{dropped:?}");
-    assert_eq!(dropped_for_silence(2, true), None, "in a small mesh everybody is linked to everybody");
-    assert_eq!(dropped_for_silence(60, false), None, "who says nothing at all may sleep");
+    assert_eq!(dropped_for_withholding(2, true), None, "in a small mesh everybody is linked to everybody");
+    assert_eq!(dropped_for_withholding(60, false), None, "who says nothing at all may sleep");
 }
 
 /// Returns a node whose parent in the tree of a remote origin is neighbor 1.
-fn fed_by_its_parent() -> Stage {
+fn child_node() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=3);
+    stage.connect_near(1..=3);
     let origin = id(0x7000);
-    stage.teach(1, (100..160).chain([0x7000]));
+    stage.report_alive(1, (100..160).chain([0x7000]));
     stage.run_for(6 * SECOND);
     let link = stage.link(1);
     let probe = TreeProbe { tree: Tree::Own(origin), root: origin, round: 1, distance_us: 5000, limb: 7 };
@@ -420,20 +421,20 @@ fn pulls(stage: &Stage) -> usize {
 }
 
 /// Returns whether a neighbor was sent a pull that ends at `last`, as opposed to a one-message sample.
-fn was_asked_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
+fn pulled_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     let reaches = |ranges: &[StreamRange]| ranges.iter().any(|range| range.last().get() == last);
-    stage.log.iter().any(|(_, to, did)| {
-        *to == neighbor && matches!(did, Did::Send(ControlFrame::Pull(ranges)) if reaches(ranges))
+    stage.log.iter().any(|(_, to, action)| {
+        *to == neighbor && matches!(action, Action::Send(ControlFrame::Pull(ranges)) if reaches(ranges))
     })
 }
 
 /// A pulled message would arrive twice, because it is already in the parent's queue.
 #[test]
-fn many_messages_at_the_end_are_not_asked_for_while_the_stream_flows() {
+fn long_tail_is_not_pulled_while_stream_flows() {
     for (ahead, bytes, at_once) in
         [(17, 1024, false), (16, 1024, true), (3, 65_536, false), (2, 65_536, true)]
     {
-        let mut stage = fed_by_its_parent();
+        let mut stage = child_node();
         push(&mut stage, 1, bytes);
         for sequence in 2..6 {
             announce(&mut stage, 2, sequence, sequence + ahead - 1);
@@ -448,8 +449,8 @@ fn many_messages_at_the_end_are_not_asked_for_while_the_stream_flows() {
 
 /// Messages that the parent only announced are not in flight.
 #[test]
-fn what_the_parent_only_tells_of_is_asked_for_at_once() {
-    let mut stage = fed_by_its_parent();
+fn messages_announced_by_parent_are_pulled_promptly() {
+    let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
     stage.run_for(SECOND / 10);
@@ -461,21 +462,21 @@ fn what_the_parent_only_tells_of_is_asked_for_at_once() {
 
 /// A withholding parent could otherwise resend old messages forever.
 #[test]
-fn copies_do_not_make_a_stream_flow() {
-    let mut stage = fed_by_its_parent();
+fn duplicates_do_not_count_as_stream_progress() {
+    let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
     for _ in 0..15 {
         stage.run_for(SECOND / 5);
         push(&mut stage, 1, 4096);
     }
-    assert!(was_asked_through(&stage, 2, 99));
+    assert!(pulled_through(&stage, 2, 99));
 }
 
 /// A parent that forwards an occasional message could otherwise delay all others forever.
 #[test]
-fn another_is_asked_if_messages_come_one_by_one_and_late() {
-    let mut stage = fed_by_its_parent();
+fn trickling_parent_triggers_pull_from_faster_neighbor() {
+    let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
     let mut answered = false;
@@ -483,20 +484,20 @@ fn another_is_asked_if_messages_come_one_by_one_and_late() {
         for _ in 0..40 {
             stage.run_for(SECOND / 200);
             // Neighbor 2 is sampled with a pull for one message, and answers immediately.
-            if !answered && was_asked_through(&stage, 2, sequence) {
+            if !answered && pulled_through(&stage, 2, sequence) {
                 answered = true;
                 push_by(&mut stage, 2, sequence, 4096);
             }
         }
         push(&mut stage, sequence, 4096);
     }
-    assert!(was_asked_through(&stage, 2, 99));
+    assert!(pulled_through(&stage, 2, 99));
 }
 
 /// A source that answers a pull with old messages is replaced before the repair times out.
 #[test]
-fn another_is_asked_if_only_copies_come() {
-    let mut stage = fed_by_its_parent();
+fn pull_fails_over_if_source_sends_only_duplicates() {
+    let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 1, 2, 99);
     stage.run_for(SECOND / 5);
@@ -506,17 +507,17 @@ fn another_is_asked_if_only_copies_come() {
         stage.run_for(SECOND / 5);
         push(&mut stage, 1, 4096);
     }
-    assert!(was_asked_through(&stage, 2, 99));
+    assert!(pulled_through(&stage, 2, 99));
 }
 
 /// A position is only a neighbor's claim, and is discarded with its link.
 #[test]
-fn what_a_neighbor_made_up_and_took_along_is_not_waited_for() {
-    let mut stage = fed_by_its_parent();
+fn false_position_is_discarded_with_its_link() {
+    let mut stage = child_node();
     push(&mut stage, 1, 1024);
     announce(&mut stage, 3, 2, 1 << 40);
     stage.run_for(3 * SECOND);
-    stage.lose(3);
+    stage.lose_link(3);
     let before = pulls(&stage);
     push(&mut stage, 2, 1024);
     announce(&mut stage, 2, 3, 30);
@@ -525,8 +526,8 @@ fn what_a_neighbor_made_up_and_took_along_is_not_waited_for() {
 }
 
 #[test]
-fn a_parent_that_began_a_long_queue_and_sends_only_copies_is_not_waited_for() {
-    let mut stage = fed_by_its_parent();
+fn backlogged_parent_sending_duplicates_is_bypassed() {
+    let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
     announce(&mut stage, 1, 2, 2);
@@ -535,13 +536,13 @@ fn a_parent_that_began_a_long_queue_and_sends_only_copies_is_not_waited_for() {
         stage.run_for(SECOND / 5);
         push(&mut stage, 1, 4096);
     }
-    assert!(was_asked_through(&stage, 2, 99));
+    assert!(pulled_through(&stage, 2, 99));
 }
 
 /// A child pulls each announcement of a congested parent, every few milliseconds.
 #[test]
-fn many_pulls_in_a_row_are_all_served_once_the_queue_has_room() {
-    let mut stage = fed_by_its_parent();
+fn deferred_pulls_are_all_served_after_queue_drains() {
+    let mut stage = child_node();
     let link = stage.link(2);
     stage.input(Input::QueueHigh { link, lane: Lane::Data });
     for sequence in 1..=1000 {
@@ -559,11 +560,11 @@ fn many_pulls_in_a_row_are_all_served_once_the_queue_has_room() {
 /// Messages that queue behind a burst lengthen the pull delay. That delay does not apply to a hole, which is
 /// not queued.
 #[test]
-fn a_hole_on_an_own_tree_is_pulled_soon_however_late_messages_have_been() {
+fn hole_is_pulled_promptly_despite_long_pull_delay() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::new(&config);
-    stage.near([1, 2]);
+    stage.connect_near([1, 2]);
     stage.control(stage.link(1), ControlFrame::Baseline { positions: vec![], last: true });
     stage.run_for(6 * SECOND);
     let flood = |stage: &Stage, sequence| match stage.flood(sequence, 1) {
@@ -574,7 +575,7 @@ fn a_hole_on_an_own_tree_is_pulled_soon_however_late_messages_have_been() {
         stage.input(Input::Data { link: stage.link(1), frame: DataFrame::Flood(flood(stage, sequence)) });
     };
     let pulls = |stage: &Stage| {
-        stage.log.iter().filter(|(.., did)| matches!(did, Did::Send(ControlFrame::Pull(_)))).count()
+        stage.log.iter().filter(|(.., action)| matches!(action, Action::Send(ControlFrame::Pull(_)))).count()
     };
     push(&mut stage, 1);
     let mut waited = SECOND / 100;

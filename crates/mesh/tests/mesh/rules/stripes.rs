@@ -7,13 +7,13 @@ use peerchannel_wire::{
     Position, Route, Sequence, StreamId, StreamRange,
 };
 
-use crate::stage::{Did, ME, SECOND, Stage, id};
+use crate::stage::{Action, ME, SECOND, Stage, id};
 
 /// The publisher, among the neighbors 1 to 4.
 const PUBLISHER: u16 = 1;
 
 /// A neighbor of the first release.
-const RELEASED: u16 = 4;
+const LEGACY: u16 = 4;
 
 fn stream_of(origin: NodeId) -> StreamId {
     StreamId { origin, epoch: Epoch::new(1).unwrap(), channel: ChannelName::new("c").unwrap() }
@@ -24,9 +24,9 @@ fn mesh() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..RELEASED);
+    stage.connect_near(1..LEGACY);
     stage.features = stage.features & !Features::STRIPES;
-    stage.near([RELEASED]);
+    stage.connect_near([LEGACY]);
     stage.control(stage.link(PUBLISHER), ControlFrame::Baseline { positions: vec![], last: true });
     stage.run_for(20 * SECOND);
     stage
@@ -61,8 +61,8 @@ fn take_pushed(stage: &mut Stage) -> Vec<u16> {
 /// Returns the source and sequence number of each pulled message.
 fn pulled(stage: &Stage) -> Vec<(u16, u64)> {
     let mut pulled = Vec::new();
-    for (_, from, did) in &stage.log {
-        let Did::Send(ControlFrame::Pull(ranges)) = did else { continue };
+    for (_, from, action) in &stage.log {
+        let Action::Send(ControlFrame::Pull(ranges)) = action else { continue };
         pulled.extend(
             ranges.iter().flat_map(|range| range.first().get()..=range.last().get()).map(|n| (*from, n)),
         );
@@ -71,7 +71,7 @@ fn pulled(stage: &Stage) -> Vec<(u16, u64)> {
 }
 
 #[test]
-fn a_forwarder_passes_a_batch_on_once_whether_it_or_its_notice_comes_first() {
+fn stripe_is_forwarded_once_in_either_arrival_order() {
     let mut stage = member();
     notice(&mut stage, PUBLISHER, 2, ME);
     arrives(&mut stage, PUBLISHER, 2);
@@ -100,7 +100,7 @@ fn waiting() -> Stage {
 }
 
 #[test]
-fn only_the_stripes_of_a_silent_forwarder_are_pulled_and_from_the_publisher() {
+fn silent_forwarder_stripes_are_pulled_from_publisher() {
     let mut stage = waiting();
     stage.run_for(SECOND * 19 / 10);
     assert_eq!(pulled(&stage), []);
@@ -113,7 +113,7 @@ fn only_the_stripes_of_a_silent_forwarder_are_pulled_and_from_the_publisher() {
 }
 
 #[test]
-fn announced_stripes_are_pulled_from_their_sender_at_once() {
+fn announced_stripes_are_pulled_from_the_announcer() {
     let mut stage = waiting();
     stage.control(stage.link(2), ControlFrame::Announce(vec![range(2, 5)]));
     assert_eq!(pulled(&stage), [(2, 2), (2, 5)]);
@@ -126,22 +126,22 @@ fn announced_stripes_are_pulled_from_their_sender_at_once() {
 }
 
 #[test]
-fn a_congested_forwarder_announces_every_stripe() {
+fn congested_forwarder_announces_every_stripe() {
     let mut stage = member();
     stage.input(Input::QueueHigh { link: stage.link(2), lane: Lane::Data });
     for (sequence, forwarder) in [(2, ME), (3, id(3)), (4, ME)] {
         notice(&mut stage, PUBLISHER, sequence, forwarder);
         arrives(&mut stage, if forwarder == ME { PUBLISHER } else { 3 }, sequence);
     }
-    let announced = stage.log.iter().filter_map(|(_, to, did)| match did {
-        Did::Send(ControlFrame::Announce(ranges)) if *to == 2 => Some(ranges[0].last().get()),
+    let announced = stage.log.iter().filter_map(|(_, to, action)| match action {
+        Action::Send(ControlFrame::Announce(ranges)) if *to == 2 => Some(ranges[0].last().get()),
         _ => None,
     });
     assert_eq!(announced.collect::<Vec<_>>(), [2, 4]);
 }
 
 #[test]
-fn a_lost_tail_is_pulled_from_the_publisher_also_when_that_is_the_parent() {
+fn lost_tail_is_pulled_from_publisher_even_as_parent() {
     let mut stage = member();
     // A repair makes its source the parent.
     stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![range(2, 2)]));
@@ -156,7 +156,7 @@ fn a_lost_tail_is_pulled_from_the_publisher_also_when_that_is_the_parent() {
 }
 
 #[test]
-fn direct_batches_that_the_first_notice_overtakes_are_not_pulled() {
+fn batches_overtaken_by_first_notice_are_not_pulled() {
     let mut stage = member();
     notice(&mut stage, PUBLISHER, 6, id(2));
     arrives(&mut stage, 2, 6);
@@ -168,7 +168,7 @@ fn direct_batches_that_the_first_notice_overtakes_are_not_pulled() {
 }
 
 #[test]
-fn a_notice_that_does_not_match_a_batch_forwards_nothing() {
+fn mismatched_stripe_notice_forwards_nothing() {
     let mut stage = member();
     arrives(&mut stage, PUBLISHER, 2);
     stage.control(
@@ -180,15 +180,15 @@ fn a_notice_that_does_not_match_a_batch_forwards_nothing() {
 }
 
 #[test]
-fn a_forwarder_that_left_is_not_waited_for() {
+fn stripes_of_departed_forwarder_are_pulled_promptly() {
     let mut stage = waiting();
-    stage.leaves(2, DisconnectReason::LeavingMesh);
+    stage.peer_disconnects(2, DisconnectReason::LeavingMesh);
     stage.run_until(SECOND / 2, "it pulls", |stage| !pulled(stage).is_empty());
     assert_eq!(pulled(&stage), [(PUBLISHER, 2), (PUBLISHER, 5)]);
 }
 
 #[test]
-fn without_a_link_to_the_forwarder_a_batch_is_pulled_at_once() {
+fn stripe_of_unlinked_forwarder_is_pulled_immediately() {
     let mut stage = member();
     notice(&mut stage, PUBLISHER, 2, id(9));
     assert_eq!(pulled(&stage), [(PUBLISHER, 2)]);
@@ -206,7 +206,7 @@ const BATCHES: u64 = 100;
 /// Returns a publisher that has accepted more than its uplink can carry.
 fn publisher() -> Stage {
     let mut stage = mesh();
-    for n in 1..=RELEASED {
+    for n in 1..=LEGACY {
         let mut status = peerchannel_wire::PeerStatus::default();
         status.custodian = true;
         stage.control(stage.link(n), Extension::Status(status).to_frame());
@@ -227,7 +227,7 @@ fn acknowledge(stage: &mut Stage, by: impl IntoIterator<Item = u16>, through: u6
 fn striping() -> (Stage, u64) {
     let mut stage = publisher();
     let through = (1..BATCHES).find(|through| {
-        acknowledge(&mut stage, 1..=RELEASED, *through);
+        acknowledge(&mut stage, 1..=LEGACY, *through);
         stage.node.stats().batches_striped > 0
     });
     // Let the larger window fill.
@@ -236,18 +236,18 @@ fn striping() -> (Stage, u64) {
 }
 
 #[test]
-fn a_neighbor_without_the_feature_gets_every_batch_from_the_publisher() {
+fn legacy_neighbor_gets_every_batch_from_publisher() {
     let (mut stage, through) = striping();
-    (through..=BATCHES).for_each(|through| acknowledge(&mut stage, 1..=RELEASED, through));
+    (through..=BATCHES).for_each(|through| acknowledge(&mut stage, 1..=LEGACY, through));
     let (pushed, striped) = (take_pushed(&mut stage), stage.node.stats().batches_striped);
     let copies_to = |n| pushed.iter().filter(|to| **to == n).count() as u64;
-    assert_eq!(copies_to(RELEASED), BATCHES);
-    assert_eq!((1..RELEASED).map(copies_to).sum::<u64>(), 3 * BATCHES - 2 * striped);
+    assert_eq!(copies_to(LEGACY), BATCHES);
+    assert_eq!((1..LEGACY).map(copies_to).sum::<u64>(), 3 * BATCHES - 2 * striped);
 }
 
 /// A forwarder that withholds its stripes is the only one to acknowledge.
 #[test]
-fn one_forwarder_alone_does_not_keep_striping_going() {
+fn acks_from_one_forwarder_do_not_sustain_striping() {
     let (mut stage, through) = striping();
     let striped = stage.node.stats().batches_striped;
     (through..through + 10).for_each(|through| acknowledge(&mut stage, [2], through));
@@ -255,7 +255,7 @@ fn one_forwarder_alone_does_not_keep_striping_going() {
 }
 
 #[test]
-fn a_leaving_publisher_sends_the_rest_directly_and_at_once() {
+fn leaving_publisher_sends_the_rest_unstriped() {
     let (mut stage, _) = striping();
     let striped = stage.node.stats().batches_striped;
     stage.node.leave_within(stage.now, 10 * SECOND);

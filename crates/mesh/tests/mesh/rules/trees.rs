@@ -10,7 +10,7 @@ use peerchannel_wire::{
     TreeProbe, UnsignedBatch,
 };
 
-use crate::stage::{Did, ME, SECOND, Stage, id};
+use crate::stage::{Action, ME, SECOND, Stage, id};
 
 /// An origin that is not a neighbor.
 const ORIGIN: u16 = 0x7000;
@@ -32,13 +32,13 @@ fn stage(count: u16) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=count);
-    stage.teach(1, (100..120).chain([ORIGIN]));
+    stage.connect_near(1..=count);
+    stage.report_alive(1, (100..120).chain([ORIGIN]));
     stage.log.clear();
     stage
 }
 
-fn tell(stage: &mut Stage, by: u16, probe: TreeProbe) {
+fn send_probe(stage: &mut Stage, by: u16, probe: TreeProbe) {
     let link = stage.link(by);
     stage.control(link, ControlFrame::TreeProbes(vec![probe]));
 }
@@ -58,8 +58,8 @@ fn push(stage: &mut Stage, by: u16, sequence: u64, route: Route) {
 /// Clears the log, and returns the recipient and value of each sent frame that `which` selects.
 fn sent<T>(stage: &mut Stage, which: impl Fn(&ControlFrame) -> Option<T>) -> Vec<(u16, T)> {
     let log = std::mem::take(&mut stage.log);
-    let frames = log.into_iter().filter_map(|(_, to, did)| match did {
-        Did::Send(frame) => which(&frame).map(|found| (to, found)),
+    let frames = log.into_iter().filter_map(|(_, to, action)| match action {
+        Action::Send(frame) => which(&frame).map(|found| (to, found)),
         _ => None,
     });
     frames.collect()
@@ -83,9 +83,9 @@ fn pushed(stage: &mut Stage) -> Vec<u16> {
 }
 
 #[test]
-fn the_first_neighbor_to_bring_a_probe_becomes_the_parent() {
+fn first_sender_of_a_probe_becomes_parent() {
     let mut stage = stage(4);
-    tell(&mut stage, 2, probe(1, 5000, 7));
+    send_probe(&mut stage, 2, probe(1, 5000, 7));
     let passed = sent(&mut stage, |frame| match frame {
         ControlFrame::TreeProbes(probes) => Some(probes[0]),
         ControlFrame::Graft(_) => Some(probe(0, 0, 0)),
@@ -95,17 +95,17 @@ fn the_first_neighbor_to_bring_a_probe_becomes_the_parent() {
     let onward = probe(1, 10_000, 7);
     assert_eq!(passed, [(2, probe(0, 0, 0)), (1, onward), (3, onward), (4, onward)]);
     for (by, round) in [(3, 1), (4, 1), (2, 1), (1, 0)] {
-        tell(&mut stage, by, probe(round, 10, 8));
+        send_probe(&mut stage, by, probe(round, 10, 8));
     }
     assert_eq!(sent(&mut stage, |_| Some(())), [], "copies and earlier rounds change nothing");
-    tell(&mut stage, 3, probe(2, 5000, 7));
+    send_probe(&mut stage, 3, probe(2, 5000, 7));
     assert_eq!(grafts(&mut stage), [3], "a new round may find a faster way");
 }
 
 #[test]
-fn messages_go_to_those_who_grafted_themselves_and_to_nobody_else() {
+fn tree_messages_go_only_to_grafted_neighbors() {
     let mut stage = stage(4);
-    tell(&mut stage, 1, probe(1, 5000, 7));
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
     assert_eq!(pushed(&mut stage), []);
     let link = stage.link(3);
@@ -123,15 +123,15 @@ fn messages_go_to_those_who_grafted_themselves_and_to_nobody_else() {
 /// On a busy tree, the next message shows which parent is faster. Resending what the old parent delivered
 /// would bias that race in its favor.
 #[test]
-fn a_new_round_of_a_busy_tree_leaves_the_old_parent_until_the_next_message() {
+fn busy_tree_keeps_old_parent_until_next_message() {
     for (messages, left, sent_after) in [(63, vec![1], vec![3]), (64, vec![], vec![])] {
         let mut stage = stage(4);
-        tell(&mut stage, 1, probe(1, 5000, 7));
+        send_probe(&mut stage, 1, probe(1, 5000, 7));
         for sequence in 1..=messages {
             push(&mut stage, 1, sequence, Route::OwnTree);
         }
         stage.log.clear();
-        tell(&mut stage, 2, probe(2, 5000, 7));
+        send_probe(&mut stage, 2, probe(2, 5000, 7));
         assert_eq!(cuts(&mut stage), left, "after {messages} messages");
         let link = stage.link(3);
         stage.control(link, ControlFrame::Graft(vec![tree()]));
@@ -143,7 +143,7 @@ fn a_new_round_of_a_busy_tree_leaves_the_old_parent_until_the_next_message() {
 
 /// The node has expired the tree or never saw its probe, but still receives its messages.
 #[test]
-fn whoever_grafts_itself_is_served_without_a_probe() {
+fn graft_is_served_without_a_prior_probe() {
     let mut stage = stage(4);
     stage.run_for(11 * SECOND); // no neighbor is new any more
     let link = stage.link(3);
@@ -154,9 +154,9 @@ fn whoever_grafts_itself_is_served_without_a_probe() {
 }
 
 #[test]
-fn a_shared_tree_is_used_in_both_directions() {
+fn shared_tree_forwards_in_both_directions() {
     let mut stage = stage(4);
-    tell(&mut stage, 1, shared(id(ORIGIN), 1));
+    send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     let link = stage.link(3);
     stage.control(link, ControlFrame::Graft(vec![Tree::Shared(3)]));
     push(&mut stage, 3, 1, Route::SharedTree(3));
@@ -168,9 +168,9 @@ fn a_shared_tree_is_used_in_both_directions() {
 }
 
 #[test]
-fn a_copy_too_many_cuts_its_link_from_the_tree() {
+fn duplicate_cuts_its_link_from_the_tree() {
     let mut stage = stage(4);
-    tell(&mut stage, 1, probe(1, 5000, 7));
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
     push(&mut stage, 2, 1, Route::OwnTree);
     assert_eq!(cuts(&mut stage), [2]);
@@ -191,12 +191,12 @@ fn a_copy_too_many_cuts_its_link_from_the_tree() {
 
 /// A neighbor that is nearer to the root, or on another branch, cannot depend on this node.
 #[test]
-fn whoever_loses_its_parent_takes_a_neighbor_that_does_not_depend_on_it() {
+fn lost_parent_is_replaced_by_loop_free_backup() {
     let mut stage = stage(5);
-    tell(&mut stage, 1, probe(1, 5000, 7));
-    tell(&mut stage, 2, probe(1, 20_000, 7));
-    tell(&mut stage, 3, probe(1, 30_000, 8));
-    tell(&mut stage, 4, probe(1, 9000, 7));
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
+    send_probe(&mut stage, 2, probe(1, 20_000, 7));
+    send_probe(&mut stage, 3, probe(1, 30_000, 8));
+    send_probe(&mut stage, 4, probe(1, 9000, 7));
     let link = stage.link(1);
     stage.log.clear();
     stage.input(Input::LinkClosed { link, loss: LinkLoss::TimedOut });
@@ -214,10 +214,10 @@ fn whoever_loses_its_parent_takes_a_neighbor_that_does_not_depend_on_it() {
 
 /// A node without a backup parent also grafts to its children, which may have one.
 #[test]
-fn whoever_is_asked_by_its_parent_looks_for_another() {
+fn graft_from_parent_triggers_a_parent_switch() {
     let mut stage = stage(4);
-    tell(&mut stage, 1, shared(id(ORIGIN), 1));
-    tell(&mut stage, 2, TreeProbe { limb: 9, ..shared(id(ORIGIN), 1) });
+    send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
+    send_probe(&mut stage, 2, TreeProbe { limb: 9, ..shared(id(ORIGIN), 1) });
     stage.log.clear();
     let link = stage.link(1);
     stage.control(link, ControlFrame::Graft(vec![Tree::Shared(3)]));
@@ -229,9 +229,9 @@ fn whoever_is_asked_by_its_parent_looks_for_another() {
 }
 
 #[test]
-fn who_has_one_neighbor_stays_behind_it() {
+fn sole_neighbor_stays_parent_after_it_grafts() {
     let mut stage = stage(1);
-    tell(&mut stage, 1, shared(id(ORIGIN), 1));
+    send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.log.clear();
     let link = stage.link(1);
     stage.control(link, ControlFrame::Graft(vec![Tree::Shared(3)]));
@@ -240,13 +240,13 @@ fn who_has_one_neighbor_stays_behind_it() {
 }
 
 #[test]
-fn the_lower_of_two_roots_stays_and_is_told_of() {
+fn lower_root_id_wins_and_is_advertised() {
     let (low, high) = (id(5), id(6));
     let mut stage = stage(3);
-    tell(&mut stage, 1, shared(high, 9));
-    tell(&mut stage, 2, shared(low, 1));
+    send_probe(&mut stage, 1, shared(high, 9));
+    send_probe(&mut stage, 2, shared(low, 1));
     stage.log.clear();
-    tell(&mut stage, 3, shared(high, 10));
+    send_probe(&mut stage, 3, shared(high, 10));
     let answers = sent(&mut stage, |frame| match frame {
         ControlFrame::TreeProbes(probes) => Some(probes[0].root),
         _ => None,
@@ -256,11 +256,11 @@ fn the_lower_of_two_roots_stays_and_is_told_of() {
 
 /// A shared tree carries few messages, so the old parent is cut immediately instead of after a duplicate.
 #[test]
-fn whoever_takes_a_new_parent_in_a_shared_tree_leaves_the_old_one() {
+fn shared_tree_cuts_old_parent_on_switch() {
     let mut stage = stage(3);
-    tell(&mut stage, 1, shared(id(ORIGIN), 1));
+    send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.log.clear();
-    tell(&mut stage, 2, shared(id(ORIGIN), 2));
+    send_probe(&mut stage, 2, shared(id(ORIGIN), 2));
     let said = sent(&mut stage, |frame| match frame {
         ControlFrame::Graft(_) => Some("graft"),
         ControlFrame::Cut(_) => Some("cut"),
@@ -269,16 +269,20 @@ fn whoever_takes_a_new_parent_in_a_shared_tree_leaves_the_old_one() {
     });
     // The old parent may become a child in response to the probe, so the cut must precede the probe.
     assert_eq!(said, [(2, "graft"), (1, "cut"), (1, "probe"), (3, "probe")]);
-    tell(&mut stage, 2, shared(id(ORIGIN), 3));
+    send_probe(&mut stage, 2, shared(id(ORIGIN), 3));
     assert_eq!(cuts(&mut stage), [], "the parent stays");
 }
 
 #[test]
-fn of_the_shared_trees_an_origin_takes_the_one_whose_root_is_nearest() {
+fn origin_uses_shared_tree_with_nearest_root() {
     let mut stage = stage(3);
     let own = ME.as_bytes()[0] % 8;
     for (number, distance_us) in [(own, 50_000), ((own + 1) % 8, 9000), ((own + 2) % 8, 20_000)] {
-        tell(&mut stage, 1, TreeProbe { tree: Tree::Shared(number), distance_us, ..shared(id(ORIGIN), 1) });
+        send_probe(
+            &mut stage,
+            1,
+            TreeProbe { tree: Tree::Shared(number), distance_us, ..shared(id(ORIGIN), 1) },
+        );
     }
     stage.run_for(2 * SECOND);
     let now = stage.now;
@@ -288,7 +292,7 @@ fn of_the_shared_trees_an_origin_takes_the_one_whose_root_is_nearest() {
 }
 
 #[test]
-fn a_busy_tree_is_renewed_sooner() {
+fn busy_tree_is_reprobed_sooner() {
     let mut rounds = [5, 10].map(|per_second| {
         let mut stage = stage(6);
         let mut rounds = 0;
@@ -310,7 +314,7 @@ fn a_busy_tree_is_renewed_sooner() {
 }
 
 #[test]
-fn an_origin_probes_when_it_becomes_active_and_shares_a_tree_until_then() {
+fn origin_moves_from_shared_to_own_tree_when_active() {
     let mut stage = stage(6);
     let channel = ChannelName::new("c").unwrap();
     let number = ME.as_bytes()[0] % 8;
@@ -336,7 +340,7 @@ fn an_origin_probes_when_it_becomes_active_and_shares_a_tree_until_then() {
 
 /// Applications publish as soon as they have joined.
 #[test]
-fn an_origin_that_published_before_it_had_neighbors_has_a_tree_all_the_same() {
+fn origin_that_published_offline_still_builds_tree() {
     let mut stage = Stage::without_audits(Config::default());
     let publish = |stage: &mut Stage| {
         stage.node.publish(stage.now, &ChannelName::new("c").unwrap(), Bytes::from_static(b"x")).unwrap();
@@ -352,20 +356,25 @@ fn an_origin_that_published_before_it_had_neighbors_has_a_tree_all_the_same() {
         publish(&mut stage);
         stage.run_for(SECOND / 100);
     }
-    stage.near(1..=3);
-    stage.teach(1, 100..120);
+    stage.connect_near(1..=3);
+    stage.report_alive(1, 100..120);
     stage.run_for(SECOND / 2);
     let routes: Vec<Route> = stage.pushed.iter().map(|(_, route)| *route).collect();
     assert!(!routes.is_empty() && !routes.contains(&Route::OwnTree), "nobody knows of it yet: {routes:?}");
     publish(&mut stage);
-    let told = |found: Vec<(u16, ())>| found.into_iter().map(|(to, ())| to).collect::<Vec<_>>();
-    assert_eq!(told(sent(&mut stage, own)), [1, 2, 3]);
-    stage.near([4]);
-    assert_eq!(told(sent(&mut stage, own)), [4], "who comes while it grows, before it carries anything");
+    let recipients = |found: Vec<(u16, ())>| found.into_iter().map(|(to, ())| to).collect::<Vec<_>>();
+    assert_eq!(recipients(sent(&mut stage, own)), [1, 2, 3]);
+    stage.connect_near([4]);
+    assert_eq!(
+        recipients(sent(&mut stage, own)),
+        [4],
+        "who comes while it grows, before it carries anything"
+    );
 }
 
+/// Otherwise the first forwarder could suppress a message by routing it on a tree that does not exist.
 #[test]
-fn a_tree_that_nobody_knows_stops_no_message_of_a_stranger() {
+fn message_on_unknown_tree_floods_all_links() {
     let mut stage = stage(4);
     stage.run_for(11 * SECOND); // no neighbor is new any more
     push(&mut stage, 2, 1, Route::OwnTree);
@@ -374,11 +383,11 @@ fn a_tree_that_nobody_knows_stops_no_message_of_a_stranger() {
 
 /// A neighbor may graft to a tree that is not established yet, which must not exclude the other neighbors.
 #[test]
-fn whoever_asks_for_the_tree_of_an_origin_early_is_not_alone_in_it() {
+fn early_graft_does_not_exclude_other_neighbors() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=4);
+    stage.connect_near(1..=4);
     stage.run_for(11 * SECOND);
     let link = stage.link(3);
     stage.control(link, ControlFrame::Graft(vec![Tree::Own(ME)]));
@@ -389,29 +398,29 @@ fn whoever_asks_for_the_tree_of_an_origin_early_is_not_alone_in_it() {
 }
 
 #[test]
-fn links_without_the_feature_are_part_of_every_tree() {
+fn legacy_links_are_part_of_every_tree() {
     let mut stage = stage(2);
     stage.features = Features::NEIGHBORHOOD | Features::MEMBERSHIP;
-    stage.near([3]);
-    tell(&mut stage, 1, probe(1, 5000, 7));
+    stage.connect_near([3]);
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
     assert_eq!(pushed(&mut stage), [3]);
     push(&mut stage, 3, 1, Route::AllLinks);
     assert_eq!(cuts(&mut stage), []);
-    tell(&mut stage, 3, probe(2, 0, 0));
+    send_probe(&mut stage, 3, probe(2, 0, 0));
     assert!(!stage.is_neighbor(3), "it never offered to speak of trees");
 }
 
 /// If a tree link is dead, other neighbors soon announce the missing messages.
 #[test]
-fn who_hears_of_what_its_parent_did_not_send_takes_another() {
+fn announcer_of_missed_message_becomes_parent() {
     let mut stage = stage(6);
     stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
-    tell(&mut stage, 1, probe(1, 5000, 7));
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
     stage.run_for(Duration::from_millis(150));
-    let told = sent(&mut stage, |frame| matches!(frame, ControlFrame::Announce(_)).then_some(()));
-    assert_eq!(told.len(), 2, "of five others two are told: {told:?}");
+    let announced = sent(&mut stage, |frame| matches!(frame, ControlFrame::Announce(_)).then_some(()));
+    assert_eq!(announced.len(), 2, "of five others two are told: {announced:?}");
     let link = stage.link(4);
     let DataFrame::Flood(next) = flood(ORIGIN, 2, Route::OwnTree) else { unreachable!() };
     let range = peerchannel_wire::StreamRange::new(next.stream, next.batch.first(), next.batch.last());
@@ -427,10 +436,10 @@ fn who_hears_of_what_its_parent_did_not_send_takes_another() {
 
 /// A parent that skips a message but keeps pushing is still faster than any replacement.
 #[test]
-fn who_pulls_what_its_parent_lacks_keeps_it_while_it_goes_on() {
+fn parent_is_kept_if_it_continues_past_a_hole() {
     let mut stage = stage(4);
     stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
-    tell(&mut stage, 4, probe(1, 5000, 7));
+    send_probe(&mut stage, 4, probe(1, 5000, 7));
     for sequence in [1, 2, 5, 6] {
         push(&mut stage, 4, sequence, Route::OwnTree);
     }
@@ -450,10 +459,10 @@ fn who_pulls_what_its_parent_lacks_keeps_it_while_it_goes_on() {
 
 /// Otherwise the parent could omit messages forever.
 #[test]
-fn a_parent_with_many_holes_is_left() {
+fn parent_with_many_holes_is_replaced() {
     let mut stage = stage(4);
     stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
-    tell(&mut stage, 4, probe(1, 5000, 7));
+    send_probe(&mut stage, 4, probe(1, 5000, 7));
     push(&mut stage, 4, 1, Route::OwnTree);
     stage.log.clear();
     for hole in 1..=17 {
@@ -470,10 +479,10 @@ fn a_parent_with_many_holes_is_left() {
 }
 
 #[test]
-fn a_new_child_is_sent_what_it_may_lack_once_and_only_if_that_is_little() {
+fn new_child_gets_recent_messages_once_if_small() {
     for (batches, sent_after) in [(4, vec![3; 4]), (5, vec![])] {
         let mut stage = stage(4);
-        tell(&mut stage, 1, probe(1, 5000, 7));
+        send_probe(&mut stage, 1, probe(1, 5000, 7));
         for sequence in 1..=batches {
             let link = stage.link(1);
             let payload = Bytes::from(vec![0; 4096]);
@@ -491,7 +500,7 @@ fn a_new_child_is_sent_what_it_may_lack_once_and_only_if_that_is_little() {
 
 /// In a fully connected mesh every member forwards to a new neighbor, which needs only one copy.
 #[test]
-fn a_newcomer_that_has_the_messages_says_so() {
+fn new_neighbor_gets_copies_until_cut_or_timeout() {
     let mut stage = stage(4);
     let from_neighbor = |stage: &mut Stage, sequence| {
         let link = stage.link(1);
@@ -507,9 +516,9 @@ fn a_newcomer_that_has_the_messages_says_so() {
 }
 
 #[test]
-fn while_its_own_tree_grows_an_origin_uses_any_that_stands() {
+fn origin_uses_established_tree_while_building_one() {
     let mut stage = stage(6);
-    tell(&mut stage, 1, shared(id(ORIGIN), 1));
+    send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.run_for(2 * SECOND);
     let number = ME.as_bytes()[0] % 8;
     let mut routes = Vec::new();
@@ -525,11 +534,11 @@ fn while_its_own_tree_grows_an_origin_uses_any_that_stands() {
 
 /// Neighbors of the first release flood every link, and may be faster than the tree.
 #[test]
-fn nothing_about_trees_is_said_on_links_without_the_feature() {
+fn tree_frames_are_not_sent_on_legacy_links() {
     let mut stage = stage(2);
     stage.features = Features::NEIGHBORHOOD | Features::MEMBERSHIP;
-    stage.near([3]);
-    tell(&mut stage, 1, probe(1, 5000, 7));
+    stage.connect_near([3]);
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
     stage.log.clear();
     for sequence in 1..4 {
         push(&mut stage, 3, sequence, Route::AllLinks);
@@ -546,9 +555,9 @@ fn nothing_about_trees_is_said_on_links_without_the_feature() {
 
 /// Section 4.12: an unwanted stream is suppressed only on the origin's own tree.
 #[test]
-fn what_is_rare_or_has_a_key_goes_also_to_those_who_do_without_the_stream() {
+fn shared_tree_and_keyed_messages_ignore_unwanted() {
     let mut stage = stage(2);
-    tell(&mut stage, 1, probe(1, 5000, 7));
+    send_probe(&mut stage, 1, probe(1, 5000, 7));
     let link = stage.link(2);
     stage.control(link, ControlFrame::Graft(vec![tree()]));
     push(&mut stage, 1, 1, Route::OwnTree);

@@ -5,27 +5,27 @@ use std::time::Duration;
 use peerchannel_mesh::{Config, DialFailure, Input};
 use peerchannel_wire::{AdmissionRefusal, ControlFrame, RefuseReason};
 
-use crate::stage::forty::{linked, quiet};
-use crate::stage::{Answer, SECOND, Stage, id};
+use crate::stage::forty::{linked, no_audits};
+use crate::stage::{DialResponse, SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// Returns a settled node with `count` neighbors, none of which vouches for a suspect.
 fn unvouched(count: u16) -> Stage {
-    let mut stage = linked(&quiet(), count, |stage| stage.vouch = false);
+    let mut stage = linked(&no_audits(), count, |stage| stage.vouch = false);
     stage.run_for(MINUTE);
     stage
 }
 
 /// Fires the node's next timer late, with a delay of `by`.
-fn oversleep(stage: &mut Stage, by: Duration) {
+fn fire_timer_late(stage: &mut Stage, by: Duration) {
     stage.now = stage.node.poll_timeout().unwrap() + by;
     stage.input(Input::Timeout);
 }
 
 /// Has neighbor `by` forward a probe for the suspect `about`.
-fn asks(stage: &mut Stage, by: u16, about: u16) {
+fn forward_probe(stage: &mut Stage, by: u16, about: u16) {
     let link = stage.link(by);
     stage.control(link, ControlFrame::Probe { node: id(about), nonce: 7, spread: true });
 }
@@ -37,49 +37,49 @@ fn answers(stage: &Stage, to: u16) -> usize {
 
 /// Section 3.10: a probe is forwarded once, and its duplicates receive the same answer.
 #[test]
-fn every_neighbor_that_brought_a_copy_of_a_question_is_told_the_answer() {
+fn probe_result_goes_to_every_sender_of_the_probe() {
     let mut stage = unvouched(4);
-    asks(&mut stage, 2, 50);
-    asks(&mut stage, 3, 50);
-    assert_eq!(stage.questions(1, 50).len(), 1, "passed on once");
+    forward_probe(&mut stage, 2, 50);
+    forward_probe(&mut stage, 3, 50);
+    assert_eq!(stage.probes_sent(1, 50).len(), 1, "passed on once");
     let link = stage.link(1);
     stage.control(link, ControlFrame::ProbeResult { nonce: 7, answers: true });
     assert_eq!([1, 2, 3, 4].map(|n| answers(&stage, n)), [0, 1, 1, 0]);
-    asks(&mut stage, 4, 50);
+    forward_probe(&mut stage, 4, 50);
     assert_eq!([1, 2, 3, 4].map(|n| answers(&stage, n)), [0, 1, 1, 1], "also one that comes later");
 }
 
 /// Section 3.10.
 #[test]
-fn who_makes_a_link_to_a_suspect_while_a_question_is_open_answers_it() {
+fn new_link_to_suspect_answers_outstanding_probe() {
     let mut stage = unvouched(3);
-    asks(&mut stage, 2, 50);
+    forward_probe(&mut stage, 2, 50);
     stage.run_for(SECOND);
     assert_eq!(answers(&stage, 2), 0);
-    stage.near([50]);
+    stage.connect_near([50]);
     assert_eq!(answers(&stage, 2), 1);
 }
 
 /// Section 3.10: this also holds for a node that had no neighbor to probe before.
 #[test]
-fn a_neighbor_that_comes_while_a_question_is_open_is_asked_and_waited_for() {
+fn outstanding_probe_is_sent_to_new_neighbor() {
     for neighbors in [8, 1] {
         let mut stage = unvouched(neighbors);
-        stage.lose(neighbors);
+        stage.lose_link(neighbors);
         stage.run_for(SECOND / 2);
-        stage.near([9]);
-        assert_eq!(stage.questions(9, neighbors), [stage.now], "{neighbors}");
+        stage.connect_near([9]);
+        assert_eq!(stage.probes_sent(9, neighbors), [stage.now], "{neighbors}");
         stage.run_for(SECOND - MILLISECOND);
-        assert!(!stage.told_failed(neighbors), "{neighbors}");
+        assert!(!stage.reported_failed(neighbors), "{neighbors}");
         stage.run_for(2 * MILLISECOND);
-        assert!(stage.told_failed(neighbors), "{neighbors}");
+        assert!(stage.reported_failed(neighbors), "{neighbors}");
     }
 }
 
 /// Section 3.10, local health: a timer that is more than 500 ms late adds one point, plus one per whole
 /// second. Ten quiet seconds subtract one.
 #[test]
-fn a_node_that_is_late_waits_longer_before_it_accuses_but_no_longer_than_a_question_lives() {
+fn late_timers_extend_probe_timeout_up_to_cap() {
     // The number of late timers, their delay in ms, the quiet time in seconds, and the probe timeout in
     // seconds.
     let cases = [
@@ -93,57 +93,57 @@ fn a_node_that_is_late_waits_longer_before_it_accuses_but_no_longer_than_a_quest
     for (times, late, quiet, wait) in cases {
         let mut stage = unvouched(8);
         for _ in 0..times {
-            oversleep(&mut stage, Duration::from_millis(late));
+            fire_timer_late(&mut stage, Duration::from_millis(late));
         }
         stage.run_for(quiet * SECOND);
-        stage.lose(8);
+        stage.lose_link(8);
         stage.run_for(wait * SECOND - MILLISECOND);
-        assert!(!stage.told_failed(8), "{times} times {late} ms, {quiet} s");
+        assert!(!stage.reported_failed(8), "{times} times {late} ms, {quiet} s");
         stage.run_for(2 * MILLISECOND);
-        assert!(stage.told_failed(8), "{times} times {late} ms, {quiet} s");
+        assert!(stage.reported_failed(8), "{times} times {late} ms, {quiet} s");
     }
 }
 
 /// Section 3.10: an answer may have arrived while the node was stalled.
 #[test]
-fn a_verdict_that_falls_due_while_the_node_is_late_is_asked_for_again() {
+fn probe_is_repeated_if_its_timer_fires_late() {
     for (late, asked) in [(400, 1), (600, 2)] {
         let mut stage = unvouched(8);
-        stage.lose(8);
+        stage.lose_link(8);
         stage.run_for(SECOND - MILLISECOND);
         stage.now = stage.now + MILLISECOND + Duration::from_millis(late);
         stage.input(Input::Timeout);
-        assert_eq!(stage.questions(1, 8).len(), asked, "{late} ms");
-        assert_eq!(stage.told_failed(8), asked == 1, "{late} ms");
+        assert_eq!(stage.probes_sent(1, 8).len(), asked, "{late} ms");
+        assert_eq!(stage.reported_failed(8), asked == 1, "{late} ms");
     }
 }
 
 /// Section 3.10: the pause is either detected by a late timer or reported by the driver.
 #[test]
-fn after_a_pause_of_two_seconds_or_more_nobody_is_suspected_for_two_seconds() {
+fn long_pause_defers_probes_by_two_seconds() {
     /// A label, the way to pause the node, and the seconds for which probes are then suppressed.
     type Case = (&'static str, fn(&mut Stage), u32);
     let cases: [Case; 4] = [
-        ("1.9 s", |stage| oversleep(stage, 1900 * MILLISECOND), 0),
-        ("2.1 s", |stage| oversleep(stage, 2100 * MILLISECOND), 2),
-        ("5.9 s", |stage| oversleep(stage, 5900 * MILLISECOND), 2),
+        ("1.9 s", |stage| fire_timer_late(stage, 1900 * MILLISECOND), 0),
+        ("2.1 s", |stage| fire_timer_late(stage, 2100 * MILLISECOND), 2),
+        ("5.9 s", |stage| fire_timer_late(stage, 5900 * MILLISECOND), 2),
         ("told of 3 s", |stage| stage.input(Input::Resumed { paused: 3 * SECOND }), 2),
     ];
     for (pause, sleep, withheld) in cases {
         let mut stage = unvouched(8);
         sleep(&mut stage);
         let awake = stage.now;
-        stage.lose(8);
+        stage.lose_link(8);
         stage.run_for(3 * SECOND);
-        assert_eq!(stage.questions(1, 8).first(), Some(&(awake + withheld * SECOND)), "{pause}");
+        assert_eq!(stage.probes_sent(1, 8).first(), Some(&(awake + withheld * SECOND)), "{pause}");
     }
 }
 
 /// Section 3.10, waking up.
 #[test]
-fn a_node_that_wakes_up_or_changes_its_network_asks_its_resolvers_at_once() {
+fn wake_or_network_change_queries_resolvers_immediately() {
     for input in [Input::Resumed { paused: 6 * SECOND }, Input::NetworkChanged] {
-        let mut stage = linked(&quiet(), 8, |_| ());
+        let mut stage = linked(&no_audits(), 8, |_| ());
         stage.run_for(30 * MINUTE);
         assert_ne!(stage.resolved.last(), Some(&stage.now));
         let what = format!("{input:?}");
@@ -155,8 +155,8 @@ fn a_node_that_wakes_up_or_changes_its_network_asks_its_resolvers_at_once() {
 /// Returns a node one second after the dial of its first audit, which ends in `failure`.
 fn audited(failure: &DialFailure) -> Stage {
     let mut stage = linked(&Config::default(), 8, |stage| {
-        stage.addressed.extend(101..140);
-        stage.answers.extend((101..140).map(|n| (n, Answer::Fail(failure.clone()))));
+        stage.dialable_peers.extend(101..140);
+        stage.answers.extend((101..140).map(|n| (n, DialResponse::Fail(failure.clone()))));
     });
     stage.run_until(10 * MINUTE, "an audit", |stage| stage.node.stats().audits > 0);
     stage.run_for(SECOND);
@@ -164,13 +164,13 @@ fn audited(failure: &DialFailure) -> Stage {
 }
 
 /// Returns the number of probes sent to neighbor 1, for any suspect.
-fn all_questions(stage: &Stage) -> usize {
+fn probe_count(stage: &Stage) -> usize {
     stage.sent(1, |frame| matches!(frame, ControlFrame::Probe { .. })).len()
 }
 
 /// Section 3.10, audit: a refusal proves that the member is alive.
 #[test]
-fn a_member_is_asked_about_if_nobody_answers_its_audit_or_somebody_else_does() {
+fn audit_probes_only_if_unreachable_or_wrong_node() {
     let refused = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: None };
     let cases = [
         (DialFailure::Unreachable(String::new()), 1),
@@ -179,31 +179,31 @@ fn a_member_is_asked_about_if_nobody_answers_its_audit_or_somebody_else_does() {
         (DialFailure::Oneself, 0),
     ];
     for (failure, asked) in cases {
-        assert_eq!(all_questions(&audited(&failure)), asked, "{failure:?}");
+        assert_eq!(probe_count(&audited(&failure)), asked, "{failure:?}");
     }
 }
 
 /// Section 3.10, audit: a node that loses a link to the member sends its own probes.
 #[test]
-fn one_answer_to_the_question_of_an_audit_is_enough() {
+fn vouched_audit_probe_is_not_repeated() {
     let mut stage = audited(&DialFailure::Unreachable(String::new()));
     assert_eq!(stage.node.stats().suspects_vouched, 1);
     stage.run_for(20 * SECOND);
-    assert_eq!(all_questions(&stage), 1, "who lost a link asks again after twelve seconds");
+    assert_eq!(probe_count(&stage), 1, "who lost a link asks again after twelve seconds");
 }
 
 /// Section 3.10, audit: the interval is multiplied by the ratio of mesh size to sample size.
 #[test]
-fn a_node_that_keeps_a_sample_of_the_mesh_audits_more_seldom() {
+fn sampled_table_lengthens_the_audit_interval() {
     let audits = |members_max| {
         let mut config = Config::default();
         (config.audit_interval, config.members_max) = (30 * SECOND, members_max);
         let mut stage = Stage::new(&config);
-        stage.addressed.extend(101..301);
-        stage.answers.extend((101..301).map(|n| (n, Answer::Refuse(RefuseReason::NodeBusy))));
-        stage.near([1]);
-        stage.teach(1, 101..301);
-        stage.near(2..=8);
+        stage.dialable_peers.extend(101..301);
+        stage.answers.extend((101..301).map(|n| (n, DialResponse::Refuse(RefuseReason::NodeBusy))));
+        stage.connect_near([1]);
+        stage.report_alive(1, 101..301);
+        stage.connect_near(2..=8);
         stage.run_for(4 * 60 * MINUTE);
         // The member count includes the node itself, its neighbors and the sample.
         (stage.node.stats().audits, stage.node.stats().members)

@@ -9,7 +9,7 @@ use peerchannel_wire::{
     ShuffledNode, StreamId, StreamRange, Tree, TreeProbe, UnsignedBatch,
 };
 
-use crate::stage::{Did, ME, SECOND, Stage, id, number};
+use crate::stage::{Action, ME, SECOND, Stage, id, number};
 
 /// An origin that is not a neighbor.
 const ORIGIN: u16 = 0x7000;
@@ -42,13 +42,13 @@ fn pushed(stage: &mut Stage) -> Vec<u16> {
 
 /// Returns a node with neighbors 1 to 4 in a large mesh, whose parent is 2. Neighbor 2 sent message 1, and
 /// neighbor 3 sent message 2. Neighbor 1 announced message 3, and answered the pull only if `is_answered`.
-fn after_a_question(is_answered: bool) -> Stage {
+fn after_pull(is_answered: bool) -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.addressed.extend(1..=4);
-    stage.near(1..=4);
-    stage.teach(1, (100..120).chain([ORIGIN]));
+    stage.dialable_peers.extend(1..=4);
+    stage.connect_near(1..=4);
+    stage.report_alive(1, (100..120).chain([ORIGIN]));
     stage.run_for(10 * SECOND); // later messages are not history
     let probe =
         TreeProbe { tree: Tree::Own(id(ORIGIN)), root: id(ORIGIN), round: 1, distance_us: 1000, limb: 1 };
@@ -71,34 +71,34 @@ fn after_a_question(is_answered: bool) -> Stage {
 }
 
 #[test]
-fn small_messages_go_beside_the_tree_once_a_neighbor_kept_one_back() {
-    let mut usual = after_a_question(true);
+fn withholding_enables_eager_push_of_small_messages() {
+    let mut usual = after_pull(true);
     push(&mut usual, 2, 4, 10);
     assert_eq!(pushed(&mut usual), [], "nobody takes the messages of this tree from here");
 
-    let mut wary = after_a_question(false);
-    push(&mut wary, 2, 4, 10);
-    assert_eq!(pushed(&mut wary), [3], "who has sent messages");
-    wary.run_for(SECOND / 50);
-    let told =
+    let mut fallback = after_pull(false);
+    push(&mut fallback, 2, 4, 10);
+    assert_eq!(pushed(&mut fallback), [3], "who has sent messages");
+    fallback.run_for(SECOND / 50);
+    let announced =
         |stage: &Stage, n| !stage.sent(n, |frame| matches!(frame, ControlFrame::Announce(_))).is_empty();
     assert_eq!(
-        [1, 2, 3, 4].map(|n| told(&wary, n)),
+        [1, 2, 3, 4].map(|n| announced(&fallback, n)),
         [true, false, false, true],
         "the others hear of it at once"
     );
-    push(&mut wary, 2, 5, 5000);
-    assert_eq!(pushed(&mut wary), [], "large ones are announced");
+    push(&mut fallback, 2, 5, 5000);
+    assert_eq!(pushed(&mut fallback), [], "large ones are announced");
 
-    wary.run_for(61 * SECOND);
-    push(&mut wary, 2, 6, 10);
-    assert_eq!(pushed(&mut wary), [], "a minute later all is as before");
+    fallback.run_for(61 * SECOND);
+    push(&mut fallback, 2, 6, 10);
+    assert_eq!(pushed(&mut fallback), [], "a minute later all is as before");
 }
 
 /// Otherwise a fabricated announcement would make nodes send each other duplicates.
 #[test]
-fn an_invented_message_makes_nobody_wary() {
-    let mut stage = after_a_question(true);
+fn fabricated_announcement_does_not_trigger_fallback() {
+    let mut stage = after_pull(true);
     let other = StreamId { channel: ChannelName::new("other").unwrap(), ..stream() };
     let first = Sequence::new(1).unwrap();
     let invented = StreamRange::new(other, first, first).unwrap();
@@ -118,26 +118,26 @@ fn an_invented_message_makes_nobody_wary() {
 }
 
 #[test]
-fn who_never_sent_a_message_is_asked_for_one_that_is_here_already() {
+fn fallback_tests_unproven_neighbor_with_a_pull() {
     let asked = |stage: &Stage| stage.sent(4, |frame| matches!(frame, ControlFrame::Pull(_))).len();
-    let mut usual = after_a_question(true);
+    let mut usual = after_pull(true);
     announce(&mut usual, 4, 3);
     assert_eq!(asked(&usual), 0);
 
-    let mut wary = after_a_question(false);
-    announce(&mut wary, 4, 3);
-    announce(&mut wary, 4, 3);
-    assert_eq!(asked(&wary), 1);
-    push(&mut wary, 4, 3, 10);
-    push(&mut wary, 2, 4, 10);
-    assert_eq!(pushed(&mut wary), [3, 4], "it has shown that it sends them");
-    announce(&mut wary, 4, 4);
-    assert_eq!(asked(&wary), 1);
+    let mut fallback = after_pull(false);
+    announce(&mut fallback, 4, 3);
+    announce(&mut fallback, 4, 3);
+    assert_eq!(asked(&fallback), 1);
+    push(&mut fallback, 4, 3, 10);
+    push(&mut fallback, 2, 4, 10);
+    assert_eq!(pushed(&mut fallback), [3, 4], "it has shown that it sends them");
+    announce(&mut fallback, 4, 4);
+    assert_eq!(asked(&fallback), 1);
 }
 
 #[test]
-fn who_sends_nothing_when_tried_out_is_dropped() {
-    let mut stage = after_a_question(false);
+fn neighbor_that_ignores_test_pulls_is_dropped() {
+    let mut stage = after_pull(false);
     for _ in 0..60 {
         if !stage.is_neighbor(4) {
             break;
@@ -151,12 +151,12 @@ fn who_sends_nothing_when_tried_out_is_dropped() {
 
 /// Section 4.5: the one delivering neighbor may be the only honest one.
 #[test]
-fn who_relies_on_one_neighbor_tries_out_the_others() {
+fn node_with_few_sources_tests_other_neighbors() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=4);
-    stage.teach(1, (100..120).chain([ORIGIN]));
+    stage.connect_near(1..=4);
+    stage.report_alive(1, (100..120).chain([ORIGIN]));
     stage.run_for(10 * SECOND);
     let asked = |stage: &Stage, n| stage.sent(n, |frame| matches!(frame, ControlFrame::Pull(_))).len();
     push(&mut stage, 2, 1, 10);
@@ -171,32 +171,32 @@ fn who_relies_on_one_neighbor_tries_out_the_others() {
 
 /// Section 3.5, rule 9.
 #[test]
-fn who_left_a_question_open_makes_room_while_the_node_is_choosy() {
-    for choosy in [false, true] {
-        let mut stage = after_a_question(!choosy);
+fn scoring_evicts_neighbor_with_unanswered_pull() {
+    for scoring in [false, true] {
+        let mut stage = after_pull(!scoring);
         while stage.neighbors().len() < 32 {
-            stage.opens(20 + stage.neighbors().len() as u16, |connect| connect.urgent = true);
+            stage.peer_connects(20 + stage.neighbors().len() as u16, |connect| connect.urgent = true);
         }
         for n in [70, 71] {
-            stage.opens(n, |_| ());
+            stage.peer_connects(n, |_| ());
         }
-        assert_eq!([1, 70, 71].map(|n| stage.is_neighbor(n)), [!choosy, choosy, false]);
+        assert_eq!([1, 70, 71].map(|n| stage.is_neighbor(n)), [!scoring, scoring, false]);
         assert_eq!(stage.neighbors().len(), 32, "nobody else goes for anybody");
     }
 }
 
 /// Section 3.5, rule 9.
 #[test]
-fn whom_a_neighbor_names_that_sends_messages_is_dialed_first_by_a_choosy_node() {
+fn scoring_prefers_referrals_of_delivering_neighbors() {
     let named = |stage: &mut Stage, by: u16, n: u16, hops_left: u32| {
         let address = NodeAddress::new(id(n), [stage.address(n)]).unwrap();
-        let told = ShuffledNode { address, coordinate: None, age_s: 0 };
+        let entry = ShuffledNode { address, coordinate: None, age_s: 0 };
         let link = stage.link(by);
-        stage.control(link, ControlFrame::Shuffle(Shuffle::new(hops_left, vec![told])));
+        stage.control(link, ControlFrame::Shuffle(Shuffle::new(hops_left, vec![entry])));
     };
-    for choosy in [false, true] {
-        let mut stage = after_a_question(!choosy);
-        stage.near(5..=8);
+    for scoring in [false, true] {
+        let mut stage = after_pull(!scoring);
+        stage.connect_near(5..=8);
         named(&mut stage, 3, 60, 3);
         // Neighbor 4 delivers no messages, and neighbor 2 only forwards another node's shuffle.
         named(&mut stage, 4, 50, 3);
@@ -204,39 +204,39 @@ fn whom_a_neighbor_names_that_sends_messages_is_dialed_first_by_a_choosy_node() 
         stage.run_for(6 * SECOND);
         let dials = stage.dials();
         let first = dials.iter().map(|(_, n)| *n).find(|n| [50, 51, 60].contains(n));
-        assert_eq!(first == Some(60), choosy, "{dials:?}");
+        assert_eq!(first == Some(60), scoring, "{dials:?}");
     }
 }
 
 /// Section 3.5, rule 9.
 #[test]
-fn a_choosy_node_tells_those_who_send_messages_of_each_other_alone() {
-    let mut stage = after_a_question(false);
-    stage.near(5..=8);
+fn scoring_shuffles_only_among_delivering_neighbors() {
+    let mut stage = after_pull(false);
+    stage.connect_near(5..=8);
     stage.run_for(60 * SECOND);
-    let shuffles = stage.log.iter().filter_map(|(_, to, did)| match did {
-        Did::Send(ControlFrame::Shuffle(shuffle)) => Some((*to, shuffle)),
+    let shuffles = stage.log.iter().filter_map(|(_, to, action)| match action {
+        Action::Send(ControlFrame::Shuffle(shuffle)) => Some((*to, shuffle)),
         _ => None,
     });
     let shuffles: Vec<_> = shuffles.collect();
     assert!(shuffles.len() >= 4, "{}", shuffles.len());
     for (to, shuffle) in shuffles {
-        let told: Vec<u16> = shuffle.nodes().iter().map(|told| number(told.address.node())).collect();
+        let listed: Vec<u16> = shuffle.nodes().iter().map(|entry| number(entry.address.node())).collect();
         assert!([2, 3].contains(&to), "to {to}");
         let other = if to == 2 { 3 } else { 2 };
-        assert_eq!(told, [number(ME), other]);
+        assert_eq!(listed, [number(ME), other]);
     }
 }
 
 /// Section 4.4, rule 11: on a shared tree an origin pushes to few neighbors, which could withhold its message
 /// from the whole mesh.
 #[test]
-fn an_origin_on_a_shared_tree_tells_everybody_who_does_not_say_to_have_its_message() {
+fn shared_tree_origin_announces_to_unacked_neighbors() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
-    stage.near(1..=4);
-    stage.teach(1, (100..120).chain([ORIGIN]));
+    stage.connect_near(1..=4);
+    stage.report_alive(1, (100..120).chain([ORIGIN]));
     let probe = TreeProbe { tree: Tree::Shared(3), root: id(ORIGIN), round: 1, distance_us: 1000, limb: 1 };
     let link = stage.link(1);
     stage.control(link, ControlFrame::TreeProbes(vec![probe]));
@@ -251,6 +251,6 @@ fn an_origin_on_a_shared_tree_tells_everybody_who_does_not_say_to_have_its_messa
     assert_eq!(stream.origin, ME);
     stage.control(link, ControlFrame::Ack(vec![Position { stream, contiguous: published.sequence }]));
     stage.run_for(SECOND / 5);
-    let told = |n| !stage.sent(n, |frame| matches!(frame, ControlFrame::Announce(_))).is_empty();
-    assert_eq!([1, 2, 3, 4].map(told), [false, true, false, true]);
+    let announced = |n| !stage.sent(n, |frame| matches!(frame, ControlFrame::Announce(_))).is_empty();
+    assert_eq!([1, 2, 3, 4].map(announced), [false, true, false, true]);
 }

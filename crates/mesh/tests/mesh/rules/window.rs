@@ -29,38 +29,38 @@ fn fill(stage: &mut Stage, name: &str) -> u64 {
     unreachable!("nothing limits it");
 }
 
-fn acknowledges(stage: &mut Stage, by: u16, name: &str, through: u64) {
+fn acknowledge(stage: &mut Stage, by: u16, name: &str, through: u64) {
     let stream = StreamId { origin: ME, epoch: Epoch::new(1).unwrap(), channel: channel(name) };
     let position = Position { stream, contiguous: Sequence::new(through).unwrap() };
     let link = stage.link(by);
     stage.control(link, ControlFrame::Ack(vec![position]));
 }
 
-fn told_ready(stage: &mut Stage) -> bool {
+fn take_publish_ready(stage: &mut Stage) -> bool {
     std::mem::take(&mut stage.events).contains(&Event::PublishReady)
 }
 
 /// Background channels may use half of the window, and other channels all of it.
 #[test]
-fn the_background_leaves_room_for_the_others() {
+fn background_channel_uses_half_of_the_window() {
     let config = Config::default();
     let window = (config.publish_window_bytes / SIZE) as u64;
     let mut stage = Stage::new(&config);
-    stage.near([1]);
+    stage.connect_near([1]);
     stage.node.set_priority(&channel("logs"), Priority::Background);
     assert_eq!(fill(&mut stage, "logs"), window / 2);
     assert_eq!(fill(&mut stage, "chat"), window / 2, "the other half is free");
 
-    told_ready(&mut stage);
-    acknowledges(&mut stage, 1, "logs", window / 2);
-    assert!(told_ready(&mut stage));
+    take_publish_ready(&mut stage);
+    acknowledge(&mut stage, 1, "logs", window / 2);
+    assert!(take_publish_ready(&mut stage));
     assert_eq!(fill(&mut stage, "chat"), window / 2, "all of it, if nobody else wants any");
     assert_eq!(fill(&mut stage, "logs"), 0);
 }
 
 /// The split also applies before the first neighbor connects, and the error names the effective limit.
 #[test]
-fn alone_the_background_leaves_half_of_what_is_held() {
+fn background_channel_uses_half_of_offline_buffer() {
     let config = Config::default();
     let limit = config.held_alone_bytes;
     let mut stage = Stage::new(&config);
@@ -79,7 +79,7 @@ fn alone_the_background_leaves_half_of_what_is_held() {
 }
 
 /// Drains the node's outputs, and returns the payload bytes that it sends over all links.
-fn ordered(stage: &mut Stage) -> usize {
+fn drain_sent_bytes(stage: &mut Stage) -> usize {
     let outputs = std::iter::from_fn(|| stage.node.poll_output());
     let of = |output| match output {
         Output::Data { frame: DataFrame::Flood(flood), .. } => flood.batch.payload_bytes(),
@@ -90,8 +90,8 @@ fn ordered(stage: &mut Stage) -> usize {
 
 /// Drains the node's outputs, completing signature jobs one by one until something is sent. Returns the
 /// payload bytes sent.
-fn carry_out(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
-    let mut orders = |stage: &mut Stage| -> usize {
+fn execute_outputs(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
+    let mut drain = |stage: &mut Stage| -> usize {
         let outputs = std::iter::from_fn(|| stage.node.poll_output());
         outputs
             .map(|output| match output {
@@ -104,18 +104,18 @@ fn carry_out(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
             })
             .sum()
     };
-    let sent = orders(stage);
+    let sent = drain(stage);
     if sent > 0 || jobs.is_empty() {
         return sent;
     }
     let signed = Input::Signed { job: jobs.remove(0), signature: Signature::from_bytes([7; 64]) };
     stage.node.handle(stage.now, signed);
-    carry_out(stage, jobs)
+    execute_outputs(stage, jobs)
 }
 
 /// A burst is sent in portions, each too small to overflow a half-full queue.
 #[test]
-fn a_burst_does_not_overflow_the_queues_of_neighbors() {
+fn burst_does_not_overflow_neighbor_queues() {
     const QUEUE: usize = 1 << 20;
     const BURST: usize = 2 * QUEUE;
     let lanes = [(4096, Lane::Data), (SIZE, Lane::Bulk)];
@@ -125,7 +125,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
         let mut config = Config::default();
         config.origin_auth = origin_auth;
         let mut stage = Stage::new(&config);
-        stage.near([1]);
+        stage.connect_near([1]);
         stage.drain();
         let link = stage.link(1);
         for _ in 0..BURST / size {
@@ -134,7 +134,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
         let (mut jobs, mut queue, mut sent) = (Vec::new(), QUEUE / 2, 0);
         while sent < BURST {
             // The driver reports a high queue only after it has executed all pending outputs.
-            let portion = carry_out(&mut stage, &mut jobs);
+            let portion = execute_outputs(&mut stage, &mut jobs);
             assert!(portion > 0, "nothing comes after {sent}");
             (queue, sent) = (queue + portion, sent + portion);
             if queue <= QUEUE / 2 {
@@ -143,7 +143,7 @@ fn a_burst_does_not_overflow_the_queues_of_neighbors() {
             }
             stage.node.handle(stage.now, Input::QueueHigh { link, lane });
             while stage.node.send_waiting(stage.now) || !jobs.is_empty() {
-                let more = carry_out(&mut stage, &mut jobs);
+                let more = execute_outputs(&mut stage, &mut jobs);
                 (queue, sent) = (queue + more, sent + more);
             }
             assert!(queue <= QUEUE / 8 * 7, "{queue} bytes in a queue, after {sent}");
@@ -160,32 +160,32 @@ fn unsigned() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::new(&config);
-    stage.near([1, 2]);
+    stage.connect_near([1, 2]);
     stage.drain();
     stage
 }
 
 #[test]
-fn an_enqueued_burst_is_one_batch() {
+fn enqueued_burst_is_sent_as_one_batch() {
     let mut stage = unsigned();
     for _ in 0..100 {
         stage.node.enqueue(stage.now, &channel("c"), Bytes::new(), Bytes::from_static(b"x")).unwrap();
     }
-    assert_eq!(ordered(&mut stage), 0);
+    assert_eq!(drain_sent_bytes(&mut stage), 0);
     assert!(stage.node.send_waiting(stage.now));
-    assert_eq!((ordered(&mut stage), stage.node.stats().batches_sent), (2 * 100, 1));
+    assert_eq!((drain_sent_bytes(&mut stage), stage.node.stats().batches_sent), (2 * 100, 1));
 }
 
 #[test]
-fn a_batch_in_order_is_one_item_for_a_driver_that_takes_batches() {
+fn take_batched_yields_in_order_batch_as_one_item() {
     let mut stage = unsigned();
     stage.control(stage.link(1), ControlFrame::Baseline { positions: vec![], last: true });
     stage.run_for(Duration::from_secs(6));
     let (link, frame) = (stage.link(1), stage.flood(1, 3));
     stage.node.handle(stage.now, Input::Data { link, frame });
-    let mut orders = VecDeque::new();
-    stage.node.take_batched(&mut orders);
-    let batches = orders.into_iter().filter_map(|order| match order {
+    let mut outputs = VecDeque::new();
+    stage.node.take_batched(&mut outputs);
+    let batches = outputs.into_iter().filter_map(|output| match output {
         Batched::Deliver(deliveries) => Some(deliveries.map(|delivery| delivery.sequence.get()).collect()),
         Batched::Output(_) => None,
     });
@@ -195,7 +195,7 @@ fn a_batch_in_order_is_one_item_for_a_driver_that_takes_batches() {
 
 /// One channel does not wait for the burst of another.
 #[test]
-fn channels_take_turns() {
+fn burst_does_not_starve_another_channel() {
     let mut stage = unsigned();
     for _ in 0..100 {
         stage.node.publish(stage.now, &channel("a"), Bytes::from(vec![0; 4096])).unwrap();
@@ -219,19 +219,19 @@ fn small_messages_do_not_wait_behind_large_ones() {
     stage.node.handle(stage.now, Input::QueueHigh { link: stage.link(1), lane: Lane::Bulk });
     stage.node.enqueue(stage.now, &channel("small"), Bytes::new(), Bytes::from_static(b"x")).unwrap();
     stage.node.send_waiting(stage.now);
-    assert_eq!(ordered(&mut stage), 2, "one byte for each neighbor");
+    assert_eq!(drain_sent_bytes(&mut stage), 2, "one byte for each neighbor");
 }
 
 /// A burst waits at most 250 ms for a neighbor, and not at all while the node is leaving.
 #[test]
-fn a_neighbor_that_takes_its_time_does_not_hold_up_the_others_for_long() {
+fn slow_neighbor_delays_burst_at_most_250_ms() {
     for leaves in [false, true] {
         let mut stage = unsigned();
         let link = stage.link(1);
         for _ in 0..100 {
             stage.node.publish(stage.now, &channel("c"), Bytes::from(vec![0; 4096])).unwrap();
         }
-        let mut sent = ordered(&mut stage);
+        let mut sent = drain_sent_bytes(&mut stage);
         stage.node.handle(stage.now, Input::QueueHigh { link, lane: Lane::Data });
         assert!(!stage.node.send_waiting(stage.now) && sent < 100 * 4096);
         if leaves {
@@ -239,12 +239,12 @@ fn a_neighbor_that_takes_its_time_does_not_hold_up_the_others_for_long() {
         } else {
             stage.now = stage.now + Duration::from_millis(249);
             stage.node.handle(stage.now, Input::Timeout);
-            assert_eq!(ordered(&mut stage), 0);
+            assert_eq!(drain_sent_bytes(&mut stage), 0);
             stage.now = stage.now + Duration::from_millis(10);
             stage.node.handle(stage.now, Input::Timeout);
         }
         for _ in 0..10 {
-            sent += ordered(&mut stage);
+            sent += drain_sent_bytes(&mut stage);
             stage.node.send_waiting(stage.now);
         }
         // Both neighbors get everything: the node's own messages are pushed even to a high queue.

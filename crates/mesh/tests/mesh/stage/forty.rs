@@ -6,7 +6,7 @@ use peerchannel_wire::ControlFrame;
 use super::{SECOND, Stage, id};
 
 /// Returns a configuration that effectively disables audits.
-pub fn quiet() -> Config {
+pub fn no_audits() -> Config {
     let mut config = Config::default();
     config.audit_interval = 86_400 * SECOND;
     config
@@ -23,18 +23,18 @@ pub fn linked(config: &Config, count: u16, change: impl FnOnce(&mut Stage)) -> S
 impl Stage {
     /// Has peers 1 to `count` open near links. The node knows from the first link on that the mesh is large.
     pub fn link_in_forty(&mut self, count: u16) {
-        self.near([1]);
-        self.teach(1, 101..140);
-        self.near(2..=count);
+        self.connect_near([1]);
+        self.report_alive(1, 101..140);
+        self.connect_near(2..=count);
     }
 
     /// Returns the times at which neighbor `of` was sent a probe for member `about`.
-    pub fn questions(&self, of: u16, about: u16) -> Vec<Time> {
+    pub fn probes_sent(&self, of: u16, about: u16) -> Vec<Time> {
         self.sent(of, |frame| matches!(frame, ControlFrame::Probe { node, .. } if *node == id(about)))
     }
 
     /// Returns whether the node reported member `n` as failed.
-    pub fn told_failed(&self, n: u16) -> bool {
+    pub fn reported_failed(&self, n: u16) -> bool {
         let gone = |event: &Event| matches!(event, Event::MemberDown { node, loss: MemberLoss::Failed, .. } if *node == id(n));
         self.events.iter().any(gone)
     }

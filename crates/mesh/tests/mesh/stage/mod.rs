@@ -43,7 +43,7 @@ pub const GREATER: NodeId = NodeId::from_bytes([0xff; 32]);
 
 /// A peer's response to a dial.
 #[derive(Debug, Clone)]
-pub enum Answer {
+pub enum DialResponse {
     /// The peer becomes a neighbor.
     Welcome,
     /// The peer answers `Connect` with `Refuse`.
@@ -55,12 +55,12 @@ pub enum Answer {
     /// The peer admits the link and sends nothing.
     Silent,
     /// The peer admits the link and closes it without sending a frame.
-    Shut,
+    CloseSilently,
 }
 
 /// A logged action of the node.
 #[derive(Debug, Clone)]
-pub enum Did {
+pub enum Action {
     Dial(DialId),
     /// Sent a control frame other than `Disconnect` or `Refuse`.
     Send(ControlFrame),
@@ -74,14 +74,14 @@ pub struct Stage {
     pub node: Node,
     transcript: Option<TranscriptHash>,
     /// The node's actions, each with its time and peer.
-    pub log: Vec<(Time, u16, Did)>,
+    pub log: Vec<(Time, u16, Action)>,
     /// Times of the node's resolver queries.
     pub resolved: Vec<Time>,
     pub events: Vec<Event>,
     /// Addresses to which the node sent a hole-punching packet.
-    pub knocks: Vec<SocketAddr>,
+    pub hole_punches: Vec<SocketAddr>,
     /// Results of history requests.
-    pub pasts: Vec<Past>,
+    pub histories: Vec<Past>,
     /// Recipient and route of each pushed batch.
     pub pushed: Vec<(u16, Route)>,
     /// Recipient and frame of each manifest or chunk sent.
@@ -90,11 +90,11 @@ pub struct Stage {
     pub rtt: BTreeMap<u16, Duration>,
     /// Balances that peers report in pongs. The default is no spare link.
     pub balance: BTreeMap<u16, Balance>,
-    pub place: BTreeMap<u16, Coordinate>,
+    pub coordinates: BTreeMap<u16, Coordinate>,
     /// Responses of peers to dials. By default a dial fails.
-    pub answers: BTreeMap<u16, Answer>,
+    pub answers: BTreeMap<u16, DialResponse>,
     /// Peers whose records have an address and are marked dialable.
-    pub addressed: BTreeSet<u16>,
+    pub dialable_peers: BTreeSet<u16>,
     /// Addresses of peers. The default is a loopback address.
     pub at: BTreeMap<u16, SocketAddr>,
     /// Peers that do not answer pings.
@@ -103,7 +103,7 @@ pub struct Stage {
     pub vouch: bool,
     pub features: Features,
     /// Peers that the resolvers return.
-    pub named: Vec<u16>,
+    pub resolver_peers: Vec<u16>,
     links: BTreeMap<LinkId, u16>,
     // Established links, oldest first.
     up: Vec<LinkId>,
@@ -122,7 +122,7 @@ pub fn number(node: NodeId) -> u16 {
     u16::from_be_bytes([node.as_bytes()[0], node.as_bytes()[1]]) & 0x7fff
 }
 
-pub fn goodbye(reason: DisconnectReason) -> ControlFrame {
+pub fn disconnect(reason: DisconnectReason) -> ControlFrame {
     ControlFrame::Disconnect(Disconnect { reason, referrals: vec![] })
 }
 
@@ -157,20 +157,20 @@ impl Stage {
             log: Vec::new(),
             resolved: Vec::new(),
             events: Vec::new(),
-            knocks: Vec::new(),
-            pasts: Vec::new(),
+            hole_punches: Vec::new(),
+            histories: Vec::new(),
             pushed: Vec::new(),
             large: Vec::new(),
             rtt: BTreeMap::new(),
             balance: BTreeMap::new(),
-            place: BTreeMap::new(),
+            coordinates: BTreeMap::new(),
             answers: BTreeMap::new(),
-            addressed: BTreeSet::new(),
+            dialable_peers: BTreeSet::new(),
             at: BTreeMap::new(),
             mute: BTreeSet::new(),
             vouch: true,
             features: Features::SUPPORTED,
-            named: Vec::new(),
+            resolver_peers: Vec::new(),
             links: BTreeMap::new(),
             up: Vec::new(),
             queue: BTreeMap::new(),
@@ -198,7 +198,7 @@ impl Stage {
 
     pub fn record(&self, n: u16, epoch: u64) -> MemberRecord {
         let facts = MemberFacts::new(id(n), Epoch::new(epoch).unwrap(), 0, MemberName::default());
-        let addresses = if self.addressed.contains(&n) { vec![self.address(n)] } else { vec![] };
+        let addresses = if self.dialable_peers.contains(&n) { vec![self.address(n)] } else { vec![] };
         let dialable = !addresses.is_empty();
         MemberFacts { addresses, dialable, ..facts }.unsigned().sign(Signature::from_bytes([7; 64]))
     }
@@ -218,7 +218,7 @@ impl Stage {
     }
 
     /// Has peer `n` open a link without sending `Connect`.
-    pub fn admitted(&mut self, n: u16) -> LinkId {
+    pub fn peer_admitted(&mut self, n: u16) -> LinkId {
         let link = self.new_link(n);
         let opened = self.opened(n, link, None);
         self.input(Input::LinkOpened(opened));
@@ -226,8 +226,8 @@ impl Stage {
     }
 
     /// Has peer `n` open a link and send a `Connect` modified by `change`.
-    pub fn opens(&mut self, n: u16, change: impl FnOnce(&mut Connect)) -> LinkId {
-        let link = self.admitted(n);
+    pub fn peer_connects(&mut self, n: u16, change: impl FnOnce(&mut Connect)) -> LinkId {
+        let link = self.peer_admitted(n);
         let mut connect = self.connect(n);
         change(&mut connect);
         self.control(link, ControlFrame::Connect(connect));
@@ -235,16 +235,16 @@ impl Stage {
     }
 
     /// Has each of `peers` open a near link.
-    pub fn near(&mut self, peers: impl IntoIterator<Item = u16>) {
+    pub fn connect_near(&mut self, peers: impl IntoIterator<Item = u16>) {
         for n in peers {
-            self.opens(n, |_| ());
+            self.peer_connects(n, |_| ());
         }
     }
 
     /// Has neighbor `n` send `Disconnect` and finish its lanes.
-    pub fn leaves(&mut self, n: u16, reason: DisconnectReason) {
+    pub fn peer_disconnects(&mut self, n: u16, reason: DisconnectReason) {
         let link = self.link(n);
-        self.control(link, goodbye(reason));
+        self.control(link, disconnect(reason));
         self.input(Input::LaneFinished { link });
         self.input(Input::LaneFinished { link });
     }
@@ -254,14 +254,14 @@ impl Stage {
     }
 
     /// Times out the link to neighbor `n`.
-    pub fn lose(&mut self, n: u16) {
+    pub fn lose_link(&mut self, n: u16) {
         let link = self.link(n);
         self.links.remove(&link);
         self.input(Input::LinkClosed { link, loss: LinkLoss::TimedOut });
     }
 
     /// Has neighbor `by` report `members` as alive.
-    pub fn teach(&mut self, by: u16, members: impl IntoIterator<Item = u16>) {
+    pub fn report_alive(&mut self, by: u16, members: impl IntoIterator<Item = u16>) {
         self.report(by, members, MemberStatus::Alive);
     }
 
@@ -286,13 +286,13 @@ impl Stage {
     }
 
     /// Has neighbor `by` forward `count` messages of a remote origin, numbered from `first`.
-    pub fn floods(&mut self, by: u16, first: u64, count: usize) {
+    pub fn peer_floods(&mut self, by: u16, first: u64, count: usize) {
         let (link, frame) = (self.link(by), self.flood(first, count));
         self.input(Input::Data { link, frame });
     }
 
     /// Supplies `peers` as a resolver result.
-    pub fn name(&mut self, peers: impl IntoIterator<Item = u16>) {
+    pub fn resolve(&mut self, peers: impl IntoIterator<Item = u16>) {
         let candidates = peers.into_iter().map(|n| self.candidate(n)).collect();
         self.input(Input::Resolved(candidates));
     }
@@ -322,14 +322,18 @@ impl Stage {
     }
 
     /// Returns the node's outbound far neighbors.
-    pub fn own_far(&self) -> Vec<u16> {
+    pub fn outbound_far(&self) -> Vec<u16> {
         let own = self.node.neighbors().filter(|n| n.far && n.opened_by_us);
         own.map(|n| number(n.node)).collect()
     }
 
     /// Returns the time and peer of each dial, in order.
     pub fn dials(&self) -> Vec<(Time, u16)> {
-        self.log.iter().filter(|(.., did)| matches!(did, Did::Dial(_))).map(|(at, n, _)| (*at, *n)).collect()
+        self.log
+            .iter()
+            .filter(|(.., action)| matches!(action, Action::Dial(_)))
+            .map(|(at, n, _)| (*at, *n))
+            .collect()
     }
 
     pub fn dials_of(&self, n: u16) -> Vec<Time> {
@@ -338,8 +342,8 @@ impl Stage {
 
     /// Returns the time, peer and link kind of each `Connect` that the node sent.
     pub fn connects(&self) -> Vec<(Time, u16, LinkKind)> {
-        let connects = self.log.iter().filter_map(|(at, n, did)| match did {
-            Did::Send(ControlFrame::Connect(connect)) => Some((*at, *n, connect.kind)),
+        let connects = self.log.iter().filter_map(|(at, n, action)| match action {
+            Action::Send(ControlFrame::Connect(connect)) => Some((*at, *n, connect.kind)),
             _ => None,
         });
         connects.collect()
@@ -347,24 +351,24 @@ impl Stage {
 
     /// Returns the time, peer and reason of each `Disconnect` that the node sent.
     pub fn drops(&self) -> Vec<(Time, u16, DisconnectReason)> {
-        let drops = self.log.iter().filter_map(|(at, n, did)| match did {
-            Did::End(Farewell::Disconnect(goodbye)) => Some((*at, *n, goodbye.reason)),
+        let drops = self.log.iter().filter_map(|(at, n, action)| match action {
+            Action::End(Farewell::Disconnect(disconnect)) => Some((*at, *n, disconnect.reason)),
             _ => None,
         });
         drops.collect()
     }
 
     pub fn refusals(&self) -> Vec<(u16, RefuseReason)> {
-        let refusals = self.log.iter().filter_map(|(_, n, did)| match did {
-            Did::End(Farewell::Refuse(refuse)) => Some((*n, refuse.reason)),
+        let refusals = self.log.iter().filter_map(|(_, n, action)| match action {
+            Action::End(Farewell::Refuse(refuse)) => Some((*n, refuse.reason)),
             _ => None,
         });
         refusals.collect()
     }
 
     pub fn closes(&self) -> Vec<(Time, u16, CloseCause)> {
-        let closes = self.log.iter().filter_map(|(at, n, did)| match did {
-            Did::Close(cause) => Some((*at, *n, *cause)),
+        let closes = self.log.iter().filter_map(|(at, n, action)| match action {
+            Action::Close(cause) => Some((*at, *n, *cause)),
             _ => None,
         });
         closes.collect()
@@ -375,7 +379,7 @@ impl Stage {
         let sent = self
             .log
             .iter()
-            .filter(|(_, peer, did)| *peer == n && matches!(did, Did::Send(frame) if like(frame)));
+            .filter(|(_, peer, action)| *peer == n && matches!(action, Action::Send(frame) if like(frame)));
         sent.map(|(at, ..)| *at).collect()
     }
 
@@ -383,8 +387,8 @@ impl Stage {
     pub fn ping(&mut self, n: u16) -> Pong {
         let link = self.link(n);
         self.control(link, ControlFrame::Ping(42));
-        let pong = self.log.iter().rev().find_map(|(.., did)| match did {
-            Did::Send(ControlFrame::Pong(pong)) if pong.nonce == 42 => Some(*pong),
+        let pong = self.log.iter().rev().find_map(|(.., action)| match action {
+            Action::Send(ControlFrame::Pong(pong)) if pong.nonce == 42 => Some(*pong),
             _ => None,
         });
         pong.unwrap()
@@ -436,7 +440,7 @@ impl Stage {
         }
     }
 
-    fn later(&mut self, after: Duration, input: Input) {
+    fn schedule(&mut self, after: Duration, input: Input) {
         self.order += 1;
         self.queue.insert((self.now + after, self.order), input);
     }
@@ -469,11 +473,11 @@ impl Stage {
             if let Some(transcript) = &mut self.transcript {
                 transcript.record(self.now, 0, &output);
             }
-            self.obey(output);
+            self.execute(output);
         }
     }
 
-    fn obey(&mut self, output: Output) {
+    fn execute(&mut self, output: Output) {
         match output {
             Output::Sign { job, .. } => {
                 self.input(Input::Signed { job, signature: Signature::from_bytes([7; 64]) });
@@ -483,8 +487,8 @@ impl Stage {
             }
             Output::Resolve => {
                 self.resolved.push(self.now);
-                let named = self.named.iter().map(|n| self.candidate(*n)).collect();
-                self.later(SECOND / 100, Input::Resolved(named));
+                let resolver_peers = self.resolver_peers.iter().map(|n| self.candidate(*n)).collect();
+                self.schedule(SECOND / 100, Input::Resolved(resolver_peers));
             }
             Output::Dial { dial, candidate } => self.dialed(dial, &candidate),
             Output::Control { link, frame } => {
@@ -494,16 +498,16 @@ impl Stage {
                 let has_lanes = self.up.contains(&link);
                 assert!(has_lanes || !matches!(frame, ControlFrame::Welcome(_)), "{n} is welcomed too soon");
                 self.answer(link, n, &frame);
-                self.log.push((self.now, n, Did::Send(frame)));
+                self.log.push((self.now, n, Action::Send(frame)));
             }
             Output::Finish { link, farewell } => {
                 let Some(n) = self.links.get(&link).copied() else { return };
-                self.log.push((self.now, n, Did::End(farewell)));
-                self.later(self.round_trip(n), Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
+                self.log.push((self.now, n, Action::End(farewell)));
+                self.schedule(self.round_trip(n), Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
             }
             Output::Close { link, cause } => {
                 let Some(n) = self.links.remove(&link) else { return };
-                self.log.push((self.now, n, Did::Close(cause)));
+                self.log.push((self.now, n, Action::Close(cause)));
             }
             Output::Data { link, frame: DataFrame::Flood(flood) } => {
                 self.pushed.extend(self.links.get(&link).map(|n| (*n, flood.route)));
@@ -513,34 +517,39 @@ impl Stage {
             }
             Output::Establish { link, .. } => self.up.push(link),
             Output::Event(event) => self.events.push(event),
-            Output::Knock(address) => self.knocks.push(address),
-            Output::History { past, .. } => self.pasts.push(past),
+            Output::Knock(address) => self.hole_punches.push(address),
+            Output::History { past, .. } => self.histories.push(past),
             _ => {}
         }
     }
 
     fn dialed(&mut self, dial: DialId, candidate: &Candidate) {
         let n = number(candidate.node.unwrap());
-        self.log.push((self.now, n, Did::Dial(dial)));
+        self.log.push((self.now, n, Action::Dial(dial)));
         let wait = self.round_trip(n);
         let failure = match self.answers.get(&n).cloned() {
-            Some(Answer::Hang) => return,
-            Some(Answer::Fail(failure)) => failure,
+            Some(DialResponse::Hang) => return,
+            Some(DialResponse::Fail(failure)) => failure,
             None => DialFailure::Unreachable("nobody".into()),
-            Some(Answer::Welcome | Answer::Refuse(_) | Answer::Silent | Answer::Shut) => {
+            Some(
+                DialResponse::Welcome
+                | DialResponse::Refuse(_)
+                | DialResponse::Silent
+                | DialResponse::CloseSilently,
+            ) => {
                 let link = self.new_link(n);
                 let opened = self.opened(n, link, Some(dial));
-                return self.later(wait, Input::LinkOpened(opened));
+                return self.schedule(wait, Input::LinkOpened(opened));
             }
         };
-        self.later(wait, Input::DialFailed { dial, address: Some(self.address(n)), failure });
+        self.schedule(wait, Input::DialFailed { dial, address: Some(self.address(n)), failure });
     }
 
     fn answer(&mut self, link: LinkId, n: u16, frame: &ControlFrame) {
         let wait = self.round_trip(n);
         let reply = match frame {
             ControlFrame::Connect(_) => match self.answers.get(&n).cloned() {
-                Some(Answer::Welcome) => ControlFrame::Welcome(Welcome {
+                Some(DialResponse::Welcome) => ControlFrame::Welcome(Welcome {
                     epoch: Epoch::new(1).unwrap(),
                     joining: false,
                     member: self.record(n, 1),
@@ -548,16 +557,18 @@ impl Stage {
                     referrals: vec![],
                     coordinate: None,
                 }),
-                Some(Answer::Refuse(reason)) => ControlFrame::Refuse(Refuse { reason, referrals: vec![] }),
-                Some(Answer::Shut) => {
+                Some(DialResponse::Refuse(reason)) => {
+                    ControlFrame::Refuse(Refuse { reason, referrals: vec![] })
+                }
+                Some(DialResponse::CloseSilently) => {
                     let loss = LinkLoss::ClosedByPeer("without a word".into());
-                    return self.later(wait, Input::LinkClosed { link, loss });
+                    return self.schedule(wait, Input::LinkClosed { link, loss });
                 }
                 _ => return,
             },
             ControlFrame::Ping(nonce) if !self.mute.contains(&n) => {
                 let balance = self.balance.get(&n).copied().unwrap_or(Balance { spare: 0, surplus: 0 });
-                let coordinate = self.place.get(&n).copied();
+                let coordinate = self.coordinates.get(&n).copied();
                 let speaks = self.features.contains(Features::NEIGHBORHOOD);
                 let said = Pong { nonce: *nonce, coordinate, balance: Some(balance) };
                 ControlFrame::Pong(if speaks { said } else { Pong::plain(*nonce) })
@@ -567,6 +578,6 @@ impl Stage {
             }
             _ => return,
         };
-        self.later(wait, Input::Control { link, frame: reply });
+        self.schedule(wait, Input::Control { link, frame: reply });
     }
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 use peerchannel_mesh::{Input, LinkId, Time};
 use peerchannel_wire::{ControlFrame, DataFrame, decode_volatile, limits, split_datagram};
 
-use super::{Happening, World, unframe};
+use super::{Scheduled, World, unframe};
 
 impl World {
-    pub(super) fn whom(&self, happening: &Happening) -> usize {
-        match happening {
-            Happening::Input { node, .. } | Happening::Taken { end: (node, _) } => *node,
-            Happening::Control { wire, to, .. }
-            | Happening::Data { wire, to, .. }
-            | Happening::Datagram { wire, to, .. }
-            | Happening::LanesFinished { wire, to }
-            | Happening::Gone { wire, to, .. } => self.wires[*wire].ends[*to].node,
+    pub(super) fn target(&self, scheduled: &Scheduled) -> usize {
+        match scheduled {
+            Scheduled::Input { node, .. } | Scheduled::Transferred { end: (node, _) } => *node,
+            Scheduled::Control { wire, to, .. }
+            | Scheduled::Data { wire, to, .. }
+            | Scheduled::Datagram { wire, to, .. }
+            | Scheduled::LanesFinished { wire, to }
+            | Scheduled::Gone { wire, to, .. } => self.wires[*wire].ends[*to].node,
         }
     }
 
@@ -51,58 +51,58 @@ impl World {
             }
             (_, Some(at)) if at <= end => {
                 self.now = self.now.max(at);
-                let (_, happening) = self.queue.pop_first().unwrap();
-                self.happen(happening);
+                let (_, scheduled) = self.queue.pop_first().unwrap();
+                self.dispatch(scheduled);
                 true
             }
             _ => false,
         }
     }
 
-    pub(super) fn later(&mut self, at: Time, happening: Happening) {
+    pub(super) fn schedule(&mut self, at: Time, scheduled: Scheduled) {
         self.order += 1;
-        self.queue.insert((at, self.order), happening);
+        self.queue.insert((at, self.order), scheduled);
     }
 
-    pub(super) fn happen(&mut self, happening: Happening) {
-        let whom = self.whom(&happening);
-        if let Some(waiting) = self.stopped.get_mut(&whom) {
-            return waiting.push(happening);
+    pub(super) fn dispatch(&mut self, scheduled: Scheduled) {
+        let target = self.target(&scheduled);
+        if let Some(waiting) = self.stopped.get_mut(&target) {
+            return waiting.push(scheduled);
         }
-        match happening {
-            Happening::Input { node, input } => {
+        match scheduled {
+            Scheduled::Input { node, input } => {
                 if self.members[node].node.is_some() {
                     self.input(node, input);
                 }
             }
-            Happening::Taken { end } => self.taken(end),
-            Happening::Control { wire, to, bytes } => {
+            Scheduled::Transferred { end } => self.finish_transfer(end),
+            Scheduled::Control { wire, to, bytes } => {
                 if let Some((node, link)) = self.receiver(wire, to) {
                     let frame = ControlFrame::decode(unframe(&bytes, limits::CONTROL_FRAME_MAX)).unwrap();
                     self.input(node, Input::Control { link, frame });
                 }
             }
-            Happening::Data { wire, to, lane, bytes } => {
+            Scheduled::Data { wire, to, lane, bytes } => {
                 if let Some((node, link)) = self.receiver(wire, to) {
                     let decoder = self.wires[wire].ends[to].decoders.entry(lane).or_default();
                     let frame = decoder.decode(unframe(&bytes, limits::BULK_FRAME_MAX)).unwrap();
                     self.input(node, Input::Data { link, frame });
                 }
             }
-            Happening::Datagram { wire, to, bytes } => {
+            Scheduled::Datagram { wire, to, bytes } => {
                 if let Some((node, link)) = self.receiver(wire, to) {
                     let (_, body) = split_datagram(bytes).unwrap();
                     let frame = DataFrame::Volatile(decode_volatile(body).unwrap());
                     self.input(node, Input::Data { link, frame });
                 }
             }
-            Happening::LanesFinished { wire, to } => {
+            Scheduled::LanesFinished { wire, to } => {
                 if let Some((node, link)) = self.receiver(wire, to) {
                     self.input(node, Input::LaneFinished { link });
                     self.input(node, Input::LaneFinished { link });
                 }
             }
-            Happening::Gone { wire, to, loss } => {
+            Scheduled::Gone { wire, to, loss } => {
                 let end = &self.wires[wire].ends[to];
                 let (node, link) = (end.node, end.link);
                 if self.by_link.remove(&(node, link)).is_some() && self.members[node].node.is_some() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Input, Lane, LinkId, Time};
 
-use super::{Happening, World};
+use super::{Scheduled, World};
 
 /// Capacity of a control lane's queue, in bytes.
 const QUEUE: u64 = 256 * 1024;
@@ -31,7 +31,7 @@ impl World {
             lane.drained_at = at;
             self.node(index).handle(now, Input::QueueHigh { link, lane: Lane::Control });
             let input = Input::QueueDrained { link, lane: Lane::Control };
-            self.later(at, Happening::Input { node: index, input });
+            self.schedule(at, Scheduled::Input { node: index, input });
         }
         wait
     }

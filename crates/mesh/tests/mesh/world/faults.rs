@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Input, Lane, LinkLoss};
 
-use super::{Happening, World};
+use super::{Scheduled, World};
 
 impl World {
     /// Crashes a node. Its neighbors detect that after `notice`.
     pub fn kill(&mut self, index: usize, notice: Duration) {
-        self.kill_unevenly(index, notice, Duration::ZERO);
+        self.kill_staggered(index, notice, Duration::ZERO);
     }
 
     /// Crashes a node. Its neighbors detect that one by one, starting after `notice` and at intervals of
     /// `apart`.
-    pub fn kill_unevenly(&mut self, index: usize, mut notice: Duration, apart: Duration) {
+    pub fn kill_staggered(&mut self, index: usize, mut notice: Duration, apart: Duration) {
         self.members[index].node = None;
         for wire in 0..self.wires.len() {
             for end in 0..2 {
                 if self.wires[wire].ends[end].node == index && !self.wires[wire].dead {
                     self.wires[wire].dead = true;
                     let at = self.now + notice;
-                    self.later(at, Happening::Gone { wire, to: 1 - end, loss: LinkLoss::TimedOut });
+                    self.schedule(at, Scheduled::Gone { wire, to: 1 - end, loss: LinkLoss::TimedOut });
                     let other = &self.wires[wire].ends[1 - end];
                     if self.by_link.contains_key(&(other.node, other.link)) {
                         notice += apart;
@@ -38,13 +38,13 @@ impl World {
 
     /// Continues a stopped node, like `SIGCONT`, and delivers its queued inputs.
     pub fn cont(&mut self, index: usize) {
-        for happening in self.stopped.remove(&index).unwrap_or_default() {
-            self.later(self.now, happening);
+        for scheduled in self.stopped.remove(&index).unwrap_or_default() {
+            self.schedule(self.now, scheduled);
         }
     }
 
     /// Times out all links of a stopped node.
-    pub fn give_up(&mut self, index: usize) {
+    pub fn time_out_links(&mut self, index: usize) {
         for other in 0..self.members.len() {
             if other != index {
                 self.break_link(index, other);
@@ -59,26 +59,26 @@ impl World {
             if !self.wires[wire].dead && (ends == [a, b] || ends == [b, a]) {
                 self.wires[wire].dead = true;
                 for to in 0..2 {
-                    self.later(self.now, Happening::Gone { wire, to, loss: LinkLoss::TimedOut });
+                    self.schedule(self.now, Scheduled::Gone { wire, to, loss: LinkLoss::TimedOut });
                 }
             }
         }
     }
 
     /// Breaks the link between two nodes, and notifies only `a`.
-    pub fn lose_end(&mut self, a: usize, b: usize) {
+    pub fn break_one_end(&mut self, a: usize, b: usize) {
         for wire in 0..self.wires.len() {
             let ends = [self.wires[wire].ends[0].node, self.wires[wire].ends[1].node];
             if !self.wires[wire].dead && (ends == [a, b] || ends == [b, a]) {
                 self.wires[wire].dead = true;
                 let to = usize::from(ends == [b, a]);
-                self.later(self.now, Happening::Gone { wire, to, loss: LinkLoss::ClosedLocally });
+                self.schedule(self.now, Scheduled::Gone { wire, to, loss: LinkLoss::ClosedLocally });
             }
         }
     }
 
     /// Makes the link between two nodes drop all frames silently from now on.
-    pub fn swallow(&mut self, a: usize, b: usize) {
+    pub fn blackhole(&mut self, a: usize, b: usize) {
         for wire in &mut self.wires {
             let ends = [wire.ends[0].node, wire.ends[1].node];
             if ends == [a, b] || ends == [b, a] {
@@ -88,11 +88,11 @@ impl World {
     }
 
     /// Notifies both ends of every dead link.
-    pub fn notice_dead(&mut self) {
+    pub fn detect_dead_links(&mut self) {
         for wire in 0..self.wires.len() {
             if self.wires[wire].dead {
                 for to in 0..2 {
-                    self.later(self.now, Happening::Gone { wire, to, loss: LinkLoss::TimedOut });
+                    self.schedule(self.now, Scheduled::Gone { wire, to, loss: LinkLoss::TimedOut });
                 }
             }
         }

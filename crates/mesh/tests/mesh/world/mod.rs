@@ -33,7 +33,7 @@ use peerchannel_wire::{
 };
 
 use self::control::ControlLane;
-use self::throttle::{Throttle, Way};
+use self::throttle::{Direction, Throttle};
 
 use crate::transcript::TranscriptHash;
 
@@ -56,7 +56,7 @@ struct Wire {
     dead: bool,
 }
 
-enum Happening {
+enum Scheduled {
     Control {
         wire: usize,
         to: usize,
@@ -87,8 +87,8 @@ enum Happening {
         input: Input,
     },
     /// A throttled node has finished transferring a frame.
-    Taken {
-        end: (usize, Way),
+    Transferred {
+        end: (usize, Direction),
     },
 }
 
@@ -100,9 +100,9 @@ pub struct Member {
     pub delivered: Vec<Delivery>,
     pub events: Vec<Event>,
     /// Results of history requests, by token.
-    pub pasts: BTreeMap<u64, Past>,
+    pub histories: BTreeMap<u64, Past>,
     /// Nodes that this member's resolver returns. A repeated entry is returned under another address.
-    pub knows: Vec<usize>,
+    pub bootstrap: Vec<usize>,
     /// Wall-clock time at virtual time zero, in ms.
     pub clock_ms: u64,
 }
@@ -112,7 +112,7 @@ pub struct World {
     pub members: Vec<Member>,
     wires: Vec<Wire>,
     by_link: BTreeMap<(usize, LinkId), usize>,
-    queue: BTreeMap<(Time, u64), Happening>,
+    queue: BTreeMap<(Time, u64), Scheduled>,
     order: u64,
     next_link: u64,
     /// Pairs of dialer and target for which dials fail.
@@ -138,22 +138,22 @@ pub struct World {
     /// Returns the features that a node offers.
     pub features: fn(usize) -> Features,
     /// Whether a frame or field of the *neighborhood* feature was sent on a link without it.
-    pub spoke_without_feature: bool,
+    pub sent_without_feature: bool,
     /// Bandwidth limits and their queues, per node and direction.
-    throttles: BTreeMap<(usize, Way), Throttle>,
+    throttles: BTreeMap<(usize, Direction), Throttle>,
     /// Bandwidth of each control lane in bytes per second, if limited.
     pub control_rate: Option<u64>,
     control_lanes: BTreeMap<(usize, LinkId), ControlLane>,
     /// Bytes of control frames that were sent.
     pub control_bytes: u64,
     /// Stopped nodes and their queued events.
-    stopped: BTreeMap<usize, Vec<Happening>>,
+    stopped: BTreeMap<usize, Vec<Scheduled>>,
     /// Whether the mesh requires certificates.
     pub certified: bool,
     /// Pairs of verifier and member whose certificate that verifier rejects.
     pub revoked: BTreeSet<(usize, usize)>,
     /// Pairs of verifier and member for which verification of the record never completes.
-    pub unjudged: BTreeSet<(usize, usize)>,
+    pub unverified: BTreeSet<(usize, usize)>,
     /// Nodes that ban others. They skip those publishers' messages, so their order is not checked.
     pub banning: BTreeSet<usize>,
     pub transcript: TranscriptHash,
@@ -211,7 +211,7 @@ impl World {
             slow: BTreeMap::new(),
             distance: BTreeMap::new(),
             features: |_| Features::SUPPORTED,
-            spoke_without_feature: false,
+            sent_without_feature: false,
             throttles: BTreeMap::new(),
             control_rate: None,
             control_lanes: BTreeMap::new(),
@@ -219,7 +219,7 @@ impl World {
             stopped: BTreeMap::new(),
             certified: false,
             revoked: BTreeSet::new(),
-            unjudged: BTreeSet::new(),
+            unverified: BTreeSet::new(),
             banning: BTreeSet::new(),
             transcript: Default::default(),
         };
@@ -230,7 +230,7 @@ impl World {
     }
 
     /// Adds an unstarted member whose resolver returns the given nodes.
-    pub fn add(&mut self, config: &Config, knows: Vec<usize>) {
+    pub fn add(&mut self, config: &Config, bootstrap: Vec<usize>) {
         self.members.push(Member {
             node: None,
             id: node_id(self.members.len()),
@@ -238,8 +238,8 @@ impl World {
             config: config.clone(),
             delivered: Vec::new(),
             events: Vec::new(),
-            pasts: BTreeMap::new(),
-            knows,
+            histories: BTreeMap::new(),
+            bootstrap,
             clock_ms: 1_000_000,
         });
     }
@@ -248,7 +248,7 @@ impl World {
     pub fn full(count: usize, config: &Config) -> Self {
         let mut world = Self::new(count, config);
         for index in 0..count {
-            world.members[index].knows = (0..count).filter(|other| *other != index).collect();
+            world.members[index].bootstrap = (0..count).filter(|other| *other != index).collect();
             world.start(index);
         }
         world
@@ -269,9 +269,9 @@ impl World {
             }
         }
         for index in 0..count {
-            world.members[index].knows = if index > 0 { vec![index - 1] } else { Vec::new() };
+            world.members[index].bootstrap = if index > 0 { vec![index - 1] } else { Vec::new() };
             if ring && index == count - 1 {
-                world.members[index].knows.push(0);
+                world.members[index].bootstrap.push(0);
             }
             world.start(index);
         }
@@ -281,7 +281,7 @@ impl World {
     pub fn start(&mut self, index: usize) {
         let member = &mut self.members[index];
         member.epoch += 1;
-        member.pasts.clear();
+        member.histories.clear();
         let mut seed = [0; 32];
         seed[0] = u8::try_from(index).unwrap();
         seed[1] = u8::try_from(member.epoch).unwrap();
@@ -326,7 +326,7 @@ impl World {
     }
 
     /// Restricts a node's subscriptions to `channels`.
-    pub fn take_only(&mut self, index: usize, channels: &[&str]) {
+    pub fn subscribe_only(&mut self, index: usize, channels: &[&str]) {
         let channels: BTreeSet<ChannelName> = channels.iter().map(|name| channel(name)).collect();
         self.last.retain(|(node, _), _| *node != index);
         self.interests.insert(index, channels.clone());

@@ -10,7 +10,7 @@ use peerchannel_wire::{
     AdmissionRefusal, ControlFrame, DataFrame, Features, LinkNumber, Signature, encode_datagram, limits,
 };
 
-use super::{DELAY, End, Happening, Wire, World, address, sign};
+use super::{DELAY, End, Scheduled, Wire, World, address, sign};
 
 impl World {
     pub(super) fn drain(&mut self, index: usize) {
@@ -21,11 +21,11 @@ impl World {
                 outputs.push_back(output);
             }
             let Some(output) = outputs.pop_front() else { return };
-            self.obey(index, output);
+            self.execute(index, output);
         }
     }
 
-    pub(super) fn obey(&mut self, index: usize, output: Output) {
+    pub(super) fn execute(&mut self, index: usize, output: Output) {
         if matches!(output, Output::Dial { .. } | Output::Resolve) {
             *self.actions.entry(index).or_default() += 1;
         }
@@ -47,7 +47,7 @@ impl World {
                 let valid = sign(node, &record.transcript(&super::MESH)) == *record.signature()
                     && record.facts().certificate.is_some();
                 let judged = self.members.iter().position(|member| member.id == node).unwrap();
-                if self.unjudged.contains(&(index, judged)) {
+                if self.unverified.contains(&(index, judged)) {
                     return;
                 }
                 let revoked = self.revoked.contains(&(index, judged));
@@ -57,16 +57,16 @@ impl World {
                 );
             }
             Output::Resolve => {
-                let knows = &self.members[index].knows;
+                let bootstrap = &self.members[index].bootstrap;
                 let candidate = |(at, other): (usize, &usize)| {
-                    let repeats = knows[..at].iter().filter(|earlier| *earlier == other).count();
+                    let repeats = bootstrap[..at].iter().filter(|earlier| *earlier == other).count();
                     let mut address = address(*other);
                     address.set_ip([127, 0, 0, 1 + u8::try_from(repeats).unwrap()].into());
                     Candidate { node: None, addresses: vec![address] }
                 };
-                let candidates = knows.iter().enumerate().map(candidate).collect();
+                let candidates = bootstrap.iter().enumerate().map(candidate).collect();
                 let input = Input::Resolved(candidates);
-                self.later(self.now + DELAY, Happening::Input { node: index, input });
+                self.schedule(self.now + DELAY, Scheduled::Input { node: index, input });
             }
             Output::Dial { dial, candidate } => self.dial(index, dial, &candidate),
             Output::Control { link, frame } => self.send_control(index, link, &frame),
@@ -75,22 +75,22 @@ impl World {
             Output::Finish { link, farewell } => {
                 let Some(wire) = self.by_link.get(&(index, link)).copied() else { return };
                 let to = self.other(wire, index, link);
-                self.later(self.arrival(wire), Happening::LanesFinished { wire, to });
+                self.schedule(self.arrival(wire), Scheduled::LanesFinished { wire, to });
                 self.send_control(index, link, &farewell.into());
                 self.by_link.remove(&(index, link));
                 self.input(index, Input::LinkClosed { link, loss: LinkLoss::ClosedLocally });
                 let loss = LinkLoss::ClosedByPeer("finished".into());
-                self.later(self.arrival(wire), Happening::Gone { wire, to, loss });
+                self.schedule(self.arrival(wire), Scheduled::Gone { wire, to, loss });
             }
             Output::Close { link, cause } => {
                 let Some(wire) = self.by_link.remove(&(index, link)) else { return };
                 let to = self.other(wire, index, link);
                 let loss = LinkLoss::ClosedByPeer(format!("closed: {cause:?}"));
-                self.later(self.arrival(wire), Happening::Gone { wire, to, loss });
+                self.schedule(self.arrival(wire), Scheduled::Gone { wire, to, loss });
             }
             Output::Deliver(delivery) => self.deliver(index, delivery),
             Output::History { token, past } => {
-                assert!(self.members[index].pasts.insert(token, past).is_none(), "one answer for each");
+                assert!(self.members[index].histories.insert(token, past).is_none(), "one answer for each");
             }
             Output::Event(Event::EpochStale { known }) => {
                 let epoch = peerchannel_wire::Epoch::new(known.get() + 1).unwrap();
@@ -121,7 +121,7 @@ impl World {
         };
         if let Some(failure) = failure {
             let input = Input::DialFailed { dial, address: Some(candidate.addresses[0]), failure };
-            return self.later(self.now + DELAY, Happening::Input { node: index, input });
+            return self.schedule(self.now + DELAY, Scheduled::Input { node: index, input });
         }
         let number = LinkNumber(u32::try_from(self.wires.len()).unwrap());
         let mut end = |node| {
@@ -144,7 +144,7 @@ impl World {
                 rtt: DELAY * 2,
                 features: (self.features)(index) & (self.features)(target),
             });
-            self.later(self.now + DELAY * 2, Happening::Input { node, input });
+            self.schedule(self.now + DELAY * 2, Scheduled::Input { node, input });
         }
         self.wires.push(Wire { number, ends, dead: false });
     }
@@ -168,7 +168,7 @@ impl World {
         self.frames += 1;
         let [a, b] = &self.wires[wire].ends;
         if !((self.features)(a.node) & (self.features)(b.node)).contains(Features::NEIGHBORHOOD) {
-            self.spoke_without_feature |= match frame {
+            self.sent_without_feature |= match frame {
                 ControlFrame::Shuffle(_) => true,
                 ControlFrame::Pong(pong) => pong.coordinate.is_some() || pong.balance.is_some(),
                 ControlFrame::Connect(connect) => connect.coordinate.is_some(),
@@ -181,7 +181,7 @@ impl World {
         let to = self.other(wire, index, link);
         self.control_bytes += bytes.len() as u64;
         let wait = self.queue_control(index, link, bytes.len());
-        self.later(self.arrival(wire) + wait, Happening::Control { wire, to, bytes });
+        self.schedule(self.arrival(wire) + wait, Scheduled::Control { wire, to, bytes });
     }
 
     pub(super) fn send_data(&mut self, index: usize, link: LinkId, frame: &DataFrame) {
@@ -194,13 +194,13 @@ impl World {
         self.frames += 1;
         if let DataFrame::Volatile(volatile) = frame {
             let bytes = encode_datagram(self.wires[wire].number, volatile);
-            return self.later(self.arrival(wire), Happening::Datagram { wire, to, bytes });
+            return self.schedule(self.arrival(wire), Scheduled::Datagram { wire, to, bytes });
         }
         let encoder = self.wires[wire].ends[1 - to].encoders.entry(lane).or_default();
         let encoded = encoder.encode(frame).unwrap();
         let bytes = Bytes::from([encoded.head, encoded.body].concat());
         self.data_bytes += bytes.len() as u64;
-        self.send_or_queue(index, link, wire, Happening::Data { wire, to, lane, bytes });
+        self.send_or_queue(index, link, wire, Scheduled::Data { wire, to, lane, bytes });
     }
 
     /// Records a delivery, and checks that it is in order and not a duplicate, or follows an exact gap.

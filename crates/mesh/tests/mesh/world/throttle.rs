@@ -6,30 +6,30 @@ use std::time::Duration;
 use peerchannel_mesh::{Input, Lane, LinkId};
 use peerchannel_wire::DataLane;
 
-use super::{Happening, World};
+use super::{Scheduled, World};
 
 /// Capacity of a data lane's queue, in bytes.
 const QUEUE: usize = 512 * 1024;
 
 /// The direction of a node's traffic that is throttled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
+pub(super) enum Direction {
     In,
     Out,
 }
 
 /// A lane of a link.
-type Line = (LinkId, Lane);
+type LinkLane = (LinkId, Lane);
 
 /// A bandwidth limit of `rate` bytes per second, and its queue.
 pub(super) struct Throttle {
     rate: u64,
     /// Queued frames in sending order, each with its sender, link and wire.
-    waiting: VecDeque<(usize, LinkId, usize, Happening)>,
+    waiting: VecDeque<(usize, LinkId, usize, Scheduled)>,
     /// The frame being transferred.
-    taking: Option<(usize, LinkId, usize, Happening)>,
-    queued: BTreeMap<Line, usize>,
-    high: BTreeSet<Line>,
+    in_flight: Option<(usize, LinkId, usize, Scheduled)>,
+    queued: BTreeMap<LinkLane, usize>,
+    high: BTreeSet<LinkLane>,
     /// The link that was served last in the round-robin.
     last: LinkId,
 }
@@ -37,42 +37,42 @@ pub(super) struct Throttle {
 impl World {
     /// Limits a node's inbound data to `rate` bytes per second.
     pub fn throttle(&mut self, index: usize, rate: u64) {
-        self.limit((index, Way::In), rate);
+        self.limit((index, Direction::In), rate);
     }
 
     /// Limits a node's outbound data to `rate` bytes per second.
     pub fn throttle_sending(&mut self, index: usize, rate: u64) {
-        self.limit((index, Way::Out), rate);
+        self.limit((index, Direction::Out), rate);
     }
 
-    fn limit(&mut self, end: (usize, Way), rate: u64) {
+    fn limit(&mut self, end: (usize, Direction), rate: u64) {
         let (waiting, queued, high) = (VecDeque::new(), BTreeMap::new(), BTreeSet::new());
-        let slow = Throttle { rate, waiting, taking: None, queued, high, last: LinkId(0) };
+        let slow = Throttle { rate, waiting, in_flight: None, queued, high, last: LinkId(0) };
         self.throttles.entry(end).or_insert(slow).rate = rate;
     }
 
     /// Returns whether a lane's queue is full, and notifies the sender if so.
     pub(super) fn is_full(&mut self, from: usize, link: LinkId, lane: DataLane, to: usize) -> bool {
         let lane = core_lane(lane);
-        let slow = self.slow_end(from, to).and_then(|end| self.throttles.get(&end));
+        let slow = self.throttle_key(from, to).and_then(|end| self.throttles.get(&end));
         let queued = slow.and_then(|throttle| throttle.queued.get(&(link, lane)));
         let full = queued.is_some_and(|bytes| *bytes > QUEUE);
         if full {
             let input = Input::QueueFull { link, lane };
-            self.later(self.now, Happening::Input { node: from, input });
+            self.schedule(self.now, Scheduled::Input { node: from, input });
         }
         full
     }
 
     /// Returns the key of the throttle that applies to messages from `from` to `to`.
-    fn slow_end(&self, from: usize, to: usize) -> Option<(usize, Way)> {
-        [(from, Way::Out), (to, Way::In)].into_iter().find(|end| self.throttles.contains_key(end))
+    fn throttle_key(&self, from: usize, to: usize) -> Option<(usize, Direction)> {
+        [(from, Direction::Out), (to, Direction::In)].into_iter().find(|end| self.throttles.contains_key(end))
     }
 
-    pub(super) fn send_or_queue(&mut self, from: usize, link: LinkId, wire: usize, frame: Happening) {
-        let to = self.whom(&frame);
-        let Some(end) = self.slow_end(from, to) else {
-            return self.later(self.arrival(wire), frame);
+    pub(super) fn send_or_queue(&mut self, from: usize, link: LinkId, wire: usize, frame: Scheduled) {
+        let to = self.target(&frame);
+        let Some(end) = self.throttle_key(from, to) else {
+            return self.schedule(self.arrival(wire), frame);
         };
         let throttle = self.throttles.get_mut(&end).unwrap();
         let lane = lane(&frame);
@@ -80,18 +80,18 @@ impl World {
         *queued += size(&frame);
         let high = *queued > QUEUE / 2 && throttle.high.insert((link, lane));
         throttle.waiting.push_back((from, link, wire, frame));
-        if throttle.taking.is_none() {
-            self.take_next(end);
+        if throttle.in_flight.is_none() {
+            self.start_transfer(end);
         }
         if high {
             let input = Input::QueueHigh { link, lane };
-            self.later(self.now, Happening::Input { node: from, input });
+            self.schedule(self.now, Scheduled::Input { node: from, input });
         }
     }
 
     /// Starts the next transfer. Bulk frames go last, and links are served round-robin, like connections that
     /// share a bottleneck.
-    fn take_next(&mut self, end: (usize, Way)) {
+    fn start_transfer(&mut self, end: (usize, Direction)) {
         let throttle = self.throttles.get_mut(&end).unwrap();
         let small = throttle.waiting.iter().any(|(.., frame)| lane(frame) == Lane::Data);
         let may = |frame| !small || lane(frame) == Lane::Data;
@@ -99,25 +99,25 @@ impl World {
         let turn = |(_, (_, link, ..)): &(usize, &(_, LinkId, _, _))| (*link <= throttle.last, *link);
         let Some((first, (_, link, ..))) = waiting.min_by_key(turn) else { return };
         throttle.last = *link;
-        throttle.taking = throttle.waiting.remove(first);
-        if let Some((.., frame)) = &throttle.taking {
+        throttle.in_flight = throttle.waiting.remove(first);
+        if let Some((.., frame)) = &throttle.in_flight {
             let time = Duration::from_micros(size(frame) as u64 * 1_000_000 / throttle.rate);
-            self.later(self.now + time, Happening::Taken { end });
+            self.schedule(self.now + time, Scheduled::Transferred { end });
         }
     }
 
-    pub(super) fn taken(&mut self, end: (usize, Way)) {
+    pub(super) fn finish_transfer(&mut self, end: (usize, Direction)) {
         let throttle = self.throttles.get_mut(&end).unwrap();
-        let (from, link, wire, frame) = throttle.taking.take().unwrap();
+        let (from, link, wire, frame) = throttle.in_flight.take().unwrap();
         let lane = lane(&frame);
         let queued = throttle.queued.entry((link, lane)).or_default();
         *queued -= size(&frame);
         if *queued < QUEUE / 4 && throttle.high.remove(&(link, lane)) {
             let input = Input::QueueDrained { link, lane };
-            self.later(self.now, Happening::Input { node: from, input });
+            self.schedule(self.now, Scheduled::Input { node: from, input });
         }
-        self.later(self.arrival(wire), frame);
-        self.take_next(end);
+        self.schedule(self.arrival(wire), frame);
+        self.start_transfer(end);
     }
 }
 
@@ -125,16 +125,16 @@ fn core_lane(lane: DataLane) -> Lane {
     if lane == DataLane::Bulk { Lane::Bulk } else { Lane::Data }
 }
 
-fn lane(frame: &Happening) -> Lane {
+fn lane(frame: &Scheduled) -> Lane {
     match frame {
-        Happening::Data { lane, .. } => core_lane(*lane),
+        Scheduled::Data { lane, .. } => core_lane(*lane),
         _ => Lane::Data,
     }
 }
 
-fn size(frame: &Happening) -> usize {
+fn size(frame: &Scheduled) -> usize {
     match frame {
-        Happening::Data { bytes, .. } => bytes.len(),
+        Scheduled::Data { bytes, .. } => bytes.len(),
         _ => 0,
     }
 }
