@@ -1,12 +1,11 @@
 //! Meshes of a few nodes, on links with a delay and a virtual clock.
 
 mod bans;
-mod breaks;
 mod certificates;
 mod channels;
 mod churn;
+mod connect_floods;
 mod crashes;
-mod crowds;
 mod custody;
 mod epochs;
 mod faults;
@@ -26,4 +25,5 @@ mod pauses;
 mod receipts;
 mod revocations;
 mod snapshots;
+mod suspension;
 mod timelines;

@@ -16,7 +16,7 @@
 mod clock;
 mod control;
 mod faults;
-mod orders;
+mod outputs;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
