@@ -11,19 +11,20 @@ use peerchannel_wire::{
 use crate::error::StoreError;
 use crate::log::{Head, Log, Page, ValueKey};
 
-/// A page ends after so many bytes of batches: far more than a hop to a blocking thread costs.
+/// Bytes of batches at which a page ends. Large enough to amortize the switch to a blocking thread.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
-/// A page ends after so many entries, whatever their size.
+/// Maximum number of entries in a page, regardless of their size.
 pub(crate) const PAGE_ENTRIES: usize = 1024;
 
-/// Most streams that the last messages are chosen from: those with the newest (a guess, for 8 MiB).
+/// Maximum number of streams from which the last messages are chosen (a guess, for 8 MiB). The streams with
+/// the newest messages are preferred.
 const CANDIDATES_MAX: usize = 1 << 16;
 
 /// The first message of a stream within a window, and its publish time.
 type Start = (Sequence, u64);
 
-/// An answer in progress.
+/// A response to a replay request, produced one page at a time.
 #[derive(Debug)]
 pub struct Answer {
     channels: Channels,
@@ -38,7 +39,7 @@ pub struct Answer {
 enum Selection {
     #[default]
     All,
-    /// Those with a message in the window.
+    /// The streams with a message in the window.
     Windowed,
     /// A page of a scan, ordered by stream.
     Scanned(Vec<Scanned>, ScanEnd),
@@ -55,13 +56,14 @@ enum Rest {
 }
 
 impl Answer {
-    /// Lists streams.
+    /// Creates an answer that lists the streams matching a query.
     #[must_use]
     pub fn list(query: ReplayQuery) -> Self {
         Self::new(query.channels.clone(), Rest::list(query))
     }
 
-    /// Lists one page of the streams that grew. `now_ms` is the time in ms since 1970.
+    /// Creates an answer that lists one page of the streams that have grown. `now_ms` is the time in ms since
+    /// 1970.
     #[must_use]
     pub fn scan(scan: Scan, now_ms: u64) -> Self {
         Self::new(scan.query.channels.clone(), Rest::Scan { scan: Box::new(scan), now_ms })
@@ -71,7 +73,7 @@ impl Answer {
         Self { channels, end: None, rest, selection: Selection::All }
     }
 
-    /// Gives the latest values, by channel and key.
+    /// Creates an answer with the latest values, ordered by channel and key.
     #[must_use]
     pub fn values(query: ReplayQuery) -> Self {
         Self::new(
@@ -80,7 +82,7 @@ impl Answer {
         )
     }
 
-    /// Gives the latest values, and then those that were lost to damage.
+    /// Creates an answer with the latest values, followed by the values that were lost to damage.
     #[must_use]
     pub fn values_and_damage(query: ReplayQuery) -> Self {
         Self::new(
@@ -89,15 +91,16 @@ impl Answer {
         )
     }
 
-    /// Gives the batches of some ranges, by publish time. The order of each stream is kept, and so is that
-    /// of a publisher's epochs in one channel.
+    /// Creates an answer with the batches in `ranges`, ordered by publish time. It preserves the order within
+    /// each stream, and of a publisher's epochs in one channel.
     #[must_use]
     pub fn read(mut ranges: Vec<StreamRange>) -> Self {
         ranges.sort_by(|a, b| Merge::order(a).cmp(&Merge::order(b)));
         Self::new(Channels::All, Rest::Read(Merge { ranges, heads: None }))
     }
 
-    /// The next frames, perhaps none. The last frame of the last page is [`ReplayReply::End`].
+    /// Returns the next page of frames, which may be empty. The last frame of the last page is
+    /// [`ReplayReply::End`].
     ///
     /// # Errors
     /// [`StoreError`] if the log cannot be read.
@@ -214,7 +217,8 @@ impl Selection {
     }
 }
 
-/// A binary search, as publish times rise within a stream.
+/// Finds the first batch of a stream published at or after `ms`. Uses binary search, as publish times
+/// increase within a stream.
 fn start_since(log: &(impl Log + ?Sized), listed: &Listed, ms: u64) -> Result<Option<Start>, StoreError> {
     let Some((mut low, mut high)) = listed.held.first().zip(listed.held.last()) else { return Ok(None) };
     let (mut found, mut probe) = (None, low);
@@ -233,22 +237,23 @@ fn start_since(log: &(impl Log + ?Sized), listed: &Listed, ms: u64) -> Result<Op
     Ok(found)
 }
 
-/// The choice of the newest messages of all selected streams, made a page's worth at a time.
+/// Incremental selection of the newest messages across all selected streams, one page per step.
 #[derive(Debug, Default)]
 struct Last {
-    /// Streams with the time and the end of their last batch, the oldest on top, while they are listed.
+    /// Candidate streams during the listing, with the publish time and last sequence of their newest batch.
+    /// The oldest is on top.
     candidates: BinaryHeap<Reverse<(u64, StreamId, Sequence)>>,
     after: Option<StreamId>,
-    /// Messages in all streams.
+    /// Total number of messages in all listed streams.
     total: u64,
-    /// From the end of the listing on: the newest batch of each candidate that is not chosen yet.
+    /// The newest unselected batch of each candidate. `None` until the listing is complete.
     newest: Option<BinaryHeap<(u64, StreamId, Sequence)>>,
     chosen: u64,
     starts: HashMap<StreamId, Start>,
 }
 
 impl Last {
-    /// Returns the window to list with, once the choice is made.
+    /// Advances the selection by one page. Returns the window for the listing once the selection is complete.
     fn step(
         &mut self,
         log: &(impl Log + ?Sized),
@@ -276,7 +281,7 @@ impl Last {
         for _ in 0..PAGE_ENTRIES {
             let left = u64::from(count) - self.chosen;
             let Some((_, stream, through)) = newest.pop().filter(|_| left > 0) else {
-                // With messages in more streams than are remembered, everything is offered instead.
+                // If the messages span more than `CANDIDATES_MAX` streams, all messages are offered instead.
                 let overflowed = self.starts.len() == CANDIDATES_MAX && count as usize > CANDIDATES_MAX;
                 return Ok(Some(if overflowed { Window::Since(0) } else { query.window }));
             };
@@ -309,7 +314,7 @@ impl Merge {
         (&stream.channel, stream.origin, stream.epoch, range.first())
     }
 
-    /// Returns whether more follows.
+    /// Appends one page of batches to `frames`. Returns whether more pages follow.
     fn page(&mut self, log: &(impl Log + ?Sized), frames: &mut Vec<ReplayReply>) -> Result<bool, StoreError> {
         let mut heads = match self.heads.take() {
             Some(heads) => heads,
@@ -340,7 +345,7 @@ impl Merge {
         Ok(!self.heads.insert(heads).is_empty())
     }
 
-    /// The first batch of a chain after a message of one of its ranges.
+    /// Returns the next batch of a chain, starting in range `index` after the message `after`.
     fn next_head(
         &self,
         log: &(impl Log + ?Sized),

@@ -1,4 +1,4 @@
-//! What one commit writes, and what it reports.
+//! The input and the result of a commit.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,42 +10,43 @@ use peerchannel_wire::{
 
 use crate::seal::SealRow;
 
-/// What an outbox entry counts beyond its key and payload.
+/// Bytes charged for an outbox entry in addition to its key and payload.
 const ENTRY_OVERHEAD: u64 = 256;
 
-/// Changes that reach the disk together or not at all.
+/// A set of changes that is written atomically.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// With whether each arrived live.
+    /// Batches to append, each with a flag for whether it arrived live.
     pub(crate) batches: Vec<(LoggedBatch, bool)>,
     pub(crate) damaged: Vec<DamagedBatch>,
     pub(crate) values: Vec<LoggedBatch>,
     pub(crate) damaged_values: Vec<DamagedValue>,
     pub(crate) publishers: HashMap<NodeId, PublisherRecord>,
     pub(crate) revocations: Vec<Revocation>,
-    /// `None` removes the entry.
+    /// Outbox entries by id, with their optional publish time. `None` removes the entry.
     pub(crate) outbox: BTreeMap<u64, Option<(OutboxEntry, Option<u64>)>>,
-    /// The highest epoch of the seals.
+    /// The highest epoch among the sealed batches.
     pub(crate) sealed_epoch: u64,
     pub(crate) tails: HashMap<ChannelName, Position>,
     pub(crate) archives: Option<Vec<ArchiveScope>>,
-    /// Applied after `outbox`.
+    /// New `sent_as` values by outbox entry id. Applied after `outbox`.
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
-    /// Applied after `outbox`. `None` removes the seal.
+    /// Seals by their lowest outbox entry id. Applied after `outbox`. `None` removes the seal.
     pub(crate) seals: BTreeMap<u64, Option<SealRow>>,
     pub(crate) inherits_loss: bool,
     pub(crate) acknowledges_loss: bool,
 }
 
 impl Changes {
-    /// Adds a verified batch and the values in it. It is skipped if it is stored already or has expired,
-    /// or if no rule keeps its channel.
+    /// Adds a verified batch and the values in it. The batch is skipped if it is already stored or has
+    /// expired, or if no rule covers its channel.
     pub fn append(&mut self, batch: LoggedBatch) {
         self.batches.push((batch, false));
     }
 
-    /// Like [`append`](Self::append), for a batch that was just published. Readers then count it as new, whatever
-    /// its dates say. Its `stored_ms` may be the time of its arrival, up to 2 s before the commit.
+    /// Like [`append`](Self::append), for a batch that was just published. Readers then treat it as new,
+    /// regardless of its timestamps. Its `stored_ms` may be the time of its arrival, up to 2 s before the
+    /// commit.
     pub fn append_live(&mut self, batch: LoggedBatch) {
         self.batches.push((batch, true));
     }
@@ -71,12 +72,12 @@ impl Changes {
         self.values.push(batch);
     }
 
-    /// Gives the record that is stored with a publisher's batches of this commit.
+    /// Sets the publisher record that is stored with that publisher's batches in this commit.
     pub fn describe(&mut self, publisher: PublisherRecord) {
         self.publishers.insert(publisher.record.facts().node, publisher);
     }
 
-    /// Adds a revoked ticket, which is kept until it ends.
+    /// Adds a ticket revocation, which is retained until the ticket expires.
     pub fn revoke(&mut self, revocation: Revocation) {
         self.revocations.push(revocation);
     }
@@ -91,7 +92,8 @@ impl Changes {
         self.outbox.insert(id, Some((entry, stamp_ms)));
     }
 
-    /// Sets the last message that left the outbox in its channel. 65,536 channels are kept.
+    /// Records the last message that left the outbox in its channel. Tails are retained for up to 65,536
+    /// channels.
     pub fn set_outbox_tail(&mut self, tail: Position) {
         self.tails.insert(tail.stream.channel.clone(), tail);
     }
@@ -115,7 +117,7 @@ impl Changes {
         }
     }
 
-    /// Removes the mark of an outbox entry, and the seal that is found by its id.
+    /// Clears the `sent_as` of an outbox entry, and removes the seal stored under its id.
     pub fn unseal_outbox(&mut self, id: u64) {
         self.marks.insert(id, None);
         self.seals.insert(id, None);
@@ -128,12 +130,13 @@ impl Changes {
         self.seals.remove(&id);
     }
 
-    /// Ends the reports of an [unidentified loss](crate::Health::has_unidentified_loss).
+    /// Acknowledges an [unidentified loss](crate::Health::has_unidentified_loss), so that it is no longer
+    /// reported.
     pub const fn acknowledge_loss(&mut self) {
         self.acknowledges_loss = true;
     }
 
-    /// Whether there is nothing to write.
+    /// Returns whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
@@ -150,8 +153,8 @@ impl Changes {
             && !self.acknowledges_loss
     }
 
-    /// Takes over what nobody would submit again after a failed commit: revocations, seen archives, tails,
-    /// marks, seals and removals.
+    /// Copies from a failed commit the changes that callers do not resubmit: revocations, seen archives,
+    /// tails, marks, seals and removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
@@ -173,7 +176,7 @@ impl Changes {
             || !self.values.is_empty()
     }
 
-    /// The epochs in which its messages were sent.
+    /// Returns the epochs in which the outbox messages of this commit were sent.
     pub(crate) fn outbox_epochs(&self) -> impl Iterator<Item = u64> {
         let entries = self.outbox.values().flatten().map(|(entry, _)| &entry.sent_as);
         let sent = entries.chain(self.marks.values()).flatten().map(|(_, epoch, _)| epoch);
@@ -182,7 +185,7 @@ impl Changes {
             .chain([self.sealed_epoch])
     }
 
-    /// Whether it seals or removes entries, and adds no message.
+    /// Returns whether the commit seals or removes outbox entries without adding any message.
     pub(crate) fn only_drains_outbox(&self) -> bool {
         !self.adds_messages() && (!self.outbox.is_empty() || !self.seals.is_empty())
     }
@@ -196,21 +199,22 @@ pub struct ClockReading {
 }
 
 impl ClockReading {
-    /// The wall clock in ms since 1970, and a monotonic clock in ms since any moment that is fixed while the store is
-    /// open.
+    /// Creates a reading from the wall clock in ms since 1970, and a monotonic clock in ms whose origin is
+    /// fixed while the store is open.
     #[must_use]
     pub const fn new(wall_ms: u64, monotonic_ms: u64) -> Self {
         Self { wall_ms, monotonic_ms: Some(monotonic_ms) }
     }
 
-    /// Only the wall clock, in ms since 1970. Its steps age messages.
+    /// Creates a reading from the wall clock alone, in ms since 1970. Clock steps then count toward the age
+    /// of messages.
     #[must_use]
     pub const fn trusted(wall_ms: u64) -> Self {
         Self { wall_ms, monotonic_ms: None }
     }
 }
 
-/// A message that its publisher keeps until the mesh has it.
+/// A message that its publisher persists until the mesh has taken custody of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxEntry {
     /// The channel.
@@ -224,7 +228,7 @@ pub struct OutboxEntry {
 }
 
 impl OutboxEntry {
-    /// The bytes that it counts in [`Usage`](crate::Usage).
+    /// Returns the number of bytes charged for this entry in [`Usage`](crate::Usage).
     #[must_use]
     pub const fn cost(&self) -> u64 {
         (self.key.len() + self.payload.len()) as u64 + ENTRY_OVERHEAD
@@ -235,7 +239,7 @@ impl OutboxEntry {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Committed {
-    /// The streams that changed, as they are now.
+    /// The current state of the streams that changed.
     pub streams: Vec<Listed>,
     /// When another commit is due to enforce the limits, in ms since 1970.
     pub expiry_ms: Option<u64>,

@@ -1,10 +1,11 @@
-//! A replacement for the store's folder, and one in memory that injects faults.
+//! A storage backend trait that replaces the store's folder, and an in-memory implementation with fault
+//! injection.
 
 use std::fmt::Debug;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a disk writes atomically.
+/// Size of an atomic disk write, in bytes.
 const SECTOR: usize = 512;
 
 /// A resizable array of bytes that a [`Store`](crate::Store) uses instead of a folder.
@@ -12,7 +13,7 @@ const SECTOR: usize = 512;
 /// Every method fails with the error that a file would give.
 #[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
 pub trait Disk: Debug + Send + Sync + 'static {
-    /// Its size in bytes.
+    /// Returns the size in bytes.
     fn size(&self) -> io::Result<u64>;
 
     /// Fills a buffer from an offset.
@@ -21,20 +22,20 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Writes at an offset. The bytes need not survive a crash before [`sync`](Self::sync).
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Truncates it, or extends it with zeros.
+    /// Truncates the disk, or extends it with zeros.
     fn resize(&self, size: u64) -> io::Result<()>;
 
     /// Returns once everything written so far survives a crash.
     fn sync(&self) -> io::Result<()>;
 
-    /// Whether its calls may block. If not, async code makes them on its own thread, which keeps a simulation
+    /// Returns whether calls may block. If not, async code makes them inline, which keeps a simulation
     /// deterministic.
     fn may_block(&self) -> bool {
         true
     }
 }
 
-/// A disk in memory for tests, which can fill up and lose power. Clones share it.
+/// An in-memory disk for tests, which can simulate a full disk and power failures. Clones share its contents.
 #[derive(Debug, Clone, Default)]
 pub struct SimulatedDisk(Arc<Mutex<State>>);
 
@@ -55,18 +56,18 @@ impl Debug for State {
 }
 
 impl SimulatedDisk {
-    /// Lets so many more writes and syncs succeed, and fails all later ones.
+    /// Lets `operations` more writes and syncs succeed, and fails all later ones.
     pub fn fail_after(&self, operations: u64) {
         self.lock().operations_left = Some(operations);
     }
 
-    /// While it is full, writes and syncs fail with `StorageFull`.
+    /// Sets whether the disk is full. While it is, writes and syncs fail with `StorageFull`.
     pub fn set_full(&self, full: bool) {
         self.lock().full = full;
     }
 
-    /// Cuts the power, and returns the disk as it is found afterwards. `survives` decides about each
-    /// sector that was written and not synced. This disk fails from then on.
+    /// Simulates a power failure, and returns a new disk with the surviving contents. `survives` is called
+    /// for each unsynced sector and decides whether it persists. Later writes to this disk fail.
     #[must_use]
     pub fn crash(&self, mut survives: impl FnMut() -> bool) -> Self {
         let mut state = self.lock();
@@ -144,7 +145,7 @@ impl Disk for SimulatedDisk {
     }
 }
 
-/// `Vec::resize` goes byte by byte in the unoptimized builds that tests use.
+/// Resizes a vector with a bulk copy, because `Vec::resize` fills byte by byte in unoptimized test builds.
 fn resize(bytes: &mut Vec<u8>, size: usize) {
     bytes.truncate(size);
     bytes.extend_from_slice(&vec![0; size - bytes.len()]);

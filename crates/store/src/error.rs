@@ -1,11 +1,11 @@
-//! Why the store cannot be opened, read or written.
+//! Errors from opening, reading or writing the store.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// Why the store cannot be used. What was committed before is unchanged.
+/// An error from the store. Previously committed data is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StoreError {
@@ -17,7 +17,7 @@ pub enum StoreError {
         /// The folder.
         path: PathBuf,
     },
-    /// A later release wrote it.
+    /// The store was written by a newer release.
     #[error("the message store {path} has format {found}, and this release reads formats 1 and 2: upgrade")]
     NewerFormat {
         /// The folder.
@@ -25,7 +25,7 @@ pub enum StoreError {
         /// The version number of its format.
         found: u32,
     },
-    /// It was created for a mesh with another name or kind of credential.
+    /// The store was created for a mesh with another name or kind of credential.
     #[error("the message store {path} belongs to another mesh: use one folder per mesh")]
     OtherMesh {
         /// The folder.
@@ -39,7 +39,7 @@ pub enum StoreError {
     Corrupt {
         /// The folder.
         path: PathBuf,
-        /// What was found.
+        /// A description of the corruption.
         detail: String,
     },
     /// The disk or the quota is full.
@@ -48,7 +48,7 @@ pub enum StoreError {
         /// The folder.
         path: PathBuf,
     },
-    /// A store of an earlier format needs room for a copy. Nothing was changed.
+    /// There is not enough free space to migrate a store of an earlier format. Nothing was changed.
     #[error(
         "migrating the message store {path} to a new format needs {} MB of free space, and there are {} MB: free some \
          space, or move the folder to a larger disk; it is unchanged",
@@ -63,7 +63,7 @@ pub enum StoreError {
         /// The bytes that are free.
         free: u64,
     },
-    /// The operating system refused or failed.
+    /// An I/O operation failed.
     #[error("cannot use the message store {path}: {detail}")]
     Io {
         /// The folder.
@@ -73,7 +73,7 @@ pub enum StoreError {
     },
 }
 
-/// A [`StoreError`] before it has its path.
+/// A [`StoreError`] without the store's path.
 #[derive(Debug)]
 pub(crate) enum Fault {
     InUse,
@@ -103,7 +103,7 @@ impl Fault {
         matches!(self, Self::Io(error) if matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge))
     }
 
-    /// For work that can wait until there is space.
+    /// Ignores a full-disk error, for work that can wait until there is free space.
     pub(crate) fn unless_full(result: Result<(), Self>) -> Result<(), Self> {
         result.or_else(|fault| if fault.is_full() { Ok(()) } else { Err(fault) })
     }

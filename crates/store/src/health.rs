@@ -10,11 +10,11 @@ use peerchannel_wire::{ChannelName, Channels, StreamRange};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Health {
-    /// Its rules, in order. An outbox has none.
+    /// The usage of each rule, in order. An outbox has no rules.
     pub rules: Vec<RuleUsage>,
-    /// The bytes of its segments, its index and its reserve.
+    /// The bytes used by the segments, the index and the reserve.
     pub disk_bytes: u64,
-    /// The bytes that are free on its file system; `None` on a custom disk.
+    /// The free bytes on the store's file system; `None` on a custom disk.
     pub free_bytes: Option<u64>,
     /// Archived messages.
     pub messages: u64,
@@ -22,15 +22,15 @@ pub struct Health {
     pub values: u64,
     /// Messages in the outbox.
     pub outbox_messages: u64,
-    /// Their bytes.
+    /// The bytes of the messages in the outbox.
     pub outbox_bytes: u64,
-    /// How many times it has found [`Damage`] since it was created.
+    /// How many times the store has found [`Damage`] since it was created.
     pub damage_count: u64,
     /// Messages that were lost to damage, and have neither been fetched again nor expired.
     pub damaged_messages: u64,
     /// Latest values that were lost to damage, and have neither been fetched again nor replaced.
     pub damaged_values: u64,
-    /// Damage has destroyed records that the index did not know either, so nothing tells what they held.
+    /// Whether damage has destroyed records that were not in the index, so that their contents are unknown.
     pub has_unidentified_loss: bool,
 }
 
@@ -38,13 +38,13 @@ pub struct Health {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RuleUsage {
-    /// The channels that it keeps.
+    /// The channels that the rule covers.
     pub channels: Channels,
     /// The bytes that count against the limit.
     pub bytes: u64,
     /// The limit in bytes.
     pub bytes_max: u64,
-    /// The limit of age.
+    /// The age limit, if any.
     pub age_max: Option<Duration>,
 }
 
@@ -54,7 +54,7 @@ pub struct RuleUsage {
 pub struct Damage {
     /// The segment's file name, or `index`. A damaged index is rebuilt, and loses nothing.
     pub file: String,
-    /// When it was found, in ms since 1970.
+    /// When the damage was found, in ms since 1970.
     pub found_ms: u64,
     /// The bytes of the records that could not be read.
     pub bytes: u64,
@@ -87,7 +87,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Something that damage has destroyed.
+/// Data that was lost to damage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Loss {

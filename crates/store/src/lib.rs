@@ -1,13 +1,13 @@
 //! The message store: signed batches, latest values, ticket revocations and an outbox on disk.
 //!
-//! A [`Store`] is an append-only log of checksummed segments in a locked folder, with an index that can be rebuilt.
-//! [`Changes`] are committed together, and are on disk when [`Store::commit`] returns.
-//! [`Rules`] limit bytes and age per channel pattern. An [`Answer`] serves a replay
-//! request page by page from any [`Log`], of which the store is one. [`StoreFolder`] inspects, verifies, exports,
-//! purges and backs up a store, also while another process has it open.
+//! A [`Store`] is an append-only log of checksummed segments in a locked folder, with an index that can be
+//! rebuilt. [`Changes`] are committed atomically, and are on disk when [`Store::commit`] returns. [`Rules`]
+//! limit bytes and age per channel pattern. An [`Answer`] serves a replay request page by page from any
+//! [`Log`], such as the store. [`StoreFolder`] inspects, verifies, exports, purges and backs up a store, even
+//! while another process has it open.
 //!
-//! A store is synchronous and takes the time as an argument. It checks no signatures: batches are kept
-//! verbatim, so whoever reads them can.
+//! A store is synchronous and takes the time as an argument. It checks no signatures: batches are stored
+//! verbatim, so that readers can verify them.
 //!
 //! ```
 //! use peerchannel_store::{Changes, Limits, Log, Rules, Store};

@@ -13,30 +13,31 @@ use crate::error::StoreError;
 /// Every method fails with a [`StoreError`] if the log cannot be read.
 #[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
 pub trait Log {
-    /// What identifies the log and its present state.
+    /// Returns the log's identity and its current state for `channels`.
     fn describe(&self, channels: &Channels) -> Result<ReplayEnd, StoreError>;
 
-    /// A page of the selected streams, in an order of the log's own.
+    /// Returns a page of the selected streams, in an implementation-defined order.
     fn streams(
         &self,
         query: &ReplayQuery,
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError>;
 
-    /// The streams of one page of a scan, without their [`start`](Listed::start). `None` if the log cannot tell
-    /// which streams grew. `now_ms` is the time in ms since 1970.
+    /// Returns the streams of one page of a scan, without their [`start`](Listed::start), or `None` if the
+    /// log does not track which streams grew. `now_ms` is the time in ms since 1970.
     fn scan(&self, scan: &Scan, now_ms: u64) -> Result<Option<(Vec<Scanned>, ScanEnd)>, StoreError> {
         let _ = (scan, now_ms);
         Ok(None)
     }
 
-    /// The batch that holds a message, or else the next one.
+    /// Returns the head of the batch that contains `sequence`, or else of the next batch.
     fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
 
-    /// The batch that holds a message, or else the previous one.
+    /// Returns the head of the batch that contains `sequence`, or else of the previous batch.
     fn at_or_before(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
 
-    /// The content of the batch that holds a message. A damaged batch has a [`Head`], but no content.
+    /// Returns the content of the batch that contains `sequence`. A damaged batch has a [`Head`], but no
+    /// content.
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
 
     /// Describes the batch that ends at `last`, after [`batch`](Self::batch) has found no content. `None` if it has
@@ -46,17 +47,17 @@ pub trait Log {
         Ok(head.and_then(|head| StreamRange::new(stream.clone(), head.first, last)).map(DamagedBatch::new))
     }
 
-    /// The record of a stream's publisher.
+    /// Returns the record of a stream's publisher.
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError>;
 
-    /// A page of the selected latest values, by channel and key. Each batch has one body.
+    /// Returns a page of the selected latest values, ordered by channel and key. Each batch has one body.
     fn values(
         &self,
         query: &ReplayQuery,
         after: Option<&ValueKey>,
     ) -> Result<Page<(LoggedBatch, Option<PublisherRecord>), ValueKey>, StoreError>;
 
-    /// A page of the selected latest values that were lost to damage, by channel and key.
+    /// Returns a page of the selected latest values that were lost to damage, ordered by channel and key.
     fn damaged_values(
         &self,
         query: &ReplayQuery,
@@ -70,23 +71,23 @@ pub trait Log {
 /// A channel and a key in it.
 pub type ValueKey = (ChannelName, Bytes);
 
-/// A part of a listing, which may be empty although more follows.
+/// One page of a listing. It may be empty even if more pages follow.
 #[derive(Debug)]
 pub struct Page<T, K> {
     /// The entries.
     pub items: Vec<T>,
-    /// After what the next page begins; `None` at the end.
+    /// The key after which the next page begins; `None` on the last page.
     pub next: Option<K>,
 }
 
-/// The extent and the date of a batch.
+/// The sequence range and publish time of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Head {
-    /// Its first message.
+    /// The sequence number of the first message.
     pub first: Sequence,
-    /// Its last message.
+    /// The sequence number of the last message.
     pub last: Sequence,
-    /// Its publish time, in ms since 1970.
+    /// The publish time, in ms since 1970.
     pub published_ms: u64,
 }
 
@@ -96,7 +97,7 @@ impl From<&Batch> for Head {
     }
 }
 
-/// What decides between two values of one key.
+/// The version of a value, which determines the winner among writes to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ValueStamp {
     pub(crate) origin: NodeId,
@@ -106,20 +107,23 @@ pub struct ValueStamp {
 }
 
 impl ValueStamp {
-    /// The stamp of one message of a batch.
+    /// Returns the stamp of one message of a batch.
     #[must_use]
     pub const fn new(stream: &StreamId, batch: &Batch, sequence: Sequence) -> Self {
         Self::from_parts(stream.origin, stream.epoch, sequence, batch.published_ms())
     }
 
-    /// The stamp of a message with this publish time, in ms since 1970.
+    /// Creates a stamp from a message's id and its publish time in ms since 1970.
     #[must_use]
     pub const fn from_parts(origin: NodeId, epoch: Epoch, sequence: Sequence, published_ms: u64) -> Self {
         Self { origin, epoch, sequence, published_ms }
     }
 
-    /// Within one stream the later message wins. Otherwise the later publish time does, then the higher origin and
-    /// epoch. A publisher's dates do not fall within a stream, so the order is total and replicas converge.
+    /// Returns whether this value replaces `other`.
+    ///
+    /// Within one stream, the higher sequence wins. Otherwise the later publish time wins, then the higher
+    /// origin and epoch. Publish times never decrease within a stream, so the order is total and replicas
+    /// converge.
     #[must_use]
     pub fn supersedes(&self, other: &Self) -> bool {
         if (self.origin, self.epoch) == (other.origin, other.epoch) {

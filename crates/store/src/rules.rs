@@ -1,26 +1,27 @@
-//! Which channels a store keeps, and how much of them.
+//! Retention rules: which channels a store retains, and their size and age limits.
 
 use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, ChannelPattern, Channels};
 
-/// Latest values may take this part of a rule's bytes, beside its messages.
+/// Latest values may use a rule's byte limit divided by this number, in addition to its messages.
 const VALUES_SHARE: u64 = 8;
 
-/// Latest values may always take this many bytes, so that a rule can keep values and no history.
+/// Minimum byte budget for latest values, so that a rule can retain values without history.
 const VALUE_BYTES_MIN: u64 = 8 << 20;
 
-/// Bytes for the positions of streams that have expired entirely: some 100,000 of them.
+/// Byte budget for the positions of fully expired streams: about 100,000 of them.
 const EXPIRED_BYTES: u64 = 32 << 20;
 
-/// On disk, those positions take at most this share of all limits, beyond room for some 3,000 of them.
+/// On disk, the positions of expired streams may use the sum of all limits divided by this number, plus space
+/// for about 3,000 of them.
 const EXPIRED_SHARE: u64 = 50;
 const EXPIRED_BYTES_MIN: u64 = 2 << 20;
 
 /// Frames and index entries may exceed the limits by this much, so that a tiny limit still holds messages.
 const OVERHEAD_BYTES: u64 = 512 << 10;
 
-/// How much is kept of all channels of one rule together. The oldest batches go first.
+/// Retention limits, shared by all channels of one rule. The oldest batches are evicted first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     pub(crate) bytes: u64,
@@ -34,16 +35,16 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The most bytes of messages, with their framing and index. Latest values may take an eighth more, and at least 8 MiB.
-    /// Default: 10 GiB.
+    /// Sets the maximum bytes of messages, including their framing and index. Latest values may use an
+    /// additional eighth, and at least 8 MiB. Default: 10 GiB.
     #[must_use]
     pub const fn bytes(mut self, bytes: u64) -> Self {
         self.bytes = bytes;
         self
     }
 
-    /// How long a message is kept after an archive first stored it. Latest values do not age.
-    /// Default: no limit.
+    /// Sets how long a message is retained after an archive first stored it. Latest values do not expire by
+    /// age. Default: no limit.
     #[must_use]
     pub const fn age(mut self, age: Duration) -> Self {
         self.age = Some(age);
@@ -55,19 +56,19 @@ impl Limits {
     }
 }
 
-/// The channels that a store keeps. The first rule that matches a channel applies.
+/// The channels that a store retains. The first rule that matches a channel applies.
 ///
-/// The default keeps none, which suits an outbox. Messages that an earlier run stored, and that no rule
-/// matches, stay.
+/// The default retains none, which suits an outbox. Previously stored messages that match no rule are not
+/// deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules(pub(crate) Vec<(Channels, Limits)>);
 
 /// Entries that share a byte budget and expire in one order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pool {
-    /// Streams of which only the position is left.
+    /// Fully expired streams, of which only the position is retained.
     Expired,
-    /// By the index of their rule, if one matches.
+    /// Messages, by the index of the matching rule, if any.
     Messages(Option<usize>),
     Values(Option<usize>),
 }
@@ -82,32 +83,32 @@ pub(crate) struct Budget {
 }
 
 impl Rules {
-    /// Also keeps the channels that match a pattern. Default: none.
+    /// Adds a rule that retains the channels matching a pattern. Default: none.
     #[must_use]
     pub fn keep(mut self, pattern: ChannelPattern, limits: Limits) -> Self {
         self.0.push((Channels::Matching(pattern), limits));
         self
     }
 
-    /// Also keeps every other channel. Default: none.
+    /// Adds a rule that retains all remaining channels. Default: none.
     #[must_use]
     pub fn keep_all(mut self, limits: Limits) -> Self {
         self.0.push((Channels::All, limits));
         self
     }
 
-    /// Whether a channel is kept.
+    /// Returns whether a rule matches the channel.
     #[must_use]
     pub fn keeps(&self, channel: &ChannelName) -> bool {
         self.index_of(channel).is_some()
     }
 
-    /// The channels of each rule.
+    /// Returns the channels of each rule.
     pub fn channels(&self) -> impl Iterator<Item = &Channels> {
         self.0.iter().map(|(channels, _)| channels)
     }
 
-    /// Whether no channel is kept.
+    /// Returns whether there are no rules.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -117,7 +118,7 @@ impl Rules {
         self.0.iter().position(|(channels, _)| channels.contains(channel))
     }
 
-    /// Every pool that has limits. Without rules there is none, and what an earlier run stored stays.
+    /// Returns the budget of every pool that has limits. Without rules there are none, so nothing is evicted.
     pub(crate) fn budgets(&self) -> impl Iterator<Item = Budget> {
         let of_rule = |(index, (_, limits)): (usize, &(Channels, Limits))| {
             let budget = |pool, nominal_bytes: u64, age_ms| Budget {
@@ -137,12 +138,12 @@ impl Rules {
         self.0.iter().enumerate().flat_map(of_rule).chain((!self.is_empty()).then_some(expired))
     }
 
-    /// What a pool may take on disk beyond its limit.
+    /// Returns the bytes that a pool may use on disk beyond its limit.
     pub(crate) fn overhead_bytes(&self) -> u64 {
         OVERHEAD_BYTES / self.0.len().max(1) as u64
     }
 
-    /// Changes when a channel may fall under another rule.
+    /// Returns a hash of the rules' patterns, which changes whenever a channel may match a different rule.
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new();
         for channels in self.channels() {
@@ -156,7 +157,7 @@ impl Rules {
 }
 
 impl Pool {
-    /// Its number on disk.
+    /// Returns the number that identifies the pool on disk.
     pub(crate) const fn number(self) -> u64 {
         match self {
             Self::Expired => 0,
@@ -167,7 +168,7 @@ impl Pool {
         }
     }
 
-    /// Whether a numbered pool has batches.
+    /// Returns whether the pool with this number holds batches.
     pub(crate) const fn holds_messages(number: u64) -> bool {
         number % 2 == 1
     }

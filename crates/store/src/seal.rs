@@ -1,7 +1,7 @@
-//! What turns outbox entries back into the signed batch that they were sent in.
+//! Seals, which reconstruct the signed batch in which outbox entries were sent.
 //!
-//! A seal holds the batch's header and signature, but no body. It is small, so sending writes no payload a
-//! second time.
+//! A seal holds the batch's header and signature but no body, so sending does not write any payload a second
+//! time.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::changes::OutboxEntry;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SealedBatch {
-    /// The entry of each message. The batch is found by the lowest id.
+    /// The outbox id of each message. The batch is stored under the lowest one.
     pub ids: Vec<u64>,
     /// The batch, verbatim.
     pub logged: LoggedBatch,
-    /// The record of the identity that signed it.
+    /// The record of the identity that signed the batch.
     pub publisher: Option<PublisherRecord>,
 }
 
@@ -69,8 +69,8 @@ impl SealRow {
         }
     }
 
-    /// `None` if these are not the entries that were sealed. A release that knows no seals may have removed
-    /// them, sent them under other numbers, or reused their ids.
+    /// Reconstructs the batch, or returns `None` if these are not the entries that were sealed. A release
+    /// without seals may have removed them, sent them under other sequence numbers, or reused their ids.
     pub(crate) fn open(self, entries: &[OutboxEntry]) -> Option<SealedBatch> {
         let bodies = entries.iter().map(|entry| entry.payload.clone()).collect();
         let encoded = WireBatch { bodies, ..WireBatch::decode(&self.envelope[..]).ok()? }.encode_to_vec();

@@ -1,6 +1,6 @@
-//! The size of a store's contents.
+//! Usage counters of a store.
 
-/// How much a store holds.
+/// The size of a store's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Usage {
@@ -12,9 +12,9 @@ pub struct Usage {
     pub values: u64,
     /// Messages in the outbox.
     pub outbox_messages: u64,
-    /// Their bytes.
+    /// The bytes of the messages in the outbox.
     pub outbox_bytes: u64,
-    /// A number above the id of all messages in the outbox.
+    /// A number greater than every id in the outbox.
     pub outbox_next: u64,
     /// The highest epoch in which the outbox has sent a message, in ms since 1970; zero if that is unknown.
     pub outbox_epoch: u64,

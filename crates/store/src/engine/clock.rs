@@ -1,25 +1,29 @@
-//! The steady clock, by which messages age: the wall clock without its steps. No I/O.
+//! The steady clock, which determines message age: the wall clock with its steps removed. No I/O.
 //!
-//! While the store is open, a monotonic clock reveals every step. Across a restart, a step looks like downtime, so a
-//! long gap counts only after the wall clock has stayed there for [`PROBATION_MS`]. Every error keeps messages longer.
+//! While the store is open, a monotonic clock reveals every step. Across a restart, a step looks like
+//! downtime, so a long gap counts only after the wall clock has been stable for [`PROBATION_MS`]. Any
+//! inaccuracy retains messages longer, never shorter.
 
 use prost::Message;
 
 use crate::changes::ClockReading;
 
-/// Smaller differences between the two clocks are drift, or scheduling delay.
+/// Smallest difference between the two clocks that counts as a step. Smaller ones are drift or scheduling
+/// delay.
 const STEP_MIN_MS: i64 = 1000;
 
-/// Long enough for NTP to correct a clock after a boot (a guess). Shorter gaps count at once.
+/// Time before a long restart gap counts toward expiry, enough for NTP to correct a clock after a boot (a
+/// guess). Shorter gaps count immediately.
 const PROBATION_MS: u64 = 10 * 60 * 1000;
 
-/// How stale the stored time may be, which adds to the gap after a restart.
+/// Maximum staleness of the persisted time. It adds to the apparent gap after a restart.
 const STALE_MAX_MS: u64 = 60 * 1000;
 
-/// How long a live batch may have waited for its commit. Its wall time can precede its steady time by that much.
+/// Maximum time that a live batch may wait for its commit, and thus by which its wall time can precede its
+/// steady time.
 pub(crate) const LIVE_DELAY_MAX_MS: u64 = 2000;
 
-/// The part that is stored.
+/// The persisted state of the steady clock.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ClockState {
     /// How far the wall clock is ahead of the steady one.
@@ -33,7 +37,8 @@ pub(crate) struct ClockState {
     unconfirmed_ms: u64,
     #[prost(uint64, tag = "4")]
     probation_end_ms: u64,
-    /// Steps back that no step forward has undone. A later gap may be their correction.
+    /// Sum of the backward steps that no forward step has undone. A later restart gap may be their
+    /// correction.
     #[prost(uint64, tag = "5")]
     setback_ms: u64,
 }
@@ -43,12 +48,13 @@ impl ClockState {
         Self { steady_ms, ..Self::default() }
     }
 
-    /// The steady time of a wall time, if the clock has not stepped since this state.
+    /// Converts a wall time to steady time, assuming that the clock has not stepped since this state.
     pub(crate) const fn steady_of(&self, wall_ms: u64) -> u64 {
         wall_ms.saturating_sub_signed(self.skew_ms)
     }
 
-    /// Whether it should be written in place of `stored`, even if nothing else is.
+    /// Returns whether the clock has stepped since `stored`, so that this state must be written even without
+    /// other changes.
     pub(crate) const fn has_stepped(&self, stored: &Self) -> bool {
         self.skew_ms != stored.skew_ms || self.unconfirmed_ms != stored.unconfirmed_ms
     }
@@ -70,7 +76,7 @@ pub(crate) struct Now {
 }
 
 impl Now {
-    /// The steady time of an earlier wall time.
+    /// Converts an earlier wall time to steady time.
     pub(crate) const fn steady_at(self, wall_ms: u64) -> u64 {
         self.steady_ms.saturating_sub(self.cautious_ms.saturating_sub(wall_ms))
     }
@@ -131,12 +137,12 @@ impl SteadyClock {
     }
 
     fn on_step(&mut self, step_ms: i64) {
-        // A step back first takes away the gap that it has shown to be false.
+        // A backward step first cancels the unconfirmed gap, which it proves false.
         let refuted_ms = step_ms.min(0).unsigned_abs().min(self.state.unconfirmed_ms);
         self.state.unconfirmed_ms -= refuted_ms;
         self.state.probation_end_ms = self.state.probation_end_ms.saturating_sub(refuted_ms);
         let step_ms = step_ms.saturating_add_unsigned(refuted_ms);
-        // A step back that only undoes a recent step forward is itself the correction.
+        // A backward step that only undoes a recent forward step is itself the correction.
         let net_ms = if step_ms < 0 { step_ms.saturating_add(self.stepped.0.max(0)).min(0) } else { step_ms };
         self.state.setback_ms = self.state.setback_ms.saturating_sub_signed(net_ms);
         self.state.skew_ms = self.state.skew_ms.saturating_add(step_ms);

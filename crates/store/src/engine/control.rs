@@ -1,7 +1,8 @@
-//! The mailbox by which a tool asks a running store to change something.
+//! The control file, through which a tool sends requests to a running store.
 //!
-//! It is a file of two slots, for a request and its reply. So it needs only access to the folder: it works across
-//! containers, on every platform, and on a full disk. Tools take turns by locking another file.
+//! The file has two slots, for a request and its reply. It needs only access to the folder, so it works
+//! across containers, on every platform, and on a full disk. Tools serialize their access by locking another
+//! file.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -21,16 +22,16 @@ const FILE: &str = "control";
 pub(super) const LOCK_FILE: &str = "control.lock";
 const SLOT_BYTES: usize = 2048;
 
-/// What fits a slot beside the other fields.
+/// Maximum number of suspect segments in a request: as many as fit in a slot with the other fields.
 pub(super) const SUSPECTS_MAX: usize = 128;
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// Commits of a purge between two of the store's own: well under a second.
+/// Maximum number of purge commits between two regular commits. They take well under a second.
 const PURGE_STEPS_MAX: usize = 4;
 
 #[derive(Clone, Message)]
 pub(super) struct Request {
-    /// Zero in an empty slot.
+    /// The request id, or zero in an empty slot.
     #[prost(fixed64, tag = "1")]
     pub(super) id: u64,
     #[prost(message, optional, tag = "2")]
@@ -40,19 +41,19 @@ pub(super) struct Request {
     pub(super) suspects: Vec<u64>,
     #[prost(bool, tag = "4")]
     pub(super) acknowledges_loss: bool,
-    /// The store should verify its index, and rebuild it if that fails.
+    /// Whether the store should verify its index, and rebuild it if verification fails.
     #[prost(bool, tag = "5")]
     pub(super) suspects_index: bool,
 }
 
-/// Written when a request is taken, and after each step.
+/// The store's reply, written when it accepts a request and after each step.
 #[derive(Clone, Message)]
 pub(super) struct Reply {
     #[prost(fixed64, tag = "1")]
     pub(super) id: u64,
     #[prost(bool, tag = "2")]
     pub(super) is_done: bool,
-    /// With `values`, how much was purged.
+    /// Number of purged messages.
     #[prost(uint64, tag = "3")]
     pub(super) messages: u64,
     #[prost(uint64, tag = "4")]
@@ -61,7 +62,7 @@ pub(super) struct Reply {
     pub(super) error: Option<String>,
 }
 
-/// A request that is being carried out, in the store's process or in a tool that holds the store's lock.
+/// A request in progress, executed by the store's process or by a tool that holds the store's lock.
 pub(super) struct Job {
     request: Request,
     purge: Option<Purge>,
@@ -73,7 +74,7 @@ impl Job {
         Self { reply: Reply { id: request.id, ..Reply::default() }, request, purge: None }
     }
 
-    /// Does a bounded part of the work, so that commits go on during a large purge.
+    /// Performs a bounded part of the work, so that regular commits continue during a large purge.
     pub(super) fn advance(&mut self, writer: &mut Writer, reading: ClockReading) -> Result<(), Fault> {
         if self.purge.is_none() {
             self.repair(writer, reading)?;
@@ -102,7 +103,7 @@ impl Job {
         if self.request.suspects_index {
             writer.storage().index.verify()?;
         }
-        // Salvage comes first, or the next start would find an acknowledged loss again.
+        // Salvage must come first, or the next start would rediscover an acknowledged loss.
         lock(&writer.storage().suspects).extend(&self.request.suspects);
         Fault::unless_full(writer.maintain(reading))?;
         if self.request.acknowledges_loss {
@@ -116,7 +117,7 @@ impl Job {
 pub(super) struct Mailbox(File);
 
 impl Mailbox {
-    /// Opens it for the store, and drops a request from before: its tool may be long gone.
+    /// Opens the control file for the store, discarding any earlier request, whose tool may have exited.
     pub(super) fn create(folder: &Path) -> io::Result<Self> {
         let create = |name| {
             File::options().read(true).write(true).create(true).truncate(false).open(folder.join(name))
@@ -126,19 +127,19 @@ impl Mailbox {
         file.write_all(&[0; 2 * SLOT_BYTES]).map(|()| Self(file))
     }
 
-    /// Opens it for a tool.
+    /// Opens the control file for a tool.
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         File::options().read(true).write(true).open(folder.join(FILE)).map(Self)
     }
 
-    /// The request to serve. A purge is dropped if its tool has ended, as after Ctrl-C.
+    /// Returns the pending request, if any. Discards a purge whose tool has exited, for example on Ctrl-C.
     pub(super) fn unanswered(&mut self, folder: &Path) -> Option<Request> {
         let request =
             self.read::<Request>(0).filter(|request| request.id != 0 && self.reply_to(request).is_none())?;
         if request.purge.is_some()
             && let Ok(_turn) = lock_file(&folder.join(LOCK_FILE))
         {
-            // If this fails, the next call drops it.
+            // If this write fails, the next call discards the request.
             let _ = self.send(&Request::default());
             return None;
         }

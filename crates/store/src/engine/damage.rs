@@ -1,4 +1,4 @@
-//! Compares a segment with the index, and names what is damaged. It changes nothing.
+//! Compares a segment with the index to identify damaged records. Read-only.
 
 use std::collections::HashSet;
 
@@ -18,25 +18,25 @@ use super::record::{
 use crate::error::Fault;
 use crate::health::{Damage, Loss};
 
-/// The frames that a segment still has.
+/// The frames that could be parsed from a segment.
 pub(super) struct Inspection {
     segment: u64,
     frames: Vec<Frame>,
-    /// Bytes that were written, and are in no frame now.
+    /// Bytes that were written but no longer belong to a parsable frame.
     unreadable_bytes: u64,
     live_bytes: Option<u64>,
 }
 
-/// What has to be appended before a segment can be deleted.
+/// The records that must be appended before a segment can be deleted.
 pub(super) struct Salvage {
-    /// The intact live records, and stand-ins for the others.
+    /// The intact live records, and placeholders for the damaged ones.
     pub(super) records: Vec<(Record, Bytes)>,
     pub(super) losses: Vec<Loss>,
     pub(super) damaged_bytes: u64,
 }
 
 impl Inspection {
-    /// Reads a segment as far as the index knows it.
+    /// Reads a segment up to the length recorded in the index.
     pub(super) fn read(storage: &Storage, segment: u64) -> Result<Self, Fault> {
         let row = storage.index.read(|view| view.get(SEGMENTS, &key([segment])))?;
         let bytes = row.map_or(0, |row| row.bytes);
@@ -48,7 +48,8 @@ impl Inspection {
         Ok(Self { segment, frames, unreadable_bytes, live_bytes: row.map(|row| row.live_bytes) })
     }
 
-    /// Verifies all checksums. It locks the index only for the frames that fail, most of which were erased.
+    /// Verifies all checksums. Locks the index only for frames that fail, most of which were erased on
+    /// purpose.
     pub(super) fn is_intact(&self, storage: &Storage) -> Result<bool, Fault> {
         for frame in self.frames.iter().filter(|frame| frame.body().is_none()) {
             if storage.index.read(|view| view.is_live(&Record::parse(&frame.header)?, frame.location))? {
@@ -88,7 +89,7 @@ impl Inspection {
 }
 
 impl Salvage {
-    /// `None` if the segment was intact.
+    /// Returns the damage report for the segment, or `None` if it was intact.
     pub(super) fn damage(&self, segments: &Segments, segment: u64, found_ms: u64) -> Option<DamageEntry> {
         let file =
             segments.name(segment).map_or_else(|| format!("{segment:010}-*.log"), |name| name.to_string());
@@ -104,7 +105,8 @@ impl Salvage {
     }
 }
 
-/// Records without bodies for the rows at some locations. This searches the whole index, but damage is rare.
+/// Returns placeholder records, without bodies, for the rows whose frames are lost. This scans the whole
+/// index, but damage is rare.
 fn stand_ins(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
     let mut records = Vec::new();
     for row in view.range(BATCHES, ..) {
@@ -167,7 +169,7 @@ pub(super) fn damaged_value(mut record: record::ValueRecord) -> Record {
     Record::Value(record)
 }
 
-/// The record that gives a stream its present expiry.
+/// Builds the record that reproduces a stream's current expiry state.
 pub(super) fn expiry_record(view: View<'_>, stream: Vec<u8>, row: &StreamRow) -> Result<Record, Fault> {
     let oldest = view.arrivals_from(row, 0).first()?.map(|(_, arrival)| arrival);
     Ok(Record::Expiry(ExpiryRecord {
@@ -180,7 +182,7 @@ pub(super) fn expiry_record(view: View<'_>, stream: Vec<u8>, row: &StreamRow) ->
     }))
 }
 
-/// What a stand-in stands for.
+/// Returns the loss that a placeholder record represents, or `None` for other records.
 pub(super) fn loss_of(record: &Record) -> Result<Option<Loss>, Fault> {
     Ok(match record {
         Record::Batch(batch) if batch.is_damaged => {

@@ -17,14 +17,14 @@ const FORMAT_FILE: &str = "format";
 const FORMAT_PREFIX: &str = "peerchannel message store ";
 const FORMAT: u32 = 2;
 
-/// Only format 2 ends with an empty line, so a flipped bit in its number does not pass for a newer format. Earlier
-/// releases allow nothing but white space here.
+/// Terminator of the format file. Only format 2 ends with an empty line, so a flipped bit in its number is
+/// not mistaken for a newer format. Earlier releases allow only white space here.
 const FORMAT_SUFFIX: &str = "\n\n";
 
-/// Bytes of the format file that are read.
+/// Maximum number of bytes read from the format file.
 const FORMAT_FILE_MAX: u64 = 4096;
 
-/// What a folder holds.
+/// The kind of store found in a folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Content {
     Nothing,
@@ -41,7 +41,7 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Creates the folder if it is missing.
+    /// Locks a folder, creating it if it is missing.
     pub(super) fn lock(path: &Path) -> Result<Self, Fault> {
         if path.as_os_str().is_empty() || path.is_file() {
             return Err(Fault::other("it must be a folder"));
@@ -54,9 +54,9 @@ impl Folder {
         Ok(Self { path: path.to_owned(), format: read_format(&format_file)?, format_file })
     }
 
-    /// Looks into a folder without locking it.
+    /// Classifies a folder's content without locking it.
     pub(super) fn peek(path: &Path) -> Result<Content, Fault> {
-        // Windows lets nobody else read a locked file.
+        // On Windows, other processes cannot read a locked file.
         classify(
             path,
             &File::open(path.join(FORMAT_FILE)).and_then(|file| read_format(&file)).unwrap_or_default(),
@@ -83,7 +83,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Leaves the folder of a failed backup empty.
+    /// Removes the files of a failed backup, leaving its folder empty.
     pub(super) fn abandon(self) -> io::Result<()> {
         self.discard_incomplete()?;
         drop(self.format_file);
@@ -98,7 +98,8 @@ impl Folder {
             self.format_file.write_all(&self.format)?;
             self.format_file.set_len(self.format.len() as u64)?;
             self.format_file.sync_all()?;
-            // A parent that this user may not read was not changed by this user either.
+            // Errors are ignored: a parent folder that this user cannot read was not modified by this user
+            // either.
             let _ = sync_folder(&self.path.join(".."));
         }
         if self.path.join(INCOMPLETE_FILE).try_exists()? {
@@ -125,7 +126,8 @@ pub(super) fn lock_file(path: &Path) -> Result<File, Fault> {
     }
 }
 
-/// The files decide where they can, so that a damaged `format` does not keep a store from opening.
+/// Classifies a folder, primarily by the files present, so that a damaged `format` does not prevent a store
+/// from opening.
 fn classify(path: &Path, format: &[u8]) -> Result<Content, Fault> {
     let has_log = !Files::new(path, Access::ReadOnly).segments()?.is_empty()
         || path.join(FileName::HEADS[0].to_string()).try_exists()?;

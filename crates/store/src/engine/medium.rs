@@ -1,4 +1,4 @@
-//! Where a store is: a folder or a custom disk. Opening either migrates format 1.
+//! The storage medium: a folder or a custom disk. Opening either migrates a store of format 1.
 
 use std::fs::File;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::rules::Rules;
 #[derive(Debug)]
 pub(super) enum Medium {
     Folder(Folder),
-    /// Its index stays in memory.
+    /// A custom disk, whose index stays in memory.
     Disk(Arc<Blocks>),
 }
 

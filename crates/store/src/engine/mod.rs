@@ -8,9 +8,10 @@
 //!
 //! # Invariants
 //! * Readers see only what the log has synced.
-//! * A frame is erased, or its segment deleted, after the record that replaces it is synced. Only eviction on a full
-//!   disk goes the other way round.
-//! * A segment is deleted only after all dead frames in the others are erased, so its tombstones are not needed.
+//! * A frame is erased, or its segment deleted, after the record that replaces it is synced. Only eviction on
+//!   a full disk reverses this order.
+//! * A segment is deleted only after all dead frames in the others are erased, so its tombstones are not
+//!   needed.
 
 mod clock;
 mod log;
@@ -53,17 +54,17 @@ use crate::error::Fault;
 use crate::health::{Health, RuleUsage};
 use crate::rules::{Limits, Pool, Rules};
 
-/// What readers and the writer share.
+/// State shared by the readers and the writer.
 struct Storage {
     segments: Segments,
     index: Index,
     rules: Rules,
-    /// Segments that looked damaged, for the writer to check.
+    /// Segments suspected of damage, which the writer will check.
     suspects: Mutex<BTreeSet<u64>>,
 }
 
 impl Storage {
-    /// The body of a live frame; `None` if it is damaged.
+    /// Reads the body of a live frame. If it is damaged, marks the segment as suspect and returns `None`.
     fn body(&self, location: Location) -> Result<Option<Bytes>, Fault> {
         let frame = self.segments.read(location)?;
         if frame.is_none() {
@@ -72,7 +73,8 @@ impl Storage {
         Ok(frame.map(|(_, body)| body))
     }
 
-    /// The other stores that are known to lack a batch. The list is lost if the stand-in is damaged itself.
+    /// Returns the other stores that are known to lack a batch. The list is lost if the placeholder itself is
+    /// damaged.
     fn lacking_stores(&self, row: &BatchRow) -> Result<BTreeSet<NonZeroU64>, Fault> {
         let body = if row.is_damaged { self.body(row.location)? } else { None };
         let LackingStores { ids } = record::decode(&body.unwrap_or_default())?;
@@ -108,7 +110,8 @@ impl Storage {
     }
 }
 
-/// Databases can panic on a damaged file, which must not end the node.
+/// Converts a panic into an index error. The databases can panic on a damaged file, which must not crash the
+/// node.
 fn guard<T>(call: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Err(Fault::Index("a page is invalid".to_owned())))
 }

@@ -1,4 +1,4 @@
-//! Reads the outbox. An entry with a damaged payload is left out, and stays counted until it is removed.
+//! Reads the outbox. An entry with a damaged payload is skipped, but counts toward usage until it is removed.
 
 use std::ops::Range;
 
@@ -15,11 +15,11 @@ use crate::changes::OutboxEntry;
 use crate::error::{Fault, StoreError};
 use crate::seal::{SealRow, SealedBatch};
 
-/// An id, its entry, and the entry's stamp.
+/// An outbox id, its entry, and the entry's publish time if it is a value.
 type Stamped = (u64, OutboxEntry, Option<u64>);
 
 impl Store {
-    /// A page of the outbox, from an id on; empty if there is no such entry.
+    /// Returns a page of outbox entries with ids of at least `from`. The page is empty if there are none.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -48,7 +48,7 @@ impl Store {
         })
     }
 
-    /// The outbox entries with these ids, as far as they exist, each with its stamp.
+    /// Returns the outbox entries with these ids, each with its stamp. Unknown ids are skipped.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -59,8 +59,8 @@ impl Store {
         })
     }
 
-    /// The id, the channel and the [cost](OutboxEntry::cost) in bytes of the entries with these ids. It includes
-    /// those with a damaged payload, which the other methods leave out.
+    /// Returns the id, the channel and the [cost](OutboxEntry::cost) in bytes of the entries with these ids.
+    /// Unlike the other methods, it includes entries with a damaged payload.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -72,7 +72,8 @@ impl Store {
         })
     }
 
-    /// The [sealed](crate::Changes::seal_outbox) batch whose lowest id this is, if all of its entries are there.
+    /// Returns the [sealed](crate::Changes::seal_outbox) batch whose lowest entry id is `id`, if all of its
+    /// entries still exist.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -86,7 +87,7 @@ impl Store {
         Ok(seal.open(&entries))
     }
 
-    /// The last message that left the outbox in each channel.
+    /// Returns the last message that left the outbox in each channel.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -100,7 +101,7 @@ impl Store {
         self.read(|view, _| view.properties(Property::Tail).map(|entry| entry.and_then(parse)).collect())
     }
 
-    /// The archives that the outbox has seen.
+    /// Returns the archives that the outbox has seen.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -114,7 +115,8 @@ impl Store {
             .collect())
     }
 
-    /// Leaves out damaged entries only after the damage is confirmed and recorded: the caller will remove them.
+    /// Reads outbox entries. Skips damaged ones only after the damage is confirmed and recorded, because the
+    /// caller will remove them.
     fn read_entries(
         &self,
         read: impl Fn(View<'_>, &Storage) -> Result<Vec<Option<Stamped>>, Fault>,
@@ -128,7 +130,7 @@ impl Store {
     }
 }
 
-/// `None` if it is damaged.
+/// Reads one outbox entry, or returns `None` if it is damaged.
 fn entry(
     view: View<'_>,
     storage: &Storage,

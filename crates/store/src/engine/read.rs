@@ -18,7 +18,7 @@ use crate::error::{Fault, StoreError};
 use crate::log::{Head, Log, Page, ValueKey, ValueStamp};
 
 impl Store {
-    /// What is held of one stream. Damaged messages are listed as doubtful.
+    /// Returns the stored ranges of one stream. Damaged messages are listed as doubtful.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -26,7 +26,7 @@ impl Store {
         self.read_stream(stream, |_, _, row| row.listed(stream.clone()))
     }
 
-    /// The messages of a stream that are known to be damaged.
+    /// Returns the messages of a stream that are known to be damaged.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -34,7 +34,7 @@ impl Store {
         self.read_stream(stream, |view, _, row| damaged(view, row))
     }
 
-    /// Whether a batch has a value that was purged, or an older one of the same key.
+    /// Returns whether a batch contains a purged value, or an older value of a purged key.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -53,7 +53,7 @@ impl Store {
         })
     }
 
-    /// The revoked tickets, perhaps with some that have ended.
+    /// Returns the ticket revocations, which may include some for expired tickets.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -67,7 +67,7 @@ impl Store {
         })
     }
 
-    /// An unknown stream has an empty row.
+    /// Calls `read` with a stream's row, which is empty for an unknown stream.
     fn read_stream<T>(
         &self,
         stream: &StreamId,
@@ -138,7 +138,7 @@ impl Log for Store {
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
         self.read_stream(stream, |view, storage, row| {
             let Some((_, row)) = batch_at(view, row, last)? else { return Ok(None) };
-            // It may have been repaired since it was read.
+            // The batch may have been repaired since the failed read.
             if !row.is_damaged && storage.body(row.location)?.is_some() {
                 return Ok(None);
             }
@@ -186,7 +186,7 @@ impl Log for Store {
         };
         let (page, is_intact) = self.read(read)?;
         if !is_intact {
-            // From then on, `describe` reports the loss.
+            // Records the damage, so that `describe` reports the loss.
             self.salvage()?;
         }
         Ok(page)
@@ -256,7 +256,8 @@ fn head((last, row): (u64, BatchRow)) -> Result<Head, Fault> {
     Ok(Head { first: sequence(row.first)?, last: sequence(last)?, published_ms: row.times.published_ms })
 }
 
-/// One page of a table whose keys begin with a channel. `select` makes an item, and gives its size.
+/// Returns one page of a table whose keys begin with a channel. `select` maps a row to an item and its size
+/// in bytes.
 fn page<V: Message + Default, T>(
     view: View<'_>,
     table: &Table<V>,

@@ -32,7 +32,7 @@ pub(crate) enum Record {
     #[prost(message, tag = "5")]
     Property(PropertyRecord),
 
-    // The others are never live: they are neither moved nor erased.
+    // The following records are never live: they are neither moved nor erased.
     #[prost(bytes = "vec", tag = "6")]
     RemoveStream(Vec<u8>),
     #[prost(bytes = "vec", tag = "7")]
@@ -61,13 +61,13 @@ impl Record {
     }
 }
 
-/// The body is the encoded batch.
+/// The header of a stored batch. The frame's body is the encoded batch.
 #[derive(Clone, Message)]
 pub(crate) struct BatchRecord {
     /// A [`stream_key`].
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) stream: Vec<u8>,
-    /// The stream's short name in the index.
+    /// The number that identifies the stream in the index.
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
     #[prost(uint64, tag = "3")]
@@ -83,16 +83,18 @@ pub(crate) struct BatchRecord {
     pub(crate) withheld: Vec<u64>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) arrivals: Vec<Arrival>,
-    /// The space of the publisher's record, if this batch brought it.
+    /// Bytes charged for the publisher's record, if this batch added it.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
-    /// It stands in for a damaged batch. The body is then a [`LackingStores`].
+    /// Whether this is a placeholder for a damaged batch. The body is then a [`LackingStores`].
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
-    /// It counts against its limit as it did in format 1, so that the migration evicts nothing.
+    /// Whether the batch was migrated. It is then charged as in format 1, so that the migration evicts
+    /// nothing.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
-    /// This stand-in rests on another archive's unsigned report, so its messages may not exist.
+    /// Whether this placeholder is based on another archive's unsigned report, so that its messages may not
+    /// exist.
     #[prost(bool, tag = "12")]
     pub(crate) is_unverified: bool,
 }
@@ -117,10 +119,10 @@ pub(crate) struct LackingStores {
 pub(crate) struct Times {
     #[prost(uint64, tag = "1")]
     pub(crate) published_ms: u64,
-    /// When an archive first stored it, by the wall clock.
+    /// Wall time at which an archive first stored the batch.
     #[prost(uint64, tag = "2")]
     pub(crate) stored_ms: u64,
-    /// The same by the [steady clock](super::clock), which decides on eviction.
+    /// Storage time by the [steady clock](super::clock), which determines eviction.
     #[prost(uint64, tag = "3")]
     pub(crate) steady_ms: u64,
 }
@@ -140,7 +142,8 @@ pub(crate) struct Arrival {
     pub(crate) arrived_ms: u64,
 }
 
-/// Removes the beginning of a stream. It stays, so that a cursor learns what it missed and no copy is accepted.
+/// Removes a prefix of a stream. The record is retained, so that cursors learn what they missed and expired
+/// batches are not accepted again.
 #[derive(Clone, Message)]
 pub(crate) struct ExpiryRecord {
     #[prost(bytes = "vec", tag = "1")]
@@ -159,7 +162,8 @@ pub(crate) struct ExpiryRecord {
     pub(crate) arrival: Option<Arrival>,
 }
 
-/// The body is the value's batch, with the hashes of its other payloads.
+/// The header of a latest value. The frame's body is the value's batch, with the hashes of its other
+/// payloads.
 #[derive(Clone, Message)]
 pub(crate) struct ValueRecord {
     /// A [`value_key`].
@@ -179,12 +183,13 @@ pub(crate) struct ValueRecord {
     pub(crate) publisher_bytes: u64,
     #[prost(bool, tag = "8")]
     pub(crate) is_migrated: bool,
-    /// Its stamp is from another archive's unsigned report of damage.
+    /// Whether the stamp comes from another archive's unsigned damage report.
     #[prost(bool, tag = "9")]
     pub(crate) is_unverified: bool,
 }
 
-/// The last two have no body, but their stamp still keeps older values out.
+/// The state of a latest value. `Damaged` and `Purged` values have no body, but their stamp still supersedes
+/// older values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
 pub(crate) enum ValueState {
     Set = 0,
@@ -209,7 +214,7 @@ impl ValueRecord {
     }
 }
 
-/// The body is the payload.
+/// The header of an outbox entry. The frame's body is the payload.
 #[derive(Clone, Message)]
 pub(crate) struct OutboxRecord {
     #[prost(uint64, tag = "1")]
@@ -217,7 +222,7 @@ pub(crate) struct OutboxRecord {
     /// A [`value_key`], whose key may be empty.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) key: Vec<u8>,
-    /// A [`Property::Mark`] overrides it.
+    /// The message id under which the entry was sent, unless a [`Property::Mark`] overrides it.
     #[prost(message, optional, tag = "3")]
     pub(crate) sent_as: Option<MessageId>,
     /// The publish time of a value.
@@ -229,7 +234,7 @@ pub(crate) struct OutboxRecord {
     pub(crate) is_damaged: bool,
 }
 
-/// A small entry that the index holds whole.
+/// A small key-value entry that is stored entirely in the index.
 #[derive(Clone, Message)]
 pub(crate) struct PropertyRecord {
     /// A [`Property::key`].
@@ -239,28 +244,28 @@ pub(crate) struct PropertyRecord {
     pub(crate) value: Vec<u8>,
 }
 
-/// The kinds of properties. Numbers in their names are big-endian.
+/// The kinds of properties. Numbers in property keys are big-endian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Property {
-    /// [`run_key`] to [`PublisherEntry`].
+    /// Maps a [`run_key`] to its [`PublisherEntry`].
     Publisher = 1,
-    /// An earlier era of the arrival log to its last offset.
+    /// Maps an earlier era of the arrival log to its last offset.
     Era = 2,
-    /// Grant id to the end of the ticket.
+    /// Maps a grant id to the ticket's expiry.
     Revocation = 3,
-    /// One [`RuleList`], for tools.
+    /// A single [`RuleList`], which tools read.
     Rules = 4,
-    /// An encoded [`Selector`] to [`PurgeEntry`].
+    /// Maps an encoded [`Selector`] to its [`PurgeEntry`].
     Purge = 5,
-    /// A slot to [`DamageEntry`](super::damage::DamageEntry).
+    /// Maps a ring buffer slot to a [`DamageEntry`](super::damage::DamageEntry).
     Damage = 6,
-    /// Outbox id to [`Mark`].
+    /// Maps an outbox id to its [`Mark`].
     Mark = 7,
-    /// The lowest outbox id of a batch to its [`SealRow`](crate::seal::SealRow).
+    /// Maps the lowest outbox id of a batch to its [`SealRow`](crate::seal::SealRow).
     Seal = 8,
-    /// Channel to the [`MessageId`] of the last message that left the outbox.
+    /// Maps a channel to the [`MessageId`] of the last message that left the outbox.
     Tail = 9,
-    /// One [`ScopeList`].
+    /// A single [`ScopeList`] of the archives that the outbox has seen.
     SeenArchives = 10,
 }
 
@@ -278,27 +283,28 @@ impl Property {
     }
 }
 
-/// The state that live records do not imply. Every segment begins with it.
+/// The state that cannot be derived from live records. Every segment begins with a copy.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Summary {
-    /// Zero in a backup, which draws its own id when it is first opened.
+    /// The store id. Zero in a backup, which generates its own id when it is first opened.
     #[prost(fixed64, tag = "1")]
     pub(crate) id: u64,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) mesh: Vec<u8>,
-    /// Counts the commits that changed a stream or a value.
+    /// Number of commits that changed a stream or a value.
     #[prost(uint64, tag = "3")]
     pub(crate) revision: u64,
-    /// The last number that a stream or a value was given.
+    /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "4")]
     pub(crate) number: u64,
-    /// Each run writes in an era of its own, so that offsets are unambiguous after a restore.
+    /// The current era of the arrival log. Each run uses a new one, so that offsets are unambiguous after a
+    /// restore.
     #[prost(fixed64, tag = "5")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "6")]
     pub(crate) offset: u64,
-    /// By a hash of its channel, the last offset of a stream that was removed whole.
+    /// The last offset of any fully removed stream, by channel hash.
     #[prost(btree_map = "uint32, uint64", tag = "7")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
     /// Channels whose values were evicted. An empty name stands for all.
@@ -309,10 +315,10 @@ pub(crate) struct Summary {
     pub(crate) outbox_epoch: u64,
     #[prost(message, required, tag = "10")]
     pub(crate) clock: ClockState,
-    /// How often damage was found.
+    /// Number of times that damage was found.
     #[prost(uint64, tag = "11")]
     pub(crate) damage_count: u64,
-    /// Records that cannot be identified were lost before this offset and time.
+    /// If unidentifiable records were lost, the offset and time before which they were written.
     #[prost(message, optional, tag = "12")]
     pub(crate) unidentified_loss: Option<LossBound>,
 }
@@ -325,7 +331,7 @@ pub(crate) struct LossBound {
     pub(crate) time_ms: u64,
 }
 
-/// The earlier segments with their lengths, which tell a missing or truncated file from a deleted one.
+/// The earlier segments with their lengths, which distinguish a missing or truncated file from a deleted one.
 #[derive(Clone, Message)]
 pub(crate) struct Catalog {
     #[prost(btree_map = "uint64, uint64", tag = "1")]
@@ -379,7 +385,8 @@ impl PublisherEntry {
         Ok(PublisherRecord { record, seen_ms: self.seen_ms })
     }
 
-    /// A later record may carry a renewed certificate.
+    /// Returns whether this entry differs from `other` and is newer. A newer record may carry a renewed
+    /// certificate.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         self.record != other.record && self.seen_ms > other.seen_ms
     }
@@ -392,7 +399,7 @@ pub(crate) struct ScopeList {
     pub(crate) scopes: Vec<Vec<u8>>,
 }
 
-/// Some channels, and the storage time before which they are purged.
+/// A purge: the selected channels, and the storage time before which their messages are removed.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PurgeEntry {
     #[prost(message, required, tag = "1")]
@@ -401,7 +408,7 @@ pub(crate) struct PurgeEntry {
     pub(crate) before_ms: u64,
 }
 
-/// [`Channels`]. An empty name stands for all.
+/// The stored form of [`Channels`]. An empty name selects all channels.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Selector {
     #[prost(string, tag = "1")]
@@ -485,31 +492,32 @@ pub(crate) fn sequence(number: u64) -> Result<Sequence, Fault> {
     Sequence::new(number).ok_or_else(|| Fault::invalid("sequence"))
 }
 
-/// Origin and epoch: one run of a publisher.
+/// Returns the key of one run of a publisher: its origin and epoch.
 pub(crate) fn run_key(stream: &StreamId) -> Vec<u8> {
     [&stream.origin.as_bytes()[..], &stream.epoch.get().to_be_bytes()].concat()
 }
 
-/// Channel, a zero byte, and the key. Names hold no zero byte, so keys sort by channel first.
+/// Concatenates the channel, a zero byte and the key. Names contain no zero byte, so keys sort by channel
+/// first.
 pub(crate) fn value_key(channel: &ChannelName, key: &[u8]) -> Vec<u8> {
     [channel.as_str().as_bytes(), &[0], key].concat()
 }
 
-/// Channel, a zero byte, origin and epoch.
+/// Concatenates the channel, a zero byte, the origin and the epoch.
 pub(crate) fn stream_key(stream: &StreamId) -> Vec<u8> {
     value_key(&stream.channel, &run_key(stream))
 }
 
-/// A range that includes the keys of some channels.
+/// Returns a key range that includes all keys of `channels`.
 pub(crate) fn key_range(channels: &Channels) -> Range<Vec<u8>> {
     match channels {
         Channels::One(channel) => value_key(channel, &[])..[channel.as_str().as_bytes(), &[1]].concat(),
-        // Names are UTF-8, which has no such byte.
+        // Names are UTF-8, which never contains the byte 0xff.
         _ => channels.prefix().into()..[channels.prefix().as_bytes(), &[u8::MAX]].concat(),
     }
 }
 
-/// The channel of either kind of key, and the rest.
+/// Splits a stream key or value key into its channel and the remainder.
 pub(crate) fn split_key(key: &[u8]) -> Result<(ChannelName, &[u8]), Fault> {
     let split = || {
         let at = key.iter().position(|byte| *byte == 0)?;

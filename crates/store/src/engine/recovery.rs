@@ -1,6 +1,6 @@
-//! Brings the index up to the end of the log: from its last checkpoint if that is usable, or else from nothing.
+//! Replays the log into the index, from the last checkpoint if that is usable, or else from the beginning.
 //!
-//! It only reads the log, so it also works on a full disk, and beside a running store.
+//! Recovery only reads the log, so it also works on a full disk, and alongside a running store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use super::{Storage, guard, lock};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// A loss that no commit has dated yet. It concerns every reader.
+/// Marks a loss to which no commit has assigned an offset and time yet. It affects every reader.
 pub(super) const NEW_LOSS: LossBound = LossBound { offset: u64::MAX, time_ms: u64::MAX };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct Recovered {
     pub(super) storage: Storage,
     /// Frames that are dead and not erased yet.
     pub(super) dead: Vec<Location>,
-    /// Of the index that was found.
+    /// Whether the index on disk was usable or damaged.
     pub(super) index_state: IndexState,
 }
 
@@ -47,7 +47,8 @@ pub(super) fn recover(
     Ok(Recovered { index_state, ..replay(Index::create(index_folder)?)?.rebuild()? })
 }
 
-/// Applies what a running store has appended since. `None` if it has deleted some of that already.
+/// Applies the records that a running store has appended since the index was loaded. Returns `None` if the
+/// store has already deleted some of them.
 pub(super) fn catch_up(
     volume: &Arc<dyn Volume>,
     index: Index,
@@ -60,19 +61,21 @@ struct Replay {
     storage: Storage,
     head: Option<LogHead>,
     dead: Vec<Location>,
-    /// By segment, the bytes of the frames that the index knows.
+    /// Bytes of the frames known to the index, by segment.
     parsed: BTreeMap<u64, u64>,
 }
 
 impl Replay {
     fn new(volume: &Arc<dyn Volume>, index: Index, rules: &Rules) -> Result<Self, Fault> {
-        // The head before the listing, so that it names no segment that a running store creates later.
+        // Reads the head before listing the segments, so that it cannot refer to a segment that a running
+        // store creates afterwards.
         let (head, segments) = (Segments::head(&**volume), Segments::open(volume.clone())?);
         let storage = Storage { segments, index, rules: rules.clone(), suspects: Mutex::default() };
         Ok(Self { storage, head, dead: Vec::new(), parsed: BTreeMap::new() })
     }
 
-    /// `None` if the checkpoint is of another log, or a segment after it is gone.
+    /// Replays from the checkpoint. Returns `None` if the checkpoint belongs to another log, or a later
+    /// segment is missing.
     fn resume(mut self) -> Result<Option<Recovered>, Fault> {
         let (from, salt) = self.storage.index.read(|view| (view.meta.end, view.meta.salt));
         let mut numbers = self.storage.segments.numbers();
@@ -104,7 +107,8 @@ impl Replay {
         self.finish(0)
     }
 
-    /// The segments without those whose deletion a crash has interrupted: their tombstones may be gone.
+    /// Returns the segments to replay. Excludes those whose deletion a crash interrupted, because their
+    /// tombstones may be gone.
     fn cataloged(&self) -> Result<Vec<u64>, Fault> {
         let mut numbers = self.storage.segments.numbers();
         for segment in numbers.clone().into_iter().skip(1).rev() {
@@ -138,7 +142,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The rest of a segment, without a torn commit. Without a head, nothing is assumed to be merely torn.
+    /// Scans the rest of a segment, excluding a torn last commit. Without a head, no commit is treated as
+    /// torn.
     fn scan(&self, from: LogPosition) -> Result<SegmentScan, Fault> {
         let mut scan = self.storage.segments.scan(from.segment, from.offset..u64::MAX)?;
         let is_last = self.storage.segments.numbers().last() == Some(&from.segment);
@@ -155,7 +160,7 @@ impl Replay {
         Ok(scan)
     }
 
-    /// Compares what was found with what the head and the catalogs say, from a segment on.
+    /// Checks the segments from `first` on against the head and the catalogs, and records any loss.
     fn finish(mut self, first: u64) -> Result<Recovered, Fault> {
         let is_end_unknown = self.head.is_none() && self.parsed.values().any(|bytes| *bytes > 0);
         let (head, parsed) = (self.head.take().unwrap_or_default(), std::mem::take(&mut self.parsed));
@@ -194,7 +199,8 @@ impl Replay {
     }
 }
 
-/// Where the last complete commit ends. Only the very last one can be torn, and only if it is after `synced`.
+/// Returns the end offset of the last complete commit. Only the final commit can be torn, and only if it lies
+/// after `synced`.
 fn committed_end(frames: &[Frame], synced: u64) -> u64 {
     let beginnings = frames.iter().filter(|frame| frame.begins_commit()).map(|frame| frame.location.offset);
     let start = beginnings.fold(synced, u64::max);

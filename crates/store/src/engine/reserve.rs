@@ -1,5 +1,5 @@
-//! A file that keeps some disk space, so that a store can still evict, compact and drain its outbox after the disk
-//! has filled. Each of these has to write before it frees anything.
+//! A file that reserves disk space, so that a store can still evict, compact and drain its outbox on a full
+//! disk. Each of these has to write before it frees anything.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 const FILE: &str = "reserve";
 
-/// The reserve changes in steps of this size, and has at least one.
+/// Granularity and minimum of the reserve's size.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The free space with which a full disk counts as usable again.
+/// Free space at which a full disk counts as usable again.
 const ROOM_BYTES: u64 = 1 << 20;
 
-/// The default, for a custom disk, keeps nothing.
+/// The reserve file. The default, used for a custom disk, reserves nothing.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     path: Option<PathBuf>,
@@ -27,11 +27,11 @@ impl Reserve {
         Self { bytes: length(&path), path: Some(path), was_spent: false }
     }
 
-    /// Takes room for a segment, or as much of it as there is.
+    /// Grows the reserve to the size of a segment, as far as free space allows.
     pub(super) fn fill(&mut self, segment_bytes: u64) {
         let missing = size_for(segment_bytes).saturating_sub(self.bytes);
         let Some(path) = self.path.as_ref().filter(|_| missing > 0) else { return };
-        // A file system may compress anything else.
+        // Uses random bytes, because a file system may compress anything else.
         let mut noise = vec![0; usize::try_from(missing).unwrap_or(0)];
         blake3::Hasher::new().update(&self.bytes.to_le_bytes()).finalize_xof().fill(&mut noise);
         let _ =
@@ -39,14 +39,14 @@ impl Reserve {
         self.bytes = length(path);
     }
 
-    /// Fills it again if it was spent.
+    /// Refills the reserve if it was spent.
     pub(super) fn restore(&mut self, segment_bytes: u64) {
         if std::mem::take(&mut self.was_spent) {
             self.fill(segment_bytes);
         }
     }
 
-    /// Follows a store that has become smaller.
+    /// Shrinks the reserve after the segment size has decreased.
     pub(super) fn shrink(&mut self, segment_bytes: u64) {
         let wanted = size_for(segment_bytes);
         if let Some(path) = self.path.as_ref().filter(|_| self.bytes > wanted + STEP_BYTES) {
@@ -55,13 +55,13 @@ impl Reserve {
         }
     }
 
-    /// Gives the space back. Returns whether there was a reserve.
+    /// Deletes the reserve to free its space. Returns whether there was one.
     pub(super) fn spend(&mut self) -> bool {
         (self.bytes, self.was_spent) = (0, true);
         self.path.as_ref().is_some_and(|path| fs::remove_file(path).is_ok())
     }
 
-    /// Whether the disk has space beyond the reserve's, as far as that is known.
+    /// Returns whether the disk has free space beyond the reserve, or `true` if that is unknown.
     pub(super) fn has_room(&self) -> bool {
         self.free_bytes().is_none_or(|free| free + self.bytes.min(STEP_BYTES) >= STEP_BYTES + ROOM_BYTES)
     }

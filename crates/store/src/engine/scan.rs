@@ -19,24 +19,24 @@ use super::index::{View, key, numbers, removed};
 use super::record::{self, LossBound, Property, sequence};
 use crate::error::Fault;
 
-/// Most index entries that one page reads: about a second's worth.
+/// Maximum number of index entries read for one page: about a second's worth.
 const STEPS_MAX: usize = 1 << 20;
 
-/// Most streams of a window that are listed at once, about 8 MiB.
+/// Maximum number of streams of a window that are listed at once: about 8 MiB.
 const WINDOW_STREAMS_MAX: usize = 1 << 16;
 
-/// Most log entries of one stream that are searched for its first live message.
+/// Maximum number of a stream's arrivals that are searched for its first live message.
 const LIVE_SEARCH_MAX: usize = 4096;
 
-/// The keys of streams.
+/// A set of stream keys.
 type Keys = BTreeSet<Vec<u8>>;
 
 /// The streams that have batches in a window.
 enum Recent {
     Few(Keys),
-    /// With the storage time at which the window begins.
+    /// Too many streams to list at once. Holds the storage time at which the window begins.
     Many(u64),
-    /// Too many batches of other channels are in the way.
+    /// The search reached its step limit because of batches in other channels.
     Unknown,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Scanner<'a> {
     /// The watermark of the request, if it is valid.
     after: Option<Watermark>,
     end: ScanEnd,
-    /// By stream number, its key if the request selects it.
+    /// Cache of stream keys by stream number, with `None` for streams that the request does not select.
     selected: HashMap<u64, Option<Vec<u8>>>,
 }
 
@@ -69,7 +69,7 @@ impl<'a> Scanner<'a> {
         Ok(scanner)
     }
 
-    /// `None` if only a listing of all streams can answer the request.
+    /// Returns one page of the scan, or `None` if only a listing of all streams can answer the request.
     pub(super) fn page(mut self) -> Result<Option<(Vec<Scanned>, ScanEnd)>, Fault> {
         let Some(keys) = self.select()? else { return Ok(None) };
         let streams = keys.iter().filter_map(|key| self.describe(key).transpose());
@@ -169,7 +169,7 @@ impl<'a> Scanner<'a> {
         Ok(keys)
     }
 
-    /// `None` if the stream is unknown, or the request does not need it.
+    /// Describes a stream's growth. Returns `None` if the stream is unknown, or the request does not need it.
     fn describe(&self, name: &[u8]) -> Result<Option<Scanned>, Fault> {
         let Some(row) = self.view.get(STREAMS, name)? else { return Ok(None) };
         let (from, to) = (self.after.map_or(0, |after| after.offset), self.end.watermark.offset);
@@ -195,7 +195,8 @@ impl<'a> Scanner<'a> {
         sequence(self.view.arrivals_back(stream, offset).first()?.map_or(0, |(_, arrival)| arrival.end))
     }
 
-    /// A binary search, as storage times rise within a stream.
+    /// Returns the first message from `lowest` on that was stored within the window. Uses binary search, as
+    /// storage times increase within a stream.
     fn stored_since(&self, stream: &StreamRow, lowest: u64) -> Result<Option<Sequence>, Fault> {
         let (floor_ms, mut low, mut high, mut probe, mut found) =
             (self.stored_floor_ms(), lowest, stream.end(), lowest, None);
@@ -234,7 +235,8 @@ impl<'a> Scanner<'a> {
         found.map(sequence).transpose()
     }
 
-    /// The age of a message by the steady clock, if the wall clock has stepped forward since it was stored.
+    /// Returns a message's age by the steady clock, if the wall clock has stepped forward since it was
+    /// stored.
     fn age_before_step(&self, stream: &StreamRow, message: u64) -> Result<Option<u64>, Fault> {
         let Some((_, batch)) = self.view.batch_from(stream, message)? else { return Ok(None) };
         let steady_now_ms = self.view.meta.summary.clock.steady_of(self.end.now_ms);
@@ -243,7 +245,7 @@ impl<'a> Scanner<'a> {
         Ok((wall_age_ms > age_ms.saturating_add(LIVE_DELAY_MAX_MS)).then_some(age_ms))
     }
 
-    /// Whether the request reaches back to before records were lost.
+    /// Returns whether the request reaches back far enough to include lost records.
     fn may_include(&self, loss: LossBound) -> bool {
         match (self.after, self.scan.query.window) {
             (Some(after), _) => after.offset < loss.offset,

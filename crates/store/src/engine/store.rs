@@ -1,4 +1,5 @@
-//! The open store: it serializes writers, lets readers run beside them, and rebuilds an index that turns out damaged.
+//! The open store. It serializes writers, allows concurrent readers, and rebuilds the index if it is found
+//! damaged.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -41,7 +42,7 @@ pub struct Store {
 struct Open {
     // Dropped before the folder is unlocked. An error if rebuilding the index failed.
     engine: Result<Engine, StoreError>,
-    /// Counts rebuilds, so that callers who meet the same damage cause only one.
+    /// Number of rebuilds. It ensures that callers that hit the same damage trigger only one.
     generation: u64,
     medium: Medium,
 }
@@ -66,8 +67,8 @@ impl Store {
         medium.and_then(|medium| Self::start(path, medium, mesh, rules)).map_err(|fault| fault.at(path))
     }
 
-    /// Opens the store on a disk of the caller's, which nothing else may use meanwhile. An empty one is
-    /// initialized. The index is kept in memory, so opening reads the whole disk.
+    /// Opens the store on a custom disk, which nothing else may use meanwhile. An empty disk is initialized.
+    /// The index is held in memory, so opening reads the whole disk.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -84,7 +85,7 @@ impl Store {
     fn start(path: &Path, mut medium: Medium, mesh: MeshId, rules: Rules) -> Result<Self, Fault> {
         let writer = medium.start(Some(mesh), &rules, IndexState::Trusted)?;
         let id = writer.storage().index.read(|view| NonZeroU64::new(view.meta.summary.id));
-        // Without a mailbox the store works, and tools say that they cannot reach it.
+        // The store works without a mailbox. Tools then report that they cannot reach it.
         let mailbox = matches!(medium, Medium::Folder(_)).then(|| Mailbox::create(path).ok()).flatten();
         Ok(Self {
             path: path.to_owned(),
@@ -102,7 +103,8 @@ impl Store {
     /// Writes changes, enforces the limits, and syncs. `now_ms` is the time in ms since 1970, and is trusted.
     ///
     /// # Errors
-    /// [`StoreError`]. The changes may or may not be on disk then. Reading goes on, and a later commit may succeed.
+    /// [`StoreError`]. The changes may or may not be on disk then. Reads still work, and a later commit may
+    /// succeed.
     pub fn commit(&self, changes: &Changes, now_ms: u64) -> Result<Committed, StoreError> {
         self.commit_at(changes, ClockReading::trusted(now_ms))
     }
@@ -115,8 +117,8 @@ impl Store {
         self.write(|writer| writer.commit(changes, now))
     }
 
-    /// Erases what has expired, salvages damaged segments, serves [`StoreFolder`](crate::StoreFolder) and updates
-    /// [`health`](Self::health). Call it about once a second. Returns the damage that is new.
+    /// Erases expired data, salvages damaged segments, serves [`StoreFolder`](crate::StoreFolder) requests
+    /// and updates [`health`](Self::health). Call it about once a second. Returns newly found damage.
     ///
     /// # Errors
     /// [`StoreError`]. A full disk only postpones the work.
@@ -124,7 +126,7 @@ impl Store {
         if let Some((mailbox, unfinished)) = &mut *lock(&self.mailbox)
             && let Some(mut job) = unfinished.take().or_else(|| mailbox.unanswered(&self.path).map(Job::new))
         {
-            // Requests are idempotent, so one whose reply cannot be written is only served again.
+            // Requests are idempotent, so it is harmless to serve one again if its reply cannot be written.
             let _ = mailbox.answer(job.reply());
             if let Err(error) = self.write(|writer| job.advance(writer, now)) {
                 job.fail(&error.to_string());
@@ -180,7 +182,7 @@ impl Store {
         }
     }
 
-    /// How much it holds.
+    /// Returns the size of the store's contents.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -194,31 +196,31 @@ impl Store {
         })
     }
 
-    /// Its state at the last [`maintain`](Self::maintain). Never waits for the disk.
+    /// Returns the state as of the last [`maintain`](Self::maintain). Never waits for the disk.
     #[must_use]
     pub fn health(&self) -> Health {
         lock(&self.health).clone()
     }
 
-    /// A random number from its creation, by which it is recognized after a restart.
+    /// Returns the store's id, a random number chosen at creation that identifies it across restarts.
     #[must_use]
     pub const fn id(&self) -> NonZeroU64 {
         self.id
     }
 
-    /// Whether its calls may block: always, unless its [`Disk`] says otherwise.
+    /// Returns whether calls may block, which is true unless the store's [`Disk`] reports otherwise.
     #[must_use]
     pub const fn may_block(&self) -> bool {
         self.may_block
     }
 
-    /// Its folder, as errors name it.
+    /// Returns the store's folder, as shown in errors.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The rules that it was opened with.
+    /// Returns the rules that the store was opened with.
     #[must_use]
     pub const fn rules(&self) -> &Rules {
         &self.rules
@@ -231,7 +233,7 @@ impl Store {
         self.with(|Engine { storage, .. }| storage.index.read(|view| read(view, storage)))
     }
 
-    /// Records the damage that a read has met.
+    /// Records the damage that a read has encountered.
     pub(super) fn salvage(&self) -> Result<(), StoreError> {
         self.write(Writer::salvage)
     }
@@ -240,7 +242,7 @@ impl Store {
         self.with(|engine| write(&mut lock(&engine.writer)))
     }
 
-    /// Makes a call, and repeats it once with a new index if it finds the old one damaged.
+    /// Runs `call`. If it finds the index damaged, rebuilds the index and retries once.
     fn with<T>(&self, mut call: impl FnMut(&Engine) -> Result<T, Fault>) -> Result<T, StoreError> {
         let mut attempt = || {
             let open = self.open.read().unwrap_or_else(PoisonError::into_inner);

@@ -34,7 +34,7 @@ pub(crate) fn stream(origin: u8, channel: &str) -> StreamId {
     StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() }
 }
 
-/// A batch of texts. `key=value` has a key.
+/// Builds a batch from texts. A text of the form `key=value` becomes a keyed message.
 pub(crate) fn batch(stream: &StreamId, first: u64, published_ms: u64, texts: &[&str]) -> LoggedBatch {
     let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     let bodies = texts.iter().map(|text| bytes(text.rsplit('=').next().unwrap())).collect();
@@ -72,7 +72,7 @@ pub(crate) fn texts(store: &Store, answer: Answer) -> Vec<String> {
     texts
 }
 
-/// Every stored message, in the order of a replay.
+/// Returns every stored message, in replay order.
 pub(crate) fn history(store: &Store) -> Vec<String> {
     let range = |listed: Listed| StreamRange::new(listed.stream.clone(), seq(1), listed.end());
     let ranges = list(store, ReplayQuery::new(Channels::All)).into_iter().filter_map(range);
@@ -106,7 +106,7 @@ pub(crate) fn scrub(store: &Store, now_ms: u64) -> Vec<Damage> {
     store.maintain(ClockReading::trusted(now_ms)).unwrap()
 }
 
-/// All files below a folder, sorted.
+/// Returns all files below a folder, sorted.
 pub(crate) fn files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
     let paths = folder.as_ref().read_dir().unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> =
@@ -115,12 +115,12 @@ pub(crate) fn files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
     files
 }
 
-/// Windows cannot read a locked file, which then counts as empty.
+/// Returns the content and path of every file. Windows cannot read a locked file, which then counts as empty.
 pub(crate) fn contents(folder: impl AsRef<Path>) -> Vec<(Vec<u8>, PathBuf)> {
     files(folder).into_iter().map(|file| (fs::read(&file).unwrap_or_default(), file)).collect()
 }
 
-/// The folder as a kill would leave it.
+/// Copies a store's folder in the state that killing its process would leave.
 pub(crate) fn copy_of(folder: impl AsRef<Path>) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
     for (content, file) in contents(&folder) {
@@ -135,7 +135,7 @@ pub(crate) fn disk_bytes(folder: impl AsRef<Path>) -> u64 {
     files(folder).iter().map(|file| file.metadata().unwrap().len()).sum()
 }
 
-/// The file and the offset of a text.
+/// Returns the first file that contains `text`, and the offset in it.
 pub(crate) fn find(folder: impl AsRef<Path>, text: &str) -> Option<(PathBuf, usize)> {
     contents(folder)
         .into_iter()

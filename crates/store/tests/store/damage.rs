@@ -21,7 +21,8 @@ use crate::common::{
 
 const COUNT: u64 = 60;
 
-/// Most are small, so that damage often hits a header. The large ones make for two segments.
+/// Returns the payload of a message. Most are small, so that damage often hits a header. The large ones make
+/// the log span two segments.
 fn text(number: u64) -> String {
     format!("<{number}>{}</{number}>", "x".repeat(if number.is_multiple_of(20) { 280_000 } else { 40 }))
 }
@@ -30,7 +31,8 @@ fn message(number: u64) -> LoggedBatch {
     batch(&stream(1, "a"), number, number, &[&text(number)])
 }
 
-/// One that was closed, and one that was killed halfway after its last checkpoint.
+/// Returns two filled stores: one closed cleanly, and one killed with half of its messages after the last
+/// checkpoint.
 fn stores() -> [TempDir; 2] {
     let folder = tempfile::tempdir().unwrap();
     let fill = |numbers: std::ops::RangeInclusive<u64>| {
@@ -167,7 +169,7 @@ fn a_start_reads_no_checkpointed_segment_and_a_reader_is_told_what_is_damaged() 
     );
 }
 
-/// Commits reports of damage, each with its first and last message and one store.
+/// Commits damage reports, each given as (first, last, store id). Returns whether anything was written.
 fn report(store: &Store, reports: &[(u64, u64, u64)]) -> bool {
     let mut changes = Changes::default();
     for (first, last, id) in reports {

@@ -1,4 +1,4 @@
-//! Every release opens the stores in `golden` with all that is in them.
+//! Format compatibility: every release must read the complete contents of the stores in `golden`.
 
 use std::fs;
 use std::path::Path;

@@ -138,7 +138,8 @@ fn monthly(disk: &SimulatedDisk) -> Store {
     on(disk, keep("#", Limits::default().age(Duration::from_millis(30 * DAY_MS))))
 }
 
-/// Commits a message of a new publisher, after some uptime since a day of the wall clock. Returns how many are left.
+/// Commits a message from a new publisher, `uptime_ms` after a boot on wall clock day `day`. Returns the
+/// number of stored messages.
 fn left_after(store: &Store, day: u64, uptime_ms: u64) -> usize {
     let origin = store.usage().expect("usage").streams as u8;
     let now = ClockReading::new(day * DAY_MS + uptime_ms, uptime_ms);

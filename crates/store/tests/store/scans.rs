@@ -21,7 +21,7 @@ fn scan(store: &Store, window: Window, after: Option<Watermark>) -> (Vec<Scanned
     panic!("no end")
 }
 
-/// Channel, end at the watermark, and end now.
+/// Returns the channel, the end at the watermark and the current end of each stream that grew.
 fn grown(store: &Store, after: Watermark) -> Vec<(String, u64, u64)> {
     let row = |Scanned { listed, growth, .. }| {
         (listed.stream.channel.to_string(), growth.before.get(), growth.through.get())

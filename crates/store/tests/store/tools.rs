@@ -1,4 +1,4 @@
-//! An operator's tools, beside a running store and without one.
+//! Operator tools, used on a running and on a stopped store.
 #![allow(clippy::unwrap_used)]
 
 use std::ops::ControlFlow;

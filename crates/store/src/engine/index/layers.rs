@@ -75,7 +75,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A row that another one refers to.
+    /// Returns a row that another row refers to. Its absence is an index error.
     pub(crate) fn require<V: Message + Default>(self, table: &Table<V>, key: &[u8]) -> Result<V, Fault> {
         self.get(table, key)?.ok_or_else(|| Fault::Index(format!("table {} lacks a row", table.0)))
     }
@@ -92,7 +92,8 @@ impl<'a> View<'a> {
         if keys.is_empty() {
             return Box::new(std::iter::empty());
         }
-        // A seek reads every level of the tree, and a lookup only the one whose filter has the key.
+        // Uses a point lookup for a single key: a seek reads every level of the tree, and a lookup only the
+        // level whose filter has the key.
         if keys.end.strip_suffix(&[0]) == Some(&keys.start[..]) {
             return Box::new(std::iter::once(self.lookup(&keys.start).map(|row| (keys.start, row))));
         }
@@ -138,12 +139,12 @@ impl<V: Message + Default> Rows<'_, V> {
         self.next().transpose()
     }
 
-    /// Without decoding the rows.
+    /// Returns the keys, without decoding the rows.
     pub(crate) fn keys(self) -> impl Iterator<Item = Result<Vec<u8>, Fault>> {
         self.0.filter_map(|entry| entry.map(|(key, row)| row.map(|_| key[1..].to_vec())).transpose())
     }
 
-    /// At most so many rows.
+    /// Collects at most `count` rows.
     pub(crate) fn page(self, count: usize) -> Result<Vec<(Vec<u8>, V)>, Fault> {
         self.take(count).collect()
     }
@@ -168,7 +169,7 @@ fn decode<V: Message + Default>(row: &[u8]) -> Result<V, Fault> {
     V::decode(row).map_err(|error| Fault::Index(error.to_string()))
 }
 
-/// A key that sorts like the numbers: each is its length, then its significant bytes.
+/// Encodes numbers as an order-preserving key. Each becomes its length followed by its significant bytes.
 pub(crate) fn key<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     let mut key = Vec::with_capacity(9 * N);
     for number in numbers {
@@ -179,7 +180,7 @@ pub(crate) fn key<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     key
 }
 
-/// The first numbers of a [`key`].
+/// Decodes the first `N` numbers of a [`key`].
 pub(crate) fn numbers<const N: usize>(key: &[u8]) -> [u64; N] {
     let mut bytes = key.iter().copied();
     std::array::from_fn(|_| {
@@ -188,7 +189,7 @@ pub(crate) fn numbers<const N: usize>(key: &[u8]) -> [u64; N] {
     })
 }
 
-/// The smallest key after one.
+/// Returns the smallest key greater than `key`.
 pub(crate) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }

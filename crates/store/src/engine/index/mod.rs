@@ -1,10 +1,10 @@
-//! The index: what the log's records amount to. It can always be rebuilt from them.
+//! The index: the state derived from the log's records, from which it can always be rebuilt.
 //!
 //! ```text
 //!  Update ── merge, after the log's sync ──► memory ── checkpoint ──► tree
 //! ```
 //!
-//! A commit writes nothing here. A start replays the log from the last checkpoint.
+//! A commit does not write the index to disk. On start, the log is replayed from the last checkpoint.
 
 mod layers;
 pub(super) mod removed;
@@ -27,15 +27,16 @@ use super::log::{Location, LogPosition, unless_missing};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Changed entries that call for a checkpoint: about 8 MiB of memory, and a replay of well under a second.
+/// Number of changed entries that triggers a checkpoint: about 8 MiB of memory, and a replay of well under a
+/// second.
 const CHANGED_MAX: usize = 1 << 16;
 
-/// What the tree may take beyond its budget before it is rewritten.
+/// Bytes by which the tree may exceed its budget before it is rewritten.
 const SLACK_BYTES: u64 = 512 << 10;
 
-/// Any thread may read it, but only one at a time may change it.
+/// The index of the log. It allows concurrent readers, but only one writer at a time.
 pub(crate) struct Index {
-    /// Without one, the index stays in memory.
+    /// The folder of the on-disk tree, or `None` if the index stays in memory.
     folder: Option<PathBuf>,
     state: RwLock<State>,
 }
@@ -45,20 +46,20 @@ struct State {
     meta: Meta,
     tree: Option<Tree>,
     changed: Layer,
-    /// From where a start would replay the log.
+    /// The log position at which a replay would start.
     checkpoint: LogPosition,
-    /// By how much the tree exceeded its budget after it was last rewritten.
+    /// Bytes by which the tree exceeded its budget after its last rewrite.
     excess_bytes: u64,
 }
 
 impl Index {
-    /// An empty index, in place of any that the folder holds.
+    /// Creates an empty index, deleting any existing one in the folder.
     pub(crate) fn create(folder: Option<PathBuf>) -> Result<Self, Fault> {
         folder.iter().try_for_each(|folder| unless_missing(fs::remove_dir_all(folder)))?;
         Ok(Self { folder, state: RwLock::default() })
     }
 
-    /// `None` if the folder has no checkpoint of this version.
+    /// Opens the index. Returns `None` if the folder has no checkpoint of this version.
     pub(crate) fn open(folder: PathBuf) -> Result<Option<Self>, Fault> {
         let state = State { tree: Tree::open(&folder)?, ..State::default() };
         let meta = state.view().get(META, &[])?.filter(|meta| meta.version == VERSION);
@@ -68,7 +69,8 @@ impl Index {
         }))
     }
 
-    /// No change is merged during the call, so the frames that it finds are not reclaimed either.
+    /// Calls `read` with a view of the index. No change is merged during the call, so the frames that it
+    /// finds are not reclaimed.
     pub(crate) fn read<T>(&self, read: impl FnOnce(View<'_>) -> T) -> T {
         read(self.state().view())
     }
@@ -106,7 +108,8 @@ impl Index {
         self.spill(meta.end)
     }
 
-    /// Frees memory during a rebuild. The tree is not usable after a crash.
+    /// Writes the in-memory changes to the tree to free memory during a rebuild. This is not a checkpoint, so
+    /// the tree is unusable after a crash.
     pub(crate) fn spill_unfinished(&self) -> Result<(), Fault> {
         self.spill(LogPosition::default())
     }
@@ -123,7 +126,7 @@ impl Index {
             self.compact(&tree)
         });
         if result.is_err() {
-            // Opening deletes half-written tables, which may have taken the last free space.
+            // Reopening deletes half-written tables, which may have used the last free space.
             let mut state = self.state_mut();
             state.tree = Some(Tree::open(folder)?.ok_or_else(|| Fault::Index("it is missing".to_owned()))?);
         }
@@ -151,7 +154,7 @@ impl Index {
         bytes > budget + budget.min(2 * state.excess_bytes) + SLACK_BYTES
     }
 
-    /// `None` if the index stays in memory.
+    /// Returns the log position of the last checkpoint, or `None` if the index stays in memory.
     pub(crate) fn last_checkpoint(&self) -> Option<LogPosition> {
         self.folder.as_ref().map(|_| self.state().checkpoint)
     }

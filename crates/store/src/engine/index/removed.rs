@@ -1,13 +1,14 @@
-//! A bounded record of the streams that have left the arrival log, so that a reader who missed one is told.
+//! A bounded summary of the streams removed from the arrival log, used to notify readers that missed one.
 
 use peerchannel_wire::{ChannelName, Channels};
 
 use crate::engine::record::Summary;
 
-/// Removed streams are remembered by so many hashes of their channel, and as many of its first level.
+/// Number of hash buckets for the channel names of removed streams, and separately for the names' first
+/// levels.
 const BUCKETS: u8 = 64;
 
-/// A stream or a stand-in was removed that last grew at an offset.
+/// Records the removal of a stream or placeholder whose last arrival was at `offset`.
 pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     for bucket in [name_bucket(channel.as_str()), level_bucket(channel.as_str())] {
         let removed = summary.removed_offsets.entry(bucket).or_default();
@@ -15,7 +16,7 @@ pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     }
 }
 
-/// Whether streams of some channels may have been removed that grew after an offset.
+/// Returns whether a stream in `channels` that grew after `offset` may have been removed.
 pub(crate) fn any_after(summary: &Summary, channels: &Channels, offset: u64) -> bool {
     let bucket = match channels {
         Channels::One(channel) => Some(name_bucket(channel.as_str())),

@@ -1,6 +1,6 @@
-//! The tables of the index, and the lookups that several of its users share.
+//! The tables of the index, and shared queries on them.
 //!
-//! None of this is a stable format: a release that changes it raises [`VERSION`], and the index is rebuilt.
+//! This is not a stable format: a release that changes it raises [`VERSION`], and the index is rebuilt.
 
 use std::collections::BTreeMap;
 
@@ -17,33 +17,34 @@ use crate::usage::Usage;
 
 pub(super) const VERSION: u32 = 2;
 
-/// One row, which each checkpoint writes.
+/// A single row of totals, written by each checkpoint.
 pub(super) const META: &Table<Meta> = &Table::new(0);
-/// By segment number.
+/// Segment sizes by segment number.
 pub(crate) const SEGMENTS: &Table<SegmentRow> = &Table::new(1);
-/// By [`record::stream_key`].
+/// Streams by [`record::stream_key`].
 pub(crate) const STREAMS: &Table<StreamRow> = &Table::new(2);
-/// Stream number to stream key.
+/// Stream keys by stream number.
 pub(crate) const STREAM_KEYS: &Table<Vec<u8>> = &Table::new(3);
-/// By stream number and last sequence.
+/// Batches by stream number and last sequence.
 pub(crate) const BATCHES: &Table<BatchRow> = &Table::new(4);
-/// Pool, steady time, number and last sequence, to the key of a value. The order of eviction.
+/// The eviction queue, keyed by pool, steady time, number and last sequence. A value's row holds its key.
 pub(crate) const EVICTION: &Table<Vec<u8>> = &Table::new(5);
-/// Storage time, stream number and last sequence, to a message count. An emptied stream has sequence zero.
+/// Message counts by storage time, stream number and last sequence. An emptied stream has sequence zero.
 pub(crate) const BY_TIME: &Table<u64> = &Table::new(6);
-/// Offset in the arrival log to stream number.
+/// Stream numbers by offset in the arrival log.
 pub(crate) const ARRIVALS: &Table<u64> = &Table::new(7);
-/// By stream number and offset.
+/// Arrivals by stream number and offset.
 pub(crate) const STREAM_ARRIVALS: &Table<Arrival> = &Table::new(8);
-/// By [`record::value_key`].
+/// Latest values by [`record::value_key`].
 pub(crate) const VALUES: &Table<ValueRow> = &Table::new(9);
 /// The keys of the values that were lost to damage.
 pub(crate) const DAMAGED_VALUES: &Table<()> = &Table::new(10);
-/// By id.
+/// Outbox entries by id.
 pub(crate) const OUTBOX: &Table<OutboxRow> = &Table::new(11);
-/// By [`Property::key`].
+/// Properties by [`Property::key`].
 pub(crate) const PROPERTIES: &Table<PropertyRow> = &Table::new(12);
-/// [`record::run_key`] to how many streams and values need the publisher's record.
+/// Reference counts of publisher records by [`record::run_key`]: the number of streams and values that need
+/// each.
 pub(crate) const PUBLISHER_USES: &Table<u64> = &Table::new(13);
 
 /// Totals, and how far the log was applied.
@@ -58,7 +59,8 @@ pub(crate) struct Meta {
     /// The salt of the last segment, which ties a checkpoint to its log.
     #[prost(fixed64, tag = "4")]
     pub(crate) salt: u64,
-    /// Of the rules by which all entries are assigned to pools; empty if there are no such rules.
+    /// Fingerprint of the rules by which all entries are assigned to pools. Empty if no single rule set
+    /// applies to all.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) fingerprint: Vec<u8>,
     #[prost(btree_map = "uint64, message", tag = "6")]
@@ -66,7 +68,7 @@ pub(crate) struct Meta {
     /// The sum of all segments.
     #[prost(message, required, tag = "7")]
     pub(crate) log: SegmentRow,
-    /// The space that the pools have set aside for the index.
+    /// Bytes that the pools have reserved for the index.
     #[prost(uint64, tag = "8")]
     pub(crate) index_budget: u64,
     #[prost(uint64, tag = "9")]
@@ -88,7 +90,7 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    /// Without [`Usage::outbox_next`], which takes a search.
+    /// Returns the totals, except [`Usage::outbox_next`], which requires a search.
     pub(crate) fn usage(&self) -> Usage {
         Usage {
             archive_bytes: self.pools.values().map(|pool| pool.cost.nominal).sum(),
@@ -106,18 +108,19 @@ impl Meta {
 pub(crate) struct PoolRow {
     #[prost(message, required, tag = "1")]
     pub(crate) cost: Cost,
-    /// No key in [`EVICTION`] is lower. Searches begin here, past the tombstones of evicted entries.
+    /// Lower bound of the pool's keys in [`EVICTION`]. Searches start here to skip the tombstones of evicted
+    /// entries.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) floor: Vec<u8>,
 }
 
-/// What counts against a limit.
+/// The bytes charged against a limit.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Cost {
-    /// Encoded batches, plus a fixed amount for each.
+    /// Bytes of encoded batches, plus a fixed overhead for each.
     #[prost(uint64, tag = "1")]
     pub(crate) nominal: u64,
-    /// Frames and index entries.
+    /// Bytes of frames and index entries.
     #[prost(uint64, tag = "2")]
     pub(crate) disk: u64,
 }
@@ -132,7 +135,7 @@ impl Cost {
         }
     }
 
-    /// The rows of a stream, and its expiry record.
+    /// Returns the cost of a stream's rows and its expiry record.
     pub(crate) fn of_stream(key: &[u8], row: &StreamRow) -> Self {
         let expiry = row.expiry.map_or(0, |location| Self::of(location, 0).disk);
         Self {
@@ -147,7 +150,7 @@ impl Cost {
     }
 }
 
-/// An estimate of a record's index entries, with room for the tree's obsolete versions.
+/// Estimates the size of a record's index entries, including obsolete versions in the tree.
 pub(super) const fn index_bytes(location: Location) -> u64 {
     2 * location.header_bytes + 32
 }
@@ -160,7 +163,7 @@ pub(super) const fn stream_index_bytes(key: &[u8]) -> u64 {
 pub(crate) struct SegmentRow {
     #[prost(uint64, tag = "1")]
     pub(crate) bytes: u64,
-    /// Of the frames that the index refers to.
+    /// Bytes of the frames that the index refers to.
     #[prost(uint64, tag = "2")]
     pub(crate) live_bytes: u64,
 }
@@ -183,7 +186,7 @@ pub(crate) struct StreamRow {
     pub(super) held: Vec<u64>,
     #[prost(uint64, repeated, tag = "5")]
     pub(super) doubtful: Vec<u64>,
-    /// Those of its last batch, or of its expiry if it is emptied.
+    /// The times of the stream's last batch, or of its expiry if no batch is left.
     #[prost(message, required, tag = "6")]
     pub(crate) times: Times,
     /// When a batch last expired.
@@ -191,12 +194,12 @@ pub(crate) struct StreamRow {
     pub(crate) expired_ms: u64,
     #[prost(message, optional, tag = "8")]
     pub(crate) expiry: Option<Location>,
-    /// It has no arrival with a lower offset.
+    /// Lower bound of the stream's arrival offsets.
     #[prost(uint64, tag = "9")]
     pub(crate) offset_floor: u64,
     #[prost(uint64, tag = "10")]
     pub(super) pool: u64,
-    /// Including the damaged ones.
+    /// Number of messages, including damaged ones.
     #[prost(uint64, tag = "11")]
     pub(crate) messages: u64,
     #[prost(uint64, tag = "12")]
@@ -204,10 +207,10 @@ pub(crate) struct StreamRow {
     /// The nominal cost of its batches.
     #[prost(uint64, tag = "13")]
     pub(crate) bytes: u64,
-    /// Of its last arrival.
+    /// Offset of the stream's last arrival.
     #[prost(uint64, tag = "14")]
     pub(super) last_offset: u64,
-    /// The last message that is known to exist. Only unverified stand-ins follow it.
+    /// The last message that is known to exist. Only unverified placeholders follow it.
     #[prost(uint64, tag = "15")]
     pub(crate) verified_end: u64,
 }
@@ -222,7 +225,7 @@ impl StreamRow {
         Ok(Listed { stream, expired, held, doubtful, last_ms: self.times.published_ms, start: None })
     }
 
-    /// The held and the doubtful messages.
+    /// Returns the held and the doubtful sequence ranges.
     pub(crate) fn ranges(&self) -> Result<(SequenceSet, SequenceSet), Fault> {
         let set = |bounds| SequenceSet::from_bounds(bounds).ok_or_else(|| Fault::invalid("ranges"));
         Ok((set(&self.held)?, set(&self.doubtful)?))
@@ -247,14 +250,14 @@ pub(crate) struct BatchRow {
     pub(crate) times: Times,
     #[prost(uint64, tag = "4")]
     pub(super) pool: u64,
-    /// Of its first arrival.
+    /// Offset of the batch's first arrival.
     #[prost(uint64, tag = "5")]
     pub(crate) offset: u64,
     #[prost(uint64, tag = "6")]
     pub(crate) publisher_bytes: u64,
     #[prost(bool, tag = "7")]
     pub(crate) is_damaged: bool,
-    /// It has withheld bodies.
+    /// Whether the batch has withheld bodies.
     #[prost(bool, tag = "8")]
     pub(crate) is_partial: bool,
     #[prost(bool, tag = "9")]
@@ -262,13 +265,13 @@ pub(crate) struct BatchRow {
     /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
     #[prost(bool, tag = "10")]
     pub(crate) is_unverified: bool,
-    /// Of the second arrival of an unverified stand-in to which stores were added; otherwise zero.
+    /// Offset of the second arrival of an unverified placeholder whose list of stores was extended, or zero.
     #[prost(uint64, tag = "11")]
     pub(super) later_offset: u64,
 }
 
 impl BatchRow {
-    /// The offsets of the arrivals that a copy of its record takes over.
+    /// Returns the offsets of the arrivals that a copy of this batch's record inherits.
     pub(crate) fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
         [self.offset, self.later_offset].into_iter().filter(|offset| *offset > 0)
     }
@@ -313,13 +316,13 @@ pub(crate) struct PropertyRow {
 }
 
 impl<'a> View<'a> {
-    /// The key and the row of a numbered stream.
+    /// Returns the key and the row of the stream with this number.
     pub(crate) fn stream(self, number: u64) -> Result<(Vec<u8>, StreamRow), Fault> {
         let name = self.require(STREAM_KEYS, &key([number]))?;
         self.require(STREAMS, &name).map(|row| (name, row))
     }
 
-    /// The batches that end at or after a message.
+    /// Returns the batches that end at or after `sequence`.
     pub(crate) fn batches_from(self, stream: &StreamRow, sequence: u64) -> Rows<'a, BatchRow> {
         self.range(
             BATCHES,
@@ -327,20 +330,20 @@ impl<'a> View<'a> {
         )
     }
 
-    /// The first of these, with its last message.
+    /// Returns the first batch that ends at or after `sequence`, with its last sequence.
     pub(crate) fn batch_from(
         self,
         stream: &StreamRow,
         sequence: u64,
     ) -> Result<Option<(u64, BatchRow)>, Fault> {
-        // A point lookup is much cheaper than a seek, and finds every batch of one message.
+        // A point lookup is much cheaper than a seek, and finds every single-message batch.
         match self.get(BATCHES, &key([stream.number, sequence]))? {
             Some(row) => Ok(Some((sequence, row))),
             None => Ok(self.batches_from(stream, sequence).first()?.map(with_last)),
         }
     }
 
-    /// The batches that have any message from `first` to `last`, each with its last message.
+    /// Returns the batches that overlap `first..=last`, each with its last sequence.
     pub(crate) fn batches_within(
         self,
         stream: &StreamRow,
@@ -362,7 +365,7 @@ impl<'a> View<'a> {
         Ok(batches)
     }
 
-    /// The last batch that ends before a message.
+    /// Returns the last batch that ends before `sequence`.
     pub(crate) fn batch_before(
         self,
         stream: &StreamRow,
@@ -379,7 +382,7 @@ impl<'a> View<'a> {
         )
     }
 
-    /// The arrivals up to an offset, the last one first.
+    /// Returns a stream's arrivals up to `offset`, newest first.
     pub(crate) fn arrivals_back(self, stream: &StreamRow, offset: u64) -> Rows<'a, Arrival> {
         self.range_back(
             STREAM_ARRIVALS,
@@ -395,7 +398,7 @@ impl<'a> View<'a> {
         self.get(PROPERTIES, &kind.key(name))?.map(|row| record::decode(&row.value)).transpose()
     }
 
-    /// The names and values of one kind.
+    /// Returns the names and values of all properties of one kind.
     pub(crate) fn properties<V: Message + Default>(
         self,
         kind: Property,
@@ -413,7 +416,7 @@ impl<'a> View<'a> {
         self.range(SEGMENTS, ..).map(|row| row.map(|(key, row)| (numbers::<1>(&key)[0], row))).collect()
     }
 
-    /// Whether the index refers to this copy of a record.
+    /// Returns whether the index refers to this copy of a record.
     pub(crate) fn is_live(self, record: &Record, location: Location) -> Result<bool, Fault> {
         let current = match record {
             Record::Batch(batch) => match self.get(STREAMS, &batch.stream)? {

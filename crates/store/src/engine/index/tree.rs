@@ -27,12 +27,12 @@ const TABLE_BYTES: u64 = 4 << 20;
 /// Compaction steps per checkpoint: about one for each level.
 const COMPACTIONS_MAX: usize = 6;
 
-/// Clones share the tree.
+/// A handle to the LSM tree. Clones share the tree.
 #[derive(Clone)]
 pub(crate) struct Tree(AnyTree);
 
 impl Tree {
-    /// `None` if there is no tree.
+    /// Opens the tree in a folder, or returns `None` if there is none.
     pub(super) fn open(folder: &Path) -> Result<Option<Self>, Fault> {
         if !folder.join("current").try_exists()? {
             return Ok(None);
@@ -59,7 +59,8 @@ impl Tree {
         Ok(Self(tree))
     }
 
-    /// Makes a private view of a tree that another process may be writing. Tables are immutable.
+    /// Creates a private view of a tree that another process may be writing. This is safe because tables are
+    /// immutable.
     pub(crate) fn mirror(from: &Path, to: &Path) -> io::Result<()> {
         let from = from.canonicalize()?;
         unless_missing(fs::remove_dir_all(to))?;
@@ -78,7 +79,7 @@ impl Tree {
         fs::write(to.join("current"), current)
     }
 
-    /// Changes with every checkpoint and compaction.
+    /// Returns a value that changes with every checkpoint and compaction.
     pub(crate) fn version(folder: &Path) -> io::Result<Vec<u8>> {
         fs::read(folder.join("current"))
     }
@@ -132,8 +133,10 @@ impl From<lsm_tree::Error> for Fault {
     }
 }
 
-/// lsm-tree 3.1 verifies its blocks, but not its manifest, and it allocates by a length in each table's directory
-/// before it verifies that. A flipped bit could reorder tables or abort the process, so both are checked first.
+/// Verifies the manifest and each table's directory before the tree is opened.
+///
+/// lsm-tree 3.1 verifies its blocks but not its manifest, and it allocates by a length in a table's directory
+/// before verifying that length. A flipped bit could thus reorder tables or abort the process.
 fn check_metadata(folder: &Path) -> io::Result<()> {
     let current = Tree::version(folder)?;
     let manifest = fs::read(folder.join(manifest_name(&current)?))?;
@@ -143,7 +146,7 @@ fn check_metadata(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder.join("tables"))? {
         let path = entry?.path();
         if !unless_missing(has_intact_directory(&path))? {
-            // A crash may have left it half written. If the manifest names it, opening fails.
+            // A crash may have left the table half written. If the manifest refers to it, opening fails.
             fs::remove_file(path)?;
         }
     }
@@ -154,7 +157,7 @@ fn manifest_name(current: &[u8]) -> io::Result<String> {
     Ok(format!("v{}", u64::from_le_bytes(*current.first_chunk().ok_or(io::ErrorKind::InvalidData)?)))
 }
 
-/// A table ends with its directory's checksum, offset and length.
+/// Verifies a table's directory against the checksum, offset and length at the end of the file.
 fn has_intact_directory(table: &Path) -> io::Result<bool> {
     let (mut file, mut tail) = (File::open(table)?, Vec::new());
     let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(4096)))?;

@@ -25,7 +25,7 @@ use crate::engine::record::{
 use crate::error::Fault;
 use crate::rules::{Pool, Rules};
 
-/// Changes that no reader sees yet.
+/// Uncommitted changes to the index, which are invisible to readers.
 pub(crate) struct Update<'a> {
     base: View<'a>,
     rules: &'a Rules,
@@ -97,7 +97,8 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Accounts for an erased record: its space, and its numbers, which must not be given out again.
+    /// Accounts for a record's space and counters without indexing it, so that an erased record's numbers are
+    /// not reused.
     pub(crate) fn skip(&mut self, record: &Record, location: Location) -> Result<(), Fault> {
         let (number, revision, arrivals) = match record {
             Record::Batch(batch) => (batch.number, batch.revision, &batch.arrivals[..]),
@@ -111,7 +112,7 @@ impl<'a> Update<'a> {
         self.extend_segment(location.segment, location.end())
     }
 
-    /// A segment has, or had, at least this length.
+    /// Raises a segment's recorded length to at least `bytes`.
     pub(crate) fn extend_segment(&mut self, number: u64, bytes: u64) -> Result<(), Fault> {
         let row = self.view().get(SEGMENTS, &key([number]))?.unwrap_or_default();
         if bytes > row.bytes {
@@ -121,7 +122,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Moves a stream to the pool that the rules give it. Its batches are moved one by one.
+    /// Moves a stream to the pool that the rules assign to it. Its batches are moved separately.
     pub(crate) fn reassign_stream(&mut self, name: &[u8], row: StreamRow) -> Result<(), Fault> {
         if !row.is_emptied() && row.pool != self.pool_of(Pool::Messages, name)? {
             self.replace_stream(name, Some(&row.clone()), row)?;
@@ -147,12 +148,12 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// The runs whose publisher's record may no longer be needed.
+    /// Takes the run keys whose publisher records may no longer be needed.
     pub(crate) fn take_unused_publishers(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.unused_publishers)
     }
 
-    /// Also returns the frames that are no longer live.
+    /// Returns the changes to merge, and the frames that are no longer live.
     pub(crate) fn finish(self) -> (Delta, Dead) {
         (self.delta, self.dead)
     }
@@ -172,7 +173,7 @@ impl<'a> Update<'a> {
             self.dead.frames.push(location);
             return Ok(());
         }
-        // Only a stand-in can have other bounds, if the archive that reported it was wrong.
+        // Only a placeholder can have different bounds, if the archive that reported it was wrong.
         let mut has_other_bounds = false;
         for (last, replaced) in self.view().batches_within(&stream, (record.first, record.last))? {
             has_other_bounds |= (replaced.first, last) != (record.first, record.last);
@@ -263,7 +264,7 @@ impl<'a> Update<'a> {
 
     fn remove_stream(&mut self, name: &[u8]) -> Result<(), Fault> {
         let Some(mut stream) = self.view().get(STREAMS, name)? else { return Ok(()) };
-        // A replay skips the erased expiry that has emptied it.
+        // Batches can remain during a replay, which skips the erased expiry record that emptied the stream.
         self.remove_batches(&mut stream, u64::MAX)?;
         let offset = self.remove_arrivals(&stream, u64::MAX)?;
         removed::note(&mut self.delta.meta.summary, &record::split_key(name)?.0, offset);
@@ -286,7 +287,8 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// An unverified stand-in takes its arrivals with it, so that no watermark covers the messages that it claimed.
+    /// Removes a batch. An unverified placeholder's arrivals are removed too, so that no watermark covers the
+    /// messages that it claimed.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
         for offset in row.offsets().filter(|_| row.is_unverified) {
             self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, offset]), &Arrival::default());
@@ -315,7 +317,8 @@ impl<'a> Update<'a> {
         self.view().get(PROPERTIES, name)?.map_or(Ok(()), |row| self.property(Change::Remove, name, &row))
     }
 
-    /// The batches of one commit share an arrival, and the last of them has its final state.
+    /// Inserts or updates an arrival. The batches of one commit share an arrival, and the last batch carries
+    /// its final state.
     fn add_arrival(&mut self, stream: &mut StreamRow, arrival: Arrival) -> Result<(), Fault> {
         let (place, rank) =
             (key([stream.number, arrival.offset]), |arrival: Arrival| (arrival.end, arrival.live));
@@ -330,7 +333,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Removes the arrivals up to an offset, and returns that of the last one.
+    /// Removes a stream's arrivals up to `through`, and returns the highest removed offset.
     fn remove_arrivals(&mut self, stream: &StreamRow, through: u64) -> Result<u64, Fault> {
         let arrivals = self.view().arrivals_back(stream, through).into_vec()?;
         for (place, arrival) in &arrivals {
@@ -450,7 +453,8 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Call it before [`charge`](Self::charge), which ends the emptiness of a pool.
+    /// Updates the eviction queue. Must precede [`charge`](Self::charge), because it checks whether the pool
+    /// is still empty.
     fn queue_for_eviction(&mut self, change: Change, place: [u64; 4], value_key: &[u8]) {
         let (pool, place) = (self.delta.meta.pools.entry(place[0]).or_default(), key(place));
         if pool.cost.nominal == 0 || place < pool.floor {
@@ -484,8 +488,8 @@ fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fa
     Ok(())
 }
 
-/// Ends the ranges at the first and the last batch. A removed stand-in between them stays doubtful, like a hole that
-/// was merged away, so the number of ranges never grows.
+/// Trims a stream's ranges to its first and last batch. A removed placeholder between them stays doubtful,
+/// like a coalesced hole, so the number of ranges never grows.
 fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     let (first, last, end) =
         (view.batch_from(stream, 0)?, view.batch_before(stream, stream.end() + 1)?, stream.end());
@@ -495,7 +499,8 @@ fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     if last < end { remove_ranges(stream, last + 1, end) } else { Ok(()) }
 }
 
-/// A damaged batch stays listed, as doubtful: readers prefer another source, and it is fetched again.
+/// Adds a batch to its stream's ranges. A damaged batch is listed as doubtful, so that readers prefer another
+/// source and it is fetched again.
 fn add_ranges(stream: &mut StreamRow, record: &BatchRecord) -> Result<(), Fault> {
     let ((mut held, mut doubtful), first, last) =
         (stream.ranges()?, sequence(record.first)?, sequence(record.last)?);

@@ -4,8 +4,9 @@
 //!  | superblock | label, data | label, data | …
 //! ```
 //!
-//! Each block's label names its file and its place there, so there is no allocation table to keep consistent.
-//! A block is free unless its label has the volume id of the superblock. Labels and the superblock are stored twice.
+//! Each block's label names its file and its position in that file, so there is no allocation table to keep
+//! consistent. A block is free unless its label has the volume id of the superblock. Labels and the
+//! superblock are stored twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,7 +20,8 @@ use super::volume::{FileName, Volume, zeros};
 use crate::disk::Disk;
 use crate::engine::{lock, random_id};
 
-/// One page, so that a disk with a half-migrated database still has a length that redb accepts.
+/// Size of the superblock: one page, so that a disk with a half-migrated database still has a length that
+/// redb accepts.
 const SUPERBLOCK_BYTES: u64 = 4096;
 const BLOCK_BYTES: u64 = 64 << 10;
 const LABEL_BYTES: usize = 64;
@@ -34,7 +36,7 @@ pub(crate) struct Blocks {
 
 #[derive(Debug, Default)]
 struct BlockMap {
-    /// By file and position in it, the block on the disk.
+    /// Disk block numbers by file and position within the file.
     files: BTreeMap<FileName, BTreeMap<u64, u64>>,
     free: BTreeSet<u64>,
     count: u64,
@@ -53,7 +55,7 @@ struct Label {
 }
 
 impl Blocks {
-    /// `None` if the disk has no superblock.
+    /// Opens the volume on a disk. Returns `None` if the disk has no superblock.
     pub(crate) fn open(disk: Arc<dyn Disk>) -> io::Result<Option<Self>> {
         let Some(Label { volume, .. }) = read_label(&*disk, 0)? else { return Ok(None) };
         let mut map = BlockMap { count: block_count(&*disk)?, ..BlockMap::default() };
@@ -71,13 +73,14 @@ impl Blocks {
         Ok(Some(Self { disk, volume, map: Mutex::new(map) }))
     }
 
-    /// An empty volume behind the disk's content, which stays intact until [`activate`](Self::activate).
+    /// Creates an empty volume after the disk's existing content, which stays intact until
+    /// [`activate`](Self::activate).
     pub(crate) fn prepare(disk: Arc<dyn Disk>) -> io::Result<Self> {
         let map = BlockMap { count: block_count(&*disk)?, ..BlockMap::default() };
         Ok(Self { disk, volume: random_id(), map: Mutex::new(map) })
     }
 
-    /// Whether the disk ends before the first block.
+    /// Returns whether the disk ends before the first block.
     pub(crate) fn is_empty(&self) -> bool {
         lock(&self.map).count == 0
     }
@@ -189,7 +192,8 @@ impl Volume for Blocks {
     }
 }
 
-/// Splits a range of a file by blocks: the position of each, the offset in it, and its part of the buffer.
+/// Splits a file range at block boundaries. Yields each block's position, the offset within it, and the
+/// matching buffer range.
 fn split(offset: u64, length: usize) -> impl Iterator<Item = (u64, u64, Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {

@@ -11,7 +11,7 @@ use lru::LruCache;
 use super::volume::{FileName, Volume, zeros};
 use crate::engine::lock;
 
-/// Open segments: a small share of the usual limit of 1,024 descriptors.
+/// Maximum number of open files: a small share of the usual limit of 1,024 descriptors.
 const OPEN_MAX: NonZeroUsize = NonZeroUsize::new(32).expect("not zero");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Volume for Files {
     }
 
     fn length(&self, name: FileName) -> io::Result<u64> {
-        // By path, because an open descriptor would hide that somebody has deleted the file.
+        // Uses the path, because an open descriptor would not reveal that the file was deleted.
         Ok(self.path(name).metadata()?.len())
     }
 
@@ -118,7 +118,8 @@ impl Volume for Files {
     }
 }
 
-/// Makes the names in a folder durable. Windows cannot open a folder as a file, and journals names by itself.
+/// Syncs a folder's entries. Does nothing on Windows, which cannot open a folder as a file and journals names
+/// itself.
 pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
     if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }

@@ -5,8 +5,9 @@
 //!                          └───────────── first checksum ───────────────────────┘ └─── erasable ────┘
 //! ```
 //!
-//! The header has its own checksum, so a record with a damaged body can still be named. Both checksums are BLAKE3,
-//! keyed with the segment's salt and the frame's offset. After damage, a reader searches for the next marker.
+//! The header has its own checksum, so a record with a damaged body can still be identified. Both checksums
+//! are BLAKE3, keyed with the segment's salt and the frame's offset. After damage, a reader searches for the
+//! next marker.
 
 use bytes::Bytes;
 use prost::Message;
@@ -16,14 +17,14 @@ use super::volume::FileName;
 const PREFIX_BYTES: usize = 21;
 const CHECKSUM_BYTES: usize = 8;
 
-/// Where the bytes under the first checksum begin.
+/// Offset of the first byte that the header checksum covers.
 const CHECKED_FROM: usize = 12;
 
-/// The first frame of a commit, which proves that all earlier ones were synced.
+/// Flags the first frame of a commit. Its presence proves that all earlier commits were synced.
 pub(super) const BEGINS_COMMIT: u8 = 1;
 pub(super) const ENDS_COMMIT: u8 = 2;
 
-/// Where a frame is.
+/// The position and size of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Location {
     #[prost(uint64, tag = "1")]
@@ -57,7 +58,7 @@ pub(crate) struct Frame {
     pub(crate) header: Bytes,
     flags: u8,
     key: [u8; 32],
-    /// Shorter than the location says if the file was truncated.
+    /// The body and its checksum. Shorter than `location` indicates if the file was truncated.
     erasable: Bytes,
 }
 
@@ -98,7 +99,7 @@ impl Frame {
         frames
     }
 
-    /// `None` if the body is damaged or erased.
+    /// Returns the body, or `None` if it is damaged or erased.
     pub(crate) fn body(&self) -> Option<Bytes> {
         let (expected, body) = self.erasable.split_first_chunk()?;
         (*expected == checksum(&self.key, body)).then(|| self.erasable.slice(CHECKSUM_BYTES..))
@@ -117,7 +118,8 @@ impl Frame {
     }
 }
 
-/// Appends a frame that will be at an offset of a segment. Lengths fit 32 bits, as messages have at most 64 MiB.
+/// Appends the encoding of a frame for the given segment and offset. Lengths fit in 32 bits, as messages have
+/// at most 64 MiB.
 pub(super) fn encode(
     buffer: &mut Vec<u8>,
     (name, offset): (FileName, u64),

@@ -1,7 +1,8 @@
 //! The log: numbered, append-only segments of checksummed frames. It does not interpret records.
 //!
-//! A commit is one write to the last segment and one sync. Afterwards the *head* file gets the new end of the log,
-//! without a sync. That tells damage to a confirmed commit from a write that a crash has torn.
+//! A commit is one write to the last segment and one sync. The new end of the log is then written to the
+//! *head* file, without a sync. Recovery uses the head to distinguish damage to a confirmed commit from a
+//! torn write.
 
 mod blocks;
 mod files;
@@ -27,13 +28,13 @@ use crate::error::Fault;
 
 const HEAD_BYTES: usize = 128;
 
-/// The shortest range that always includes a whole block.
+/// Minimum length for hole punching: the shortest range that always includes a whole file system block.
 pub(super) const HOLE_BYTES_MIN: u64 = 8192;
 
 /// The unit in which a file with unreadable sectors is salvaged.
 const PAGE_BYTES: usize = 4096;
 
-/// A place between two frames.
+/// A position between two frames.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct LogPosition {
     #[prost(uint64, tag = "1")]
@@ -45,21 +46,21 @@ pub(crate) struct LogPosition {
 /// The content of the head file.
 #[derive(Clone, Message)]
 pub(crate) struct LogHead {
-    /// Everything before it was synced.
+    /// The position up to which the log is synced.
     #[prost(message, required, tag = "1")]
     pub(crate) end: LogPosition,
-    /// With `mesh`, a second copy of the store's identity.
+    /// The store id. With `mesh`, it is a redundant copy of the store's identity.
     #[prost(fixed64, tag = "2")]
     pub(crate) id: u64,
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) mesh: Vec<u8>,
 }
 
-/// What was found in a part of a segment.
+/// The result of scanning part of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentScan {
     pub(crate) frames: Vec<Frame>,
-    /// Where the file ends, if anything but zeros follows the last frame.
+    /// The end of the scanned range, if nonzero bytes follow the last frame.
     pub(crate) unparsed_end: Option<u64>,
 }
 
@@ -130,7 +131,7 @@ impl Segments {
         unless_missing(self.volume.sync(name))
     }
 
-    /// Replaces whole frames with a hole, where the file system has those.
+    /// Replaces whole frames with a hole, if the file system supports holes.
     pub(crate) fn punch(&self, segment: u64, range: Range<u64>) -> io::Result<()> {
         self.name(segment)
             .map_or(Ok(()), |name| self.volume.erase(name, range.start, range.end - range.start))
@@ -145,7 +146,7 @@ impl Segments {
         Ok(())
     }
 
-    /// The header and the body of a frame; `None` if either is damaged or missing.
+    /// Returns the header and the body of a frame, or `None` if either is damaged or missing.
     pub(crate) fn read(&self, location: Location) -> io::Result<Option<(Bytes, Bytes)>> {
         let Some(name) = self.name(location.segment) else { return Ok(None) };
         let mut buffer = zeros(location.bytes())?;
@@ -157,7 +158,7 @@ impl Segments {
         Ok(frame.and_then(|frame| frame.body().map(|body| (frame.header, body))))
     }
 
-    /// Reads a range of a segment, as far as the file has it.
+    /// Parses the frames in a range of a segment, stopping at the end of the file.
     pub(crate) fn scan(&self, segment: u64, range: Range<u64>) -> io::Result<SegmentScan> {
         let end = range.end.min(self.length(segment)?);
         let Some(name) = self.name(segment).filter(|_| end > range.start) else {
@@ -174,7 +175,8 @@ impl Segments {
         Ok(SegmentScan { frames, unparsed_end: (!frame::is_zero(&bytes[parsed as usize..])).then_some(end) })
     }
 
-    /// Reads around bad sectors. If the device does not even sync, it has failed, and the data may still be there.
+    /// Reads a range, skipping bad sectors. Fails if no page is readable and the device cannot sync either,
+    /// since the device has then failed and the data may be intact.
     fn salvage(&self, name: FileName, range: Range<u64>) -> io::Result<Bytes> {
         let mut buffer = zeros(range.end - range.start)?;
         let mut result = self.volume.read(name, range.start, &mut buffer);
@@ -187,7 +189,8 @@ impl Segments {
         result.map(|()| buffer.into())
     }
 
-    /// Rewrites a byte of the head's padding. A read could be answered from the cache.
+    /// Tests the device by rewriting and syncing a padding byte of the head. A read alone could be served
+    /// from the cache.
     fn probe(&self) -> io::Result<()> {
         let mut buffer = [0; 1];
         self.volume.read(FileName::HEADS[0], HEAD_BYTES as u64 - 1, &mut buffer)?;
@@ -195,7 +198,7 @@ impl Segments {
         self.sync_head()
     }
 
-    /// `None` if both copies are damaged or missing.
+    /// Returns the newer of the two head copies, or `None` if both are damaged or missing.
     pub(crate) fn head(volume: &dyn Volume) -> Option<LogHead> {
         let read = |name| {
             let mut buffer = [0; HEAD_BYTES];
@@ -216,7 +219,7 @@ impl Segments {
         self.volume.sync(FileName::HEADS[0])
     }
 
-    /// Zero if the file is missing.
+    /// Returns a segment's file length, or zero if the file is missing.
     pub(crate) fn length(&self, segment: u64) -> io::Result<u64> {
         self.name(segment).map_or(Ok(0), |name| unless_missing(self.volume.length(name)))
     }
@@ -230,7 +233,7 @@ impl Segments {
     }
 }
 
-/// Whether a read failed because of the data, rather than permissions or a lack of resources.
+/// Returns whether a read failed because of damaged data, rather than permissions or a lack of resources.
 pub(super) fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     // `ERROR_CRC` and `EIO`, which have no `ErrorKind`.

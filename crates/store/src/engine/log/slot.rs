@@ -4,7 +4,7 @@ use prost::Message;
 
 const CHECKSUM_BYTES: usize = 8;
 
-/// The caller ensures that the message fits: otherwise it does not decode.
+/// Encodes a message into `size` bytes. The caller must ensure that it fits, or it will not decode.
 pub(crate) fn encode(message: &impl Message, size: usize) -> Vec<u8> {
     let mut content = message.encode_length_delimited_to_vec();
     content.resize(size - CHECKSUM_BYTES, 0);

@@ -7,12 +7,12 @@ use std::io;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct FileName {
     pub(crate) number: u64,
-    /// Keys the segment's checksums, so that no payload can pass for a frame.
+    /// Random key for the segment's checksums, so that no payload can be mistaken for a frame.
     pub(crate) salt: u64,
 }
 
 impl FileName {
-    /// The head is stored twice, so that damage to one copy hides no truncation of the log.
+    /// The two copies of the head file, so that damage to one cannot hide a truncation of the log.
     pub(crate) const HEADS: [Self; 2] = [Self { number: 0, salt: 1 }, Self { number: 0, salt: 2 }];
 
     /// Parses the name of a segment.
@@ -39,7 +39,7 @@ pub(crate) trait Volume: Debug + Send + Sync {
     /// Creates a file unless it exists.
     fn create(&self, name: FileName) -> io::Result<()>;
 
-    /// The length of a file, which may include zero padding.
+    /// Returns the length of a file, which may include zero padding.
     fn length(&self, name: FileName) -> io::Result<u64>;
 
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> io::Result<()>;

@@ -8,31 +8,33 @@ use redb::TableDefinition;
 
 use crate::engine::record::{MessageId, PublisherEntry};
 
-/// One [`Meta`].
+/// A single [`Meta`] row.
 pub(crate) const META: TableDefinition<'_, (), &[u8]> = TableDefinition::new("meta");
-/// Stream key to [`StreamRow`].
+/// Maps a stream key to its [`StreamRow`].
 pub(crate) const STREAMS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("streams");
-/// Stream number to [`PublisherEntry`].
+/// Maps a stream number to its [`PublisherEntry`].
 pub(crate) const PUBLISHERS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("publishers");
-/// Stream number and last sequence to [`HeadRow`].
+/// Maps a stream number and last sequence to a [`HeadRow`].
 pub(crate) const HEADS: TableDefinition<'_, (u64, u64), HeadRow> = TableDefinition::new("heads");
-/// Stream number, last sequence and offset to one of the pieces of an encoded batch.
+/// Maps a stream number, last sequence and offset to one piece of an encoded batch.
 pub(crate) const BODIES: TableDefinition<'_, (u64, u64, u64), &[u8]> = TableDefinition::new("bodies");
-/// Value key to [`ValueRow`].
+/// Maps a value key to its [`ValueRow`].
 pub(crate) const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
-/// The order of eviction, to the entry's cost and its key in `streams` or `values`.
+/// The eviction queue. Each row holds an entry's cost and its key in `streams` or `values`.
 pub(crate) const EXPIRY: TableDefinition<'_, ExpiryKey, (u64, &[u8])> = TableDefinition::new("expiry");
-/// Grant id to the end of the ticket, in ms since 1970.
+/// Maps a grant id to the ticket's expiry, in ms since 1970.
 pub(crate) const REVOCATIONS: TableDefinition<'_, [u8; 16], u64> = TableDefinition::new("revocations");
-/// Id to [`OutboxRow`].
+/// Maps an outbox id to its [`OutboxRow`].
 pub(crate) const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
-/// Channel to the [`MessageId`] of the last message that left the outbox. Release 0.2.0 lacks this and the next three.
+/// Maps a channel to the [`MessageId`] of the last message that left the outbox. Release 0.2.0 lacks this
+/// table, `SEALS`, `ENDS` and `ERAS`.
 pub(crate) const TAILS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("outbox tails");
-/// The lowest id of a batch's entries to its seal.
+/// Maps the lowest outbox id of a batch to its seal.
 pub(crate) const SEALS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox seals");
-/// Stream number and offset to the end of the stream, its first live message, and the time of the commit.
+/// Maps a stream number and offset to the end of the stream, its first live message, and the time of the
+/// commit.
 pub(crate) const ENDS: TableDefinition<'_, (u64, u64), (u64, u64, u64)> = TableDefinition::new("ends");
-/// Each earlier era to its last offset.
+/// Maps each earlier era to its last offset.
 pub(crate) const ERAS: TableDefinition<'_, u64, u64> = TableDefinition::new("eras");
 
 /// First sequence, publish time and storage time.
@@ -49,13 +51,13 @@ pub(crate) struct Meta {
     pub(crate) id: u64,
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) mesh: Vec<u8>,
-    /// Counts commits.
+    /// Number of commits.
     #[prost(uint64, tag = "4")]
     pub(crate) revision: u64,
-    /// The last number that a stream or a value was given.
+    /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
-    /// Of the rules by which entries are assigned to pools.
+    /// Fingerprint of the rules by which entries are assigned to pools.
     #[prost(bytes = "vec", tag = "6")]
     pub(crate) fingerprint: Vec<u8>,
     /// Bytes by pool.
@@ -72,16 +74,17 @@ pub(crate) struct Meta {
     /// The highest epoch in which the outbox has sent a message.
     #[prost(uint64, tag = "11")]
     pub(crate) outbox_epoch: u64,
-    /// The era of the arrival log. Releases without one drop this field, and the log is built again.
+    /// The era of the arrival log. Releases without an arrival log drop this field, which causes the log to
+    /// be rebuilt.
     #[prost(fixed64, tag = "20")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "21")]
     pub(crate) offset: u64,
-    /// By a hash of its channel, the last offset of a stream that was removed whole.
+    /// The last offset of any fully removed stream, by channel hash.
     #[prost(btree_map = "uint32, uint64", tag = "22")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
-    /// At least as many messages as are stored.
+    /// Upper bound on the number of stored messages.
     #[prost(uint64, tag = "23")]
     pub(crate) messages: u64,
 }

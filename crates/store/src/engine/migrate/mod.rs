@@ -34,7 +34,7 @@ use crate::rules::Pool;
 
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Generous estimates of what the log and its index need beyond what format 1 has counted.
+/// Generous estimate of the bytes per entry that the log and its index need beyond what format 1 has counted.
 const ENTRY_BYTES: u64 = 256;
 const STREAM_BYTES: u64 = 1024;
 const FIXED_BYTES: u64 = 2 << 20;
@@ -200,8 +200,8 @@ impl Migration {
         Ok((Record::Value(record), row.batch))
     }
 
-    /// The arrivals that are not copied yet up to a message, and the one that includes it. A store without an arrival
-    /// log gets one arrival for each stream.
+    /// Returns a stream's arrivals that are not copied yet, up to and including the one that contains message
+    /// `last`. A store without an arrival log gets one arrival for each stream.
     fn arrivals(
         &self,
         copied: View<'_>,
@@ -230,7 +230,7 @@ impl Migration {
         Ok(arrivals)
     }
 
-    /// Format 1 has a record with each stream and value. The newest one of each run is kept.
+    /// Copies the newest publisher record of each run. Format 1 stores one with every stream and value.
     fn copy_publishers(&self, import: &mut Import) -> Result<(), Fault> {
         let (streams, values) = (self.source.open_table(STREAMS)?, self.source.open_table(VALUES)?);
         let publishers = self.source.open_table(PUBLISHERS)?;
@@ -298,7 +298,8 @@ impl Migration {
         )
     }
 
-    /// Release 0.2.0 has no arrival log, and leaves a stale one behind if it opens a newer store.
+    /// Returns whether the store has a valid arrival log. Release 0.2.0 has none, and leaves a stale one
+    /// behind if it opens a newer store.
     const fn has_arrivals(&self) -> bool {
         self.meta.era != 0
     }

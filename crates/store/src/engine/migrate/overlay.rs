@@ -15,10 +15,10 @@ pub(super) struct Overlay(Mutex<State>);
 
 struct State {
     original: Box<ReadAt>,
-    /// Zeros follow.
+    /// Readable length of the original. Reads beyond it return zeros.
     original_bytes: u64,
     bytes: u64,
-    /// By offset.
+    /// Modified pages by offset.
     pages: BTreeMap<u64, Vec<u8>>,
 }
 

@@ -1,4 +1,4 @@
-//! Has a request carried out: by the running store, or here if none runs.
+//! Executes a tool's request through the running store, or in this process if the store is not running.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::rules::Rules;
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// A store looks for requests once a second, but may be busy with a compaction.
+/// Timeout for a running store to respond. It polls once a second, but may be busy with a compaction.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn execute(
@@ -27,7 +27,7 @@ pub(super) fn execute(
     let _turn = take_turn(path)?;
     let (request, mut deadline) = (Request { id: random_id(), ..request }, Instant::now() + ACCEPT_TIMEOUT);
     loop {
-        // A store that is still starting has no mailbox yet, and will clear it.
+        // A store that is still starting has no mailbox yet, and clears any request when it creates one.
         let mut mailbox = Mailbox::open(path);
         match mailbox.as_mut().ok().and_then(|mailbox| mailbox.reply_to(&request)) {
             Some(Reply { error: Some(error), .. }) => {
@@ -67,7 +67,7 @@ fn take_turn(path: &Path) -> Result<std::fs::File, Fault> {
     })
 }
 
-/// Opens the store without rules, so that nothing is evicted.
+/// Executes a request in this process. The store is opened without rules, so that nothing is evicted.
 fn execute_here(
     folder: Folder,
     request: &Request,
@@ -88,12 +88,12 @@ fn execute_here(
         Err(Fault::Index(_)) => attempt(IndexState::Damaged),
         result => result,
     };
-    // Only root can do this, and only after root is it needed.
+    // Errors are ignored: only root can change owners, and only a tool run by root needs to.
     let _ = restore_owner(&path);
     result
 }
 
-/// Gives new files to the folder's owner, whose archive has to write them.
+/// Transfers root-owned files to the folder's owner, whose archive must be able to write them.
 #[cfg(unix)]
 fn restore_owner(folder: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -101,7 +101,7 @@ fn restore_owner(folder: &Path) -> io::Result<()> {
     for entry in folder.read_dir()? {
         let entry = entry?;
         let file = entry.metadata()?;
-        // A hard link could lead to any file of the system.
+        // Skips hard links, which could point to any file on the system.
         if file.uid() == 0 && owner.uid() != 0 && (file.is_dir() || file.nlink() == 1) {
             lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
         }
@@ -112,7 +112,7 @@ fn restore_owner(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// New files inherit the folder's permissions.
+/// Does nothing, because new files inherit the folder's permissions on this platform.
 #[cfg(not(unix))]
 const fn restore_owner(_: &Path) -> io::Result<()> {
     Ok(())

@@ -14,8 +14,8 @@ use crate::engine::record::{self, Property, PropertyRecord, Record, Summary, Val
 use crate::engine::write::Import;
 use crate::error::Fault;
 
-/// A backup has no outbox, which would be sent twice if it ran beside its original. It has no eras either, as it gets
-/// a new id.
+/// The properties that a backup copies. Outbox state is excluded, because a backup that ran beside its
+/// original would send the messages twice. Eras are excluded, because a backup gets a new id.
 const BACKED_UP: [Property; 4] =
     [Property::Publisher, Property::Revocation, Property::Rules, Property::Purge];
 
@@ -23,29 +23,29 @@ const BACKED_UP: [Property; 4] =
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredMessage {
-    /// Its channel, publisher and epoch.
+    /// The message's channel, publisher and epoch.
     pub stream: StreamId,
     /// The publisher's display name; empty if that is unknown.
     pub name: MemberName,
-    /// Its number in the stream.
+    /// The message's sequence number in its stream.
     pub sequence: Sequence,
-    /// Its key; empty if it has none.
+    /// The key; empty if the message has none.
     pub key: Bytes,
-    /// Its body.
+    /// The message body.
     pub payload: Bytes,
-    /// Its publish time, in ms since 1970.
+    /// The publish time, in ms since 1970.
     pub published_ms: u64,
-    /// When an archive first stored it, in ms since 1970.
+    /// When an archive first stored the message, in ms since 1970.
     pub stored_ms: u64,
 }
 
 pub(super) enum Source {
-    /// In the order of their storage times.
+    /// Batches in the order of their storage times.
     Batches(Walk<u64>),
     Values(Walk<ValueRow>),
 }
 
-/// Yields the records of some channels, and counts them.
+/// Yields and counts the records of the selected channels.
 pub(super) struct Records<'a> {
     snapshot: Snapshot,
     channels: &'a Channels,
@@ -104,7 +104,8 @@ impl<'a> Records<'a> {
         Ok(self.tally)
     }
 
-    /// Expiries and properties come last, so that they cover what the store has evicted or added meanwhile.
+    /// Copies the snapshot into a new log. Expiries and properties come last, so that they cover what the
+    /// store has evicted or added meanwhile.
     pub(super) fn back_up(
         mut self,
         mut import: Import,

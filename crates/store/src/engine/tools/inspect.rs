@@ -19,21 +19,21 @@ use crate::engine::{Storage, read};
 use crate::error::Fault;
 use crate::health::{Damage, Health, Loss};
 
-/// What a store holds.
+/// A description of a store's contents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Contents {
-    /// Its id; `None` in a backup, which gets one when it is first opened.
+    /// The store's id; `None` in a backup, which gets one when it is first opened.
     pub id: Option<NonZeroU64>,
-    /// Its totals, and the rules that it last ran with.
+    /// The store's totals, and the rules that it last ran with.
     pub health: Health,
     /// The channels that have messages or values, intact or damaged.
     pub channels: BTreeMap<ChannelName, ChannelUsage>,
-    /// The last 64 findings, the oldest first.
+    /// The last 64 damage reports, oldest first.
     pub damage: Vec<Damage>,
 }
 
-/// What a store holds of one channel.
+/// The stored contents of one channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ChannelUsage {
@@ -43,15 +43,15 @@ pub struct ChannelUsage {
     pub damaged_messages: u64,
     /// Keys that have a value.
     pub values: u64,
-    /// The bytes of its batches and values, plus 256 for each.
+    /// The bytes of the channel's batches and values, plus 256 for each.
     pub bytes: u64,
-    /// When its oldest message was stored, in ms since 1970.
+    /// When the oldest message was stored, in ms since 1970.
     pub oldest_ms: Option<u64>,
-    /// When its newest message was stored, in ms since 1970.
+    /// When the newest message was stored, in ms since 1970.
     pub newest_ms: Option<u64>,
 }
 
-/// The result of reading a whole store.
+/// The result of verifying a whole store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Verification {
@@ -59,14 +59,14 @@ pub struct Verification {
     pub bytes: u64,
     /// The files that are damaged now.
     pub damage: Vec<Damage>,
-    /// What is lost, to this or to earlier damage.
+    /// The data lost to the current or to earlier damage.
     pub losses: Vec<Loss>,
     /// See [`Health::has_unidentified_loss`].
     pub has_unidentified_loss: bool,
 }
 
 impl Verification {
-    /// Whether nothing is damaged or lost.
+    /// Returns whether nothing is damaged or lost.
     #[must_use]
     pub const fn is_intact(&self) -> bool {
         self.damage.is_empty() && self.losses.is_empty() && !self.has_unidentified_loss
@@ -109,7 +109,7 @@ fn channels(view: View<'_>) -> Result<BTreeMap<ChannelName, ChannelUsage>, Fault
     Ok(channels)
 }
 
-/// Also returns the request that has the store repair what was found.
+/// Verifies a snapshot. Returns the findings, and a request for the store to repair them.
 pub(super) fn verify(
     snapshot: &mut Snapshot,
     now_ms: u64,
@@ -129,7 +129,7 @@ pub(super) fn verify(
         if let Some((damage, losses)) = result? {
             found.damage.push(damage);
             found.losses.extend(losses);
-            // The store's own scrub finds any others.
+            // The store's own scrub finds any segments beyond this limit.
             request.suspects.extend((request.suspects.len() < SUSPECTS_MAX).then_some(segment));
         }
         found.bytes += row.bytes;

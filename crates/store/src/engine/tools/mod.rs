@@ -45,25 +45,25 @@ pub struct StoreFolder {
     path: PathBuf,
 }
 
-/// How far a tool has come: in bytes for a verification, and otherwise in messages and values.
+/// A tool's progress: in bytes for a verification, and otherwise in messages and values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The units that are done.
+    /// The number of completed units.
     pub done: u64,
-    /// The units in all; zero if that is unknown.
+    /// The total number of units; zero if unknown.
     pub total: u64,
 }
 
-/// What was exported, backed up or purged.
+/// Counts of the data that was exported, backed up or purged.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Tally {
-    /// Messages.
+    /// The number of messages.
     pub messages: u64,
-    /// Latest values.
+    /// The number of latest values.
     pub values: u64,
-    /// What could not be read.
+    /// The data that could not be read.
     pub losses: Vec<Loss>,
     /// See [`Health::has_unidentified_loss`](crate::Health::has_unidentified_loss).
     pub has_unidentified_loss: bool,
@@ -100,7 +100,7 @@ impl StoreFolder {
         })
     }
 
-    /// Verifies every checksum. A running store is told of any damage, and repairs it.
+    /// Verifies every checksum. A running store is notified of any damage, and repairs it.
     ///
     /// # Errors
     /// [`StoreError`]. Damage is not an error.
@@ -114,10 +114,10 @@ impl StoreFolder {
         Ok(found)
     }
 
-    /// Passes on the messages of some channels, in the order in which they were stored.
+    /// Passes the messages of the selected channels to `sink`, in the order in which they were stored.
     ///
     /// # Errors
-    /// [`StoreError`]. Damaged messages are left out, and named in the result.
+    /// [`StoreError`]. Damaged messages are skipped, and listed in the result.
     pub fn export(
         &self,
         channels: &Channels,
@@ -183,11 +183,11 @@ impl StoreFolder {
         })
     }
 
-    /// Erases the messages and values of some channels: all, or those stored before a time. This store does not copy
-    /// them from other archives again, but those keep their own copies.
+    /// Erases the messages and values of the selected channels: all of them, or those stored before `before`.
+    /// This store does not copy them from other archives again, but those archives retain their own copies.
     ///
     /// # Errors
-    /// [`StoreError`]. A part may be purged then, and the call can be repeated.
+    /// [`StoreError`]. The purge may then be partial, and the call can be repeated.
     pub fn purge(
         &self,
         channels: &Channels,
@@ -206,7 +206,8 @@ impl StoreFolder {
         Ok(Tally { messages: reply.messages, values: reply.values, ..Tally::default() })
     }
 
-    /// Ends the reports of an [unidentified loss](crate::Health::has_unidentified_loss).
+    /// Acknowledges an [unidentified loss](crate::Health::has_unidentified_loss), so that it is no longer
+    /// reported.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -220,7 +221,7 @@ impl StoreFolder {
     }
 }
 
-/// Whether a path, which need not exist, leads into a folder.
+/// Returns whether `path`, which need not exist, is inside `folder`.
 fn is_inside(path: &Path, folder: &Path) -> io::Result<bool> {
     let existing = std::path::absolute(path)?.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
     let folder = folder.canonicalize()?;

@@ -22,10 +22,11 @@ use crate::engine::{Storage, damage, guard};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Views in which something must fail before that is not put down to a race.
+/// Number of views in which an operation must fail before the failure is attributed to damage rather than a
+/// race.
 pub(super) const ATTEMPTS: usize = 3;
 
-/// A busy store can delete a segment during any load.
+/// Maximum attempts to load a view. A busy store can delete a segment during any of them.
 const LOADS_MAX: usize = 16;
 
 const PAGE_ROWS: usize = 1024;
@@ -49,7 +50,7 @@ impl Snapshot {
         Self::load(folder, &Rules::default(), IndexState::Trusted)
     }
 
-    /// Has the view count bytes by the rules that the store last ran with.
+    /// Reloads the view with the rules that the store last ran with, so that bytes are attributed to them.
     pub(super) fn adopt_rules(&mut self) -> Result<(), Fault> {
         self.storage.rules = self.rules()?;
         self.reload()
@@ -60,7 +61,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Makes a call, again in a newer view if the index fails, and at last with an index of its own.
+    /// Runs `call`, retrying in a newer view after an index error, and finally with a privately rebuilt
+    /// index.
     pub(super) fn with<T>(&mut self, mut call: impl FnMut(&Storage) -> Result<T, Fault>) -> Result<T, Fault> {
         for attempt in 1..=ATTEMPTS {
             match guard(|| call(&self.storage)) {
@@ -77,7 +79,8 @@ impl Snapshot {
         self.with(|storage| storage.index.read(&mut read))
     }
 
-    /// The record of a batch by stream number and last sequence, or a stand-in. `None` if it has expired.
+    /// Returns the record of a batch by stream number and last sequence, a placeholder if it is damaged, or
+    /// `None` if it has expired.
     pub(super) fn batch(&mut self, place: [u64; 2]) -> Result<Option<(Record, Bytes)>, Fault> {
         self.record(
             BATCHES,
@@ -87,7 +90,7 @@ impl Snapshot {
         )
     }
 
-    /// The same for a value.
+    /// Returns the record of a value, a placeholder if it is damaged, or `None` if it was removed.
     pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<(Record, Bytes)>, Fault> {
         self.record(VALUES, key, |row| row.location, |_, row| Ok(damage::damaged_value(row.record.clone())))
     }
@@ -96,7 +99,7 @@ impl Snapshot {
         self.read(|view| view.property::<RuleList>(Property::Rules, [])?.unwrap_or_default().parse())
     }
 
-    /// Whether the store has committed anything since the view was made.
+    /// Returns whether the store has committed anything since the view was loaded.
     pub(super) fn is_stale(&self) -> bool {
         let head = Segments::head(&Files::new(&self.folder, Access::ReadOnly));
         head.is_some_and(|head| head.end > self.storage.index.read(|view| view.meta.end))
@@ -129,7 +132,8 @@ impl Snapshot {
     fn load(folder: &Path, rules: &Rules, index_state: IndexState) -> Result<Self, Fault> {
         let load = || {
             let volume: Arc<dyn Volume> = Arc::new(Files::new(folder, Access::ReadOnly));
-            // Without a temporary folder the index is rebuilt in memory, and without a mirror in that folder.
+            // Without a temporary folder, the index is rebuilt in memory. If mirroring fails, it is rebuilt
+            // in the temporary folder.
             let scratch = tempfile::tempdir().ok();
             let index_folder = scratch.as_ref().map(|scratch| scratch.path().join(INDEX_FOLDER));
             if let Some(mirror) = &index_folder {
@@ -138,7 +142,8 @@ impl Snapshot {
             let recovered = guard(|| recover(&volume, (index_folder, index_state), rules))?;
             let (storage, index_state) = (recovered.storage, recovered.index_state);
             let mut snapshot = Self { folder: folder.to_owned(), storage, index_state, _scratch: scratch };
-            // The replay may have skipped an erased value whose successor came too late for it.
+            // The replay may have skipped an erased value whose successor was committed after the replay
+            // ended.
             for _ in 0..ATTEMPTS {
                 if snapshot.is_stale() {
                     let index = snapshot.storage.index;
@@ -167,7 +172,8 @@ impl Snapshot {
 }
 
 impl<V: Message + Default> Walk<V> {
-    /// Covers the table up to its present last row, so that it ends although the store grows.
+    /// Starts a walk that ends at the table's current last row, so that it terminates even if the store
+    /// grows.
     pub(super) fn new(snapshot: &mut Snapshot, table: &'static Table<V>) -> Result<Self, Fault> {
         let end = snapshot.read(|view| view.range_back(table, ..).first())?.map(|(last, _)| after(&last));
         Ok(Self { table, keys: Vec::new()..end.unwrap_or_default(), page: Vec::new().into_iter() })

@@ -12,20 +12,22 @@ use crate::engine::log::{Frame, HOLE_BYTES_MIN, Location, LogHead, LogPosition};
 use crate::engine::record::Record;
 use crate::error::Fault;
 
-/// A segment takes this share of the log, so that a half-dead one, and the reserve for compacting it, waste little.
+/// Ratio of the log's live bytes to the segment size. Small segments limit the space wasted by a half-dead
+/// one and by the compaction reserve.
 const SEGMENT_SHARE: u64 = 128;
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
 
-/// A segment is read whole to be checked or compacted.
+/// Maximum segment size. A segment is read whole to be checked or compacted.
 const SEGMENT_BYTES_MAX: u64 = 32 << 20;
 
-/// The most that a start after a crash replays, whatever the size of the store.
+/// Maximum bytes replayed after a crash, regardless of the store's size.
 const REPLAY_BYTES_MAX: u64 = 16 << 20;
 
 /// How far ahead of small commits a segment is preallocated.
 const PREALLOCATED_BYTES: u64 = 64 << 10;
 
-/// Larger commits would use up the preallocated space too soon to gain from it.
+/// Maximum size of a commit that counts as small. Larger ones would use up the preallocated space too soon to
+/// benefit.
 const SMALL_COMMIT_BYTES: u64 = PREALLOCATED_BYTES / 16;
 
 /// Preallocation begins after this many small commits in a row, which a short-lived process does not reach.
@@ -33,17 +35,17 @@ const SMALL_COMMITS_MIN: u32 = 16;
 
 pub(crate) struct Appender {
     storage: Arc<Storage>,
-    /// By segment, the frames that are to be erased.
+    /// The frames that await erasure, by segment.
     dead: BTreeMap<u64, Vec<Location>>,
     /// See [`Dead::urgent`].
     urgent: BTreeSet<u64>,
-    /// A failed or torn commit may have left bytes after the end of the log.
+    /// Whether a failed or torn commit may have left bytes after the end of the log.
     needs_truncation: bool,
-    /// Where the zeros after the end of the log end, if there are any.
+    /// End offset of the preallocated zeros after the log, if there are any.
     preallocated: Option<u64>,
     /// Consecutive commits of at most [`SMALL_COMMIT_BYTES`].
     small_commits: u32,
-    /// No more is appended to this segment.
+    /// The highest segment that accepts no more appends.
     sealed: u64,
     replay_bytes: u64,
     syncs: u64,
@@ -97,13 +99,13 @@ impl Appender {
         let written = segments.append(at, &records).map(|end| self.preallocate(at, end));
         if let Err(error) = written.and_then(|()| segments.sync(at.segment)) {
             self.needs_truncation = true;
-            // If this fails too, the next commit repeats it.
+            // If the repair fails too, the next commit retries it.
             let _ = self.repair();
             return Err(error.into());
         }
         index.merge(delta);
         let head = index.read(head_of);
-        // The commit is durable without it.
+        // The commit is durable even if the head cannot be written.
         let _ = segments.write_head(&head);
         self.replay_bytes += head.end.offset - at.offset;
         self.syncs += 1;
@@ -111,9 +113,11 @@ impl Appender {
         Ok(result)
     }
 
-    /// The last resort on a full disk: punches holes where a transaction would leave only dead frames, before it is
-    /// committed. Returns those segments, which must be compacted afterwards. After a crash in between, they count as
-    /// damaged.
+    /// Frees space as a last resort on a full disk, by punching holes over the frames that a transaction
+    /// would make dead, before it is committed.
+    ///
+    /// Returns the affected segments, which must be compacted afterwards. After a crash in between, they
+    /// count as damaged.
     pub(super) fn free_in_advance<T>(
         &mut self,
         build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
@@ -141,13 +145,13 @@ impl Appender {
         })
     }
 
-    /// Gives back the preallocated space.
+    /// Releases the preallocated space.
     pub(super) fn trim(&mut self) -> Result<(), Fault> {
         self.needs_truncation |= self.preallocated.is_some();
         self.repair()
     }
 
-    /// Removes what a failed commit has left.
+    /// Truncates any bytes that a failed commit left after the end of the log.
     pub(crate) fn repair(&mut self) -> Result<(), Fault> {
         if self.needs_truncation {
             self.storage.segments.truncate(self.end())?;
@@ -156,7 +160,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Sends later commits past a segment.
+    /// Closes a segment, so that later commits go to a newer one.
     pub(super) fn seal(&mut self, segment: u64) {
         self.sealed = self.sealed.max(segment);
     }
@@ -179,7 +183,8 @@ impl Appender {
         self.erase_in(|_| true)
     }
 
-    /// Leaves out the segments that have only superseded frames. Those are scattered, and each would cost a page.
+    /// Erases dead frames, except in segments where they were only superseded. Such frames are scattered, and
+    /// each would cost a page write.
     pub(super) fn erase_urgent(&mut self) -> Result<(), Fault> {
         let urgent = self.urgent.clone();
         self.erase_in(|segment| urgent.contains(segment))
@@ -216,7 +221,7 @@ impl Appender {
         self.replay_bytes
     }
 
-    /// How many commits it has synced.
+    /// Returns the number of synced commits.
     pub(super) const fn syncs(&self) -> u64 {
         self.syncs
     }
@@ -233,7 +238,7 @@ impl Appender {
         if self.preallocated.is_none() && self.small_commits >= SMALL_COMMITS_MIN {
             let until = (end + PREALLOCATED_BYTES).min(self.segment_bytes());
             if until > end {
-                // Without it, for example on a full disk, syncs are only slower.
+                // If preallocation fails, for example on a full disk, syncs are merely slower.
                 let _ = self.storage.segments.preallocate(at.segment, end..until);
                 self.preallocated = Some(until);
             }
@@ -243,7 +248,7 @@ impl Appender {
     fn erase_in(&mut self, is_selected: impl Fn(&u64) -> bool) -> Result<(), Fault> {
         let segments: Vec<_> = self.dead.keys().copied().filter(is_selected).collect();
         if segments.contains(&self.end().segment) {
-            // After the head, an erased frame would look like a torn one.
+            // Syncs the head first, because an erased frame beyond it would look like a torn write.
             self.sync_head()?;
         }
         for segment in segments {
@@ -272,7 +277,7 @@ impl Appender {
     }
 }
 
-/// The ranges of adjacent frames that were live once, and are not in this view.
+/// Returns the byte ranges of adjacent data frames that are dead in this view.
 fn dead_runs(view: View<'_>, frames: Vec<Frame>) -> Result<Vec<Range<u64>>, Fault> {
     let mut runs = Vec::<Range<u64>>::new();
     for Frame { location, header, .. } in frames {

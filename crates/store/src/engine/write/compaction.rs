@@ -1,13 +1,14 @@
 //! Chooses the segments to compact, greedily as in a log-structured file system. No I/O.
 //!
-//! Under one rule, segments die in order and are deleted without copying. Copying is for what outlives its neighbors:
-//! latest values, and the messages of a rule with a longer retention.
+//! With a single rule, segments expire in order and are deleted without copying. Only records that outlive
+//! the rest of their segment are copied: latest values, and the messages of a rule with a longer retention.
 
 use std::collections::BTreeMap;
 
 use crate::engine::index::schema::SegmentRow;
 
-/// Garbage may take this share of the live bytes, which leaves room for the reserve within a tenth of the limits.
+/// Garbage may reach the live bytes divided by this number, so that garbage and reserve together stay within
+/// a tenth of the limits.
 const GARBAGE_SHARE: u64 = 25;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 
@@ -15,8 +16,8 @@ pub(super) const fn is_due(log: SegmentRow) -> bool {
     log.garbage() > garbage_max(log)
 }
 
-/// The segments to delete: the empty ones before `active`, and if that is too little, the emptiest others. These have
-/// at most `copy_max` live bytes, unless one alone has more.
+/// Returns the segments to delete: the empty ones before `active`, then the emptiest others if too much
+/// garbage remains. Their live bytes total at most `copy_max`, unless a single segment has more.
 pub(super) fn choose(
     log: SegmentRow,
     segments: BTreeMap<u64, SegmentRow>,
@@ -47,7 +48,7 @@ const fn garbage_max(log: SegmentRow) -> u64 {
 mod tests {
     use super::*;
 
-    /// Segments of 1 MiB with so many KiB live. The last one is active.
+    /// Runs `choose` on 1 MiB segments with the given KiB of live data each. The last segment is active.
     fn chosen(live: &[u64]) -> Vec<u64> {
         let segments = (1..)
             .zip(live)

@@ -1,4 +1,4 @@
-//! Decides what the limits of bytes and age remove. A stream loses batches only from its beginning.
+//! Selects what to evict under the size and age limits. A stream loses batches only from its beginning.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,15 +13,15 @@ use crate::engine::record::{self, ExpiryRecord, Record, StandInKey, Times, Value
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
 
-/// Most channels that are remembered one by one as having lost values (a guess).
+/// Maximum number of channels that are individually recorded as having lost values (a guess).
 const LOST_VALUES_MAX: usize = 16;
 
-/// The oldest entries of one pool.
+/// The oldest entries of one pool, selected for eviction.
 #[derive(Default)]
 struct Victims {
-    /// By number: key, row, and the last message to evict.
+    /// Each stream's key, row and last message to evict, by stream number.
     streams: BTreeMap<u64, (Vec<u8>, StreamRow, u64)>,
-    /// Unverified stand-ins, by stream key and last message.
+    /// Unverified placeholders, as stream key and last sequence.
     stand_ins: Vec<(Vec<u8>, u64)>,
     values: Vec<ValueRow>,
     /// The key of the oldest entry that stays.
@@ -60,7 +60,7 @@ pub(super) fn enforce(
     Ok(changed)
 }
 
-/// How long until there is something to evict, in ms.
+/// Returns the time in ms until the next eviction is due.
 pub(super) fn due_in_ms(meta: &Meta, rules: &Rules, now: Now) -> Option<u64> {
     let wait = |budget: Budget| {
         meta.pools.get(&budget.pool.number()).and_then(|pool| wait_ms(&budget, pool.cost, &pool.floor, now))
@@ -68,7 +68,7 @@ pub(super) fn due_in_ms(meta: &Meta, rules: &Rules, now: Now) -> Option<u64> {
     rules.budgets().filter_map(wait).min()
 }
 
-/// Removes the beginning of a stream.
+/// Expires a stream's messages up to and including `through`.
 pub(super) fn expire(
     transaction: &mut Transaction<'_>,
     (name, row): (Vec<u8>, &StreamRow),
@@ -94,19 +94,20 @@ pub(super) fn expire(
     }))
 }
 
-/// Removes an unverified stand-in for a limit or a purge. Readers that have not seen it yet are told of a truncation.
+/// Removes an unverified placeholder because of a limit or a purge. Readers that have not seen it yet get a
+/// truncation report.
 pub(super) fn evict_stand_in(transaction: &mut Transaction<'_>, name: &[u8], last: u64) -> Result<(), Fault> {
     let Some(stream) = transaction.view().get(STREAMS, name)? else { return Ok(()) };
     let row = transaction.view().get(BATCHES, &key([stream.number, last]))?;
-    // One that expires on arrival was never in this store's history.
+    // A placeholder that expires on arrival was never part of this store's history.
     if let Some(row) = row.filter(|row| transaction.is_committed(row.location) || row.offsets().count() > 1) {
         removed::note(transaction.summary_mut(), &record::split_key(name)?.0, row.offset);
     }
     remove_stand_in(transaction, name, last)
 }
 
-/// Removes an unverified stand-in. Expiring it instead would let a false report remove earlier batches, and make the
-/// store reject later ones.
+/// Removes an unverified placeholder. Expiring it instead would let a false report remove earlier batches,
+/// and make the store reject later ones.
 pub(super) fn remove_stand_in(
     transaction: &mut Transaction<'_>,
     name: &[u8],
@@ -122,7 +123,7 @@ pub(super) fn remove_stand_in(
     }
 }
 
-/// How long the `oldest` entry of a pool with this cost may stay.
+/// Returns the time in ms until the `oldest` entry of a pool with this cost must be evicted.
 fn wait_ms(budget: &Budget, cost: Cost, oldest: &[u8], now: Now) -> Option<u64> {
     if cost.nominal == 0 {
         return None;

@@ -13,13 +13,13 @@ use crate::engine::recovery::{IndexState, Recovered, recover};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Records per commit, which bounds the memory of its index changes.
+/// Maximum records per commit, which bounds the memory for index changes.
 const RECORDS_MAX: usize = 4096;
 
 pub(crate) struct Import(Appender);
 
 impl Import {
-    /// The volume must be empty.
+    /// Starts an import into a volume, which must be empty.
     pub(crate) fn new(
         volume: &Arc<dyn Volume>,
         index_folder: Option<PathBuf>,
@@ -29,7 +29,8 @@ impl Import {
         Appender::new(Arc::new(storage), dead).map(Self)
     }
 
-    /// Adds the records that `next` makes, until it has no more. It may look at those before.
+    /// Adds the records that `next` returns, until it returns `None`. `next` can see earlier records through
+    /// the transaction.
     pub(crate) fn extend(
         &mut self,
         mut next: impl FnMut(&Transaction<'_>) -> Result<Option<(Record, Bytes)>, Fault>,

@@ -1,4 +1,4 @@
-//! Decides which batches and values of a commit are stored, and dates them.
+//! Decides which batches and values of a commit are stored, and assigns their timestamps.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -21,7 +21,7 @@ use crate::engine::record::{
 use crate::error::Fault;
 use crate::log::ValueStamp;
 
-/// How far in the future a reported value may be dated: the usual tolerance for clocks.
+/// How far in the future the timestamp of a value reported as damaged may be: the usual clock skew tolerance.
 const FUTURE_MAX_MS: u64 = 60_000;
 
 pub(super) struct Ingest<'a, 'b> {
@@ -31,7 +31,7 @@ pub(super) struct Ingest<'a, 'b> {
     now: Now,
     /// The streams that have grown in this commit.
     arrivals: HashMap<&'a StreamId, Arrival>,
-    /// Read when the first copy from another archive needs them.
+    /// The recorded purges, loaded lazily for the first copy from another archive.
     purges: Option<Vec<(Channels, u64)>>,
 }
 
@@ -45,7 +45,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Self { transaction, changes, era, now, arrivals: HashMap::new(), purges: None }
     }
 
-    /// Returns the keys of the streams that grew.
+    /// Adds the commit's batches, values and damage reports. Returns the keys of the streams that grew.
     pub(super) fn run(mut self, storage: &Storage) -> Result<Vec<Vec<u8>>, Fault> {
         let (changes, is_kept) = (self.changes, |stream: &StreamId| storage.rules.keeps(&stream.channel));
         for (logged, is_live) in changes.batches.iter().filter(|(logged, _)| is_kept(&logged.stream)) {
@@ -73,7 +73,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(self.arrivals.into_keys().map(record::stream_key).collect())
     }
 
-    /// `live` is its first message if it has arrived live, or zero.
+    /// Stores a batch unless it is a duplicate or has expired. `live` is its first sequence if it arrived
+    /// live, or zero.
     fn add_batch(
         &mut self,
         LoggedBatch { stream, batch, .. }: &'a LoggedBatch,
@@ -95,7 +96,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         if !replaced.iter().all(is_replaceable) {
             return Ok(());
         }
-        // Cursors whose watermark covers a stand-in have read the batch or reported it, unless its bounds were false.
+        // Cursors whose watermark covers a placeholder have read or reported the batch, unless the
+        // placeholder's bounds were false.
         let is_same = |(old_last, old): &&(u64, BatchRow)| {
             !old.is_unverified || (old.first, *old_last) == (first, last)
         };
@@ -125,7 +127,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
     }
 
-    /// Stores a stand-in for another archive's damaged batch, or adds stores to the existing one.
+    /// Stores a placeholder for another archive's damaged batch, or extends an existing placeholder's list of
+    /// stores.
     fn add_stand_in(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
             (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
@@ -137,7 +140,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         let view = self.transaction.view();
         let old = match view.batches_within(&row, (first, last))?[..] {
             [] => None,
-            // A stand-in of this very commit cannot be read yet. The next comparison adds to it.
+            // A placeholder from the current commit cannot be read yet. The next archive sync extends it.
             [(old_last, old)]
                 if old.is_damaged
                     && (old.first, old_last) == (first, last)
@@ -150,7 +153,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         let mut stores = old.map(|old| storage.lacking_stores(&old)).transpose()?.unwrap_or_default();
         let known = stores.len();
         for store in damaged.stores.iter().filter(|store| store.get() != view.meta.summary.id) {
-            // An answer adds this store's own id.
+            // Leaves one slot for this store's own id, which replies add.
             stores.extend((stores.len() + 1 < DAMAGED_STORES_MAX).then_some(store));
         }
         let times = match old {
@@ -163,7 +166,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 self.after_previous(&row, first, self.copy_times(Dates { published_ms, ..dates }))?
             }
         };
-        // Its arrival is not shared with batches, because it may be removed with it.
+        // A placeholder does not share its arrival with batches, because both may be removed together.
         let mut arrivals = self.inherited_arrival(&row, old.as_ref())?;
         let arrival =
             Arrival { end: row.verified_end.max(last), arrived_ms: self.now.wall_ms, ..self.new_arrival()? };
@@ -184,7 +187,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
     }
 
-    /// Removes the unverified stand-ins at the end of a stream that follow a message which was just published.
+    /// Removes the unverified placeholders at the end of a stream that lie beyond `newest`, which was just
+    /// published.
     fn remove_stand_ins_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
         let name = record::stream_key(stream);
         loop {
@@ -208,7 +212,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         let stamp = ValueStamp::from_parts(stream.origin, stream.epoch, *sequence, *published_ms);
         let old = self.transaction.view().get(VALUES, &key)?.map(|row| row.record.stamp()).transpose()?;
         let dates = Dates { published_ms: *published_ms, stored_ms: *stored_ms };
-        // Publishers cannot read the date of a lost value, so none could supersede one in the future.
+        // Rejects future timestamps: publishers cannot read the timestamp of a lost value, so they could not
+        // supersede it.
         if *published_ms > self.now.wall_ms.saturating_add(FUTURE_MAX_MS)
             || old.is_some_and(|old| !stamp.supersedes(&old) || stamp.published_ms < old.published_ms)
             || self.is_purged(stream, dates)?
@@ -228,7 +233,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         }))
     }
 
-    /// The first arrivals of a record: that of the batch which it replaces, if any.
+    /// Returns the arrival that a record inherits from the batch that it replaces, if any.
     fn inherited_arrival(
         &self,
         stream: &StreamRow,
@@ -238,7 +243,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(Vec::from_iter(self.transaction.view().get(STREAM_ARRIVALS, &key([stream.number, old.offset]))?))
     }
 
-    /// An empty arrival at the end of the log.
+    /// Returns an empty arrival with the next offset of the arrival log.
     fn new_arrival(&mut self) -> Result<Arrival, Fault> {
         self.transaction.enter_era(self.era)?;
         Ok(Arrival { offset: self.transaction.view().meta.summary.offset + 1, ..Arrival::default() })
@@ -249,14 +254,14 @@ impl<'a, 'b> Ingest<'a, 'b> {
         LoggedBatch { stream, batch, .. }: &LoggedBatch,
         times: Times,
     ) -> Result<(), Fault> {
-        // The last one first, so that the values which it supersedes are not written at all.
+        // Iterates in reverse, so that superseded values are never written.
         for (sequence, name) in batch.keys().collect::<Vec<_>>().into_iter().rev() {
             let Some(payload) = batch.payload_of(sequence) else { continue };
             let (key, stamp) =
                 (record::value_key(&stream.channel, name), ValueStamp::new(stream, batch, sequence));
             if let Some(old) = self.transaction.view().get(VALUES, &key)?.map(|row| row.record) {
                 let repairs = old.state() == ValueState::Damaged && old.stamp()? == stamp;
-                // The number in a report may be false, and would outrank the whole stream.
+                // The sequence number in a report may be false, and could then supersede the whole stream.
                 let refutes = old.is_unverified && stamp.published_ms > old.times.published_ms;
                 if !repairs && !refutes && !stamp.supersedes(&old.stamp()?) {
                     continue;
@@ -272,7 +277,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 state: if payload.is_empty() { ValueState::Deleted } else { ValueState::Set }.into(),
                 is_migrated: false,
                 is_unverified: false,
-                // A value outlives the batch that was charged for the record.
+                // A value outlives the batch that was charged for the publisher's record.
                 publisher_bytes: self
                     .add_publisher(stream)?
                     .max(self.publisher_share(stream, sequence.get())),
@@ -284,7 +289,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(())
     }
 
-    /// Stores the record of a stream's publisher unless that is done. Returns the space that this takes.
+    /// Stores the record of a stream's publisher, unless the stored one is current. Returns the bytes added.
     fn add_publisher(&mut self, stream: &StreamId) -> Result<u64, Fault> {
         let Some(entry) = self.changes.publishers.get(&stream.origin).map(PublisherEntry::new) else {
             return Ok(0);
@@ -302,13 +307,15 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(publisher_bytes(&entry))
     }
 
-    /// The first message of a stream may be all that its publisher ever sends.
+    /// Returns the bytes of the publisher's record to charge to a value. A stream's first message is charged
+    /// in full, because it may be the publisher's only one.
     fn publisher_share(&self, stream: &StreamId, sequence: u64) -> u64 {
         let publisher = self.changes.publishers.get(&stream.origin).filter(|_| sequence == 1);
         publisher.map_or(0, |publisher| publisher_bytes(&PublisherEntry::new(publisher)))
     }
 
-    /// Whether a copy from another archive falls under a purge. This outlasts the positions of the purged streams.
+    /// Returns whether a recorded purge covers a copy from another archive. Purge records outlast the
+    /// positions of the purged streams.
     fn is_purged(
         &mut self,
         stream: &StreamId,
@@ -330,7 +337,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
             .any(|(channels, before_ms)| time_ms < *before_ms && channels.contains(&stream.channel)))
     }
 
-    /// Counts a batch as expired, so that it is not fetched again. `false` if that would take intact ones with it.
+    /// Marks a batch as expired, so that it is not fetched again. Returns `false` instead if that would also
+    /// expire intact batches.
     fn expire(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) -> Result<bool, Fault> {
         let (name, last) = (record::stream_key(stream), batch.last().get());
         let mut stand_ins = Vec::new();
@@ -356,7 +364,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(view.get(STREAMS, name)?.unwrap_or_else(|| StreamRow::new(view.meta.summary.number + 1)))
     }
 
-    /// Makes times rise within a stream, so that evicting a batch takes no newer one with it.
+    /// Makes storage times monotonic within a stream, so that evicting a batch never removes a newer one.
     fn after_previous(&self, stream: &StreamRow, first: u64, mut times: Times) -> Result<Times, Fault> {
         if let Some(previous) = self.times_before(stream, first)? {
             times.stored_ms = times.stored_ms.max(previous.stored_ms);
@@ -379,7 +387,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Times { published_ms: logged.batch.published_ms(), stored_ms, steady_ms }
     }
 
-    /// A copy from another archive keeps its age, but is not older than its signed publish time says.
+    /// Returns the times for a copy from another archive. It keeps its storage time, but no earlier than its
+    /// signed publish time.
     fn copy_times(&self, Dates { published_ms, stored_ms }: Dates) -> Times {
         let stored_ms = match stored_ms {
             0 => self.now.wall_ms,
@@ -389,11 +398,11 @@ impl<'a, 'b> Ingest<'a, 'b> {
     }
 }
 
-/// The dates that come with a copy, in ms since 1970.
+/// The timestamps that accompany a copied batch or value, in ms since 1970.
 #[derive(Clone, Copy)]
 struct Dates {
     published_ms: u64,
-    /// Zero if no archive has stored it.
+    /// When an archive first stored the copy, or zero if none has.
     stored_ms: u64,
 }
 
@@ -409,7 +418,7 @@ impl From<&DamagedBatch> for Dates {
     }
 }
 
-/// An estimate for the frame and the index entries.
+/// Estimates the bytes of a publisher record's frame and index entries.
 fn publisher_bytes(entry: &PublisherEntry) -> u64 {
     3 * entry.encoded_len() as u64 + 192
 }

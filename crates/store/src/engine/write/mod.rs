@@ -1,7 +1,7 @@
-//! The writer: commits, and the upkeep between them, including what it does when the disk is full.
+//! The writer: commits, maintenance between them, and handling of a full disk.
 //!
-//! `ingest`, `eviction`, `outbox` and `purge` decide which records a [`Transaction`] gets, and `compaction` which
-//! segments go. The [`Appender`] does the I/O.
+//! `ingest`, `eviction`, `outbox` and `purge` decide which records a [`Transaction`] gets, and `compaction`
+//! decides which segments are deleted. The [`Appender`] does the I/O.
 
 mod appender;
 mod transaction;
@@ -41,22 +41,24 @@ use crate::error::Fault;
 use crate::health::Damage;
 use crate::rules::Rules;
 
-/// Evictions per pool and commit beyond what the commit adds: a lowered limit must not stall writers.
+/// Maximum evictions per pool and commit beyond the records that the commit adds, so that a lowered limit
+/// does not stall writers.
 const EVICTIONS_MAX: usize = 4096;
 
-/// Evictions when not even their records fit on the disk: enough to empty a segment of the smallest messages.
+/// Maximum evictions when the disk has no space even for their records: enough to empty a segment of the
+/// smallest messages.
 const FORCED_EVICTIONS_MAX: usize = 1 << 18;
 
-/// Dead frames are erased together at this interval, by when many of their segments can be deleted instead.
+/// Interval for erasing dead frames in bulk. By then, many of their segments can be deleted instead.
 const ERASE_INTERVAL_MS: u64 = 5000;
 
-/// Superseded frames are erased at this interval, or that of the shortest age limit.
+/// Interval for erasing superseded frames, unless an age limit is shorter.
 const SWEEP_INTERVAL_MS: u64 = 10 * 60 * 1000;
 
-/// Rounds of compaction after one commit. Each copies about one segment.
+/// Maximum rounds of compaction after one commit. Each copies about one segment.
 const COMPACTION_ROUNDS_MAX: usize = 16;
 
-/// An outbox closes without a checkpoint while so little is to replay, which keeps one-shot commands fast.
+/// Replay size up to which an outbox closes without a checkpoint, which keeps one-shot commands fast.
 const SHORT_REPLAY_BYTES: u64 = 256 << 10;
 
 pub(super) struct Writer {
@@ -66,22 +68,23 @@ pub(super) struct Writer {
     clock: SteadyClock,
     now: Now,
     era: u64,
-    /// The steady times of the last erasure, and of the last complete one.
+    /// Steady time of the last erasure. `swept_ms` is that of the last one that included superseded frames.
     erased_ms: u64,
     swept_ms: u64,
-    /// Segments whose holes are no damage.
+    /// Segments with deliberately punched holes, which are not reported as damage.
     punched: BTreeSet<u64>,
-    /// The last commit found the disk full.
+    /// Whether the last commit found the disk full.
     is_full: bool,
-    /// Compaction has failed, and is tried again only at the next erasure.
+    /// Whether compaction has failed, in which case it is retried only at the next erasure.
     is_reclaim_paused: bool,
     index_state: IndexState,
-    /// What was found and recorded since [`take_damage`](Self::take_damage).
+    /// Damage recorded since the last [`take_damage`](Self::take_damage).
     damage: Vec<Damage>,
 }
 
 impl Writer {
-    /// `mesh` is `None` for a tool, which neither checks nor creates the store's identity.
+    /// Starts a writer on a recovered log. `mesh` is `None` for a tool, which neither checks nor creates the
+    /// store's identity.
     pub(super) fn start(recovered: Recovered, reserve: Reserve, mesh: Option<MeshId>) -> Result<Self, Fault> {
         let storage = Arc::new(recovered.storage);
         let summary = storage.index.read(|view| view.meta.summary.clone());
@@ -129,7 +132,7 @@ impl Writer {
             self.is_reclaim_paused = self.reclaim_if_due().is_err();
         }
         let wait_ms = self.eviction_due_in_ms();
-        // Writing nothing does not show that there is space again.
+        // A successful empty commit does not prove that there is free space again.
         self.is_full = self.is_full && changes.is_empty() && !self.reserve.has_room();
         if self.is_full && wait_ms != Some(0) {
             return Err(Fault::Io(io::ErrorKind::StorageFull.into()));
@@ -142,7 +145,7 @@ impl Writer {
         })
     }
 
-    /// Erases what is dead, and salvages damaged segments.
+    /// Erases dead frames, and salvages damaged segments.
     pub(super) fn maintain(&mut self, reading: ClockReading) -> Result<(), Fault> {
         self.now = self.clock.read(reading);
         if self.index_state == IndexState::Damaged {
@@ -164,7 +167,7 @@ impl Writer {
         self.salvage()
     }
 
-    /// Checks the segments that looked damaged, and replaces those that are.
+    /// Checks the suspect segments, and replaces the damaged ones.
     pub(super) fn salvage(&mut self) -> Result<(), Fault> {
         let suspects = lock(&self.storage.suspects).clone();
         for segment in suspects {
@@ -193,7 +196,7 @@ impl Writer {
         self.appender.repair()
     }
 
-    /// Leaves no dead payload, and little to replay.
+    /// Erases all dead payloads, and checkpoints the index unless the remaining replay is short.
     pub(super) fn close(&mut self) -> Result<(), Fault> {
         self.erase()?;
         let (clock, is_archive) = (self.clock.state(), !self.storage.rules.is_empty());
@@ -221,7 +224,7 @@ impl Writer {
         &self.reserve
     }
 
-    /// Returns the streams that changed.
+    /// Commits the changes and the due evictions. Returns the streams that changed.
     fn write(&mut self, changes: &Changes) -> Result<Vec<Listed>, Fault> {
         if changes.adds_messages() {
             self.reserve.fill(self.appender.segment_bytes());
@@ -250,7 +253,8 @@ impl Writer {
         })
     }
 
-    /// Frees what the limits allow. Only that, and draining the outbox, may use the reserve.
+    /// Frees space on a full disk by evicting what the limits require. Only eviction, draining the outbox and
+    /// acknowledging a loss may spend the reserve here.
     fn make_room(&mut self, changes: &Changes) -> Result<(), Fault> {
         if changes.only_drains_outbox() || changes.acknowledges_loss {
             self.reserve.spend();
@@ -272,7 +276,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits a removal although not even its own records fit on the disk.
+    /// Commits a removal when the disk has no space even for the removal's own records.
     fn force<T>(&mut self, build: impl Fn(&mut Transaction<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
         self.punched.extend(self.appender.free_in_advance(&build)?);
         let result = self.appender.transact(build)?;
@@ -294,7 +298,7 @@ impl Writer {
         };
         let erased = self.with_reserve(|writer| erase(&mut writer.appender));
         let result = erased.and(compacted).and_then(|()| self.reclaim_if_due());
-        // Before another program takes the space.
+        // Refills the reserve before another program takes the freed space.
         self.reserve.restore(self.appender.segment_bytes());
         result
     }
@@ -315,7 +319,7 @@ impl Writer {
         let chosen =
             compaction::choose(log, segments, self.appender.end().segment, self.appender.segment_bytes());
         chosen.iter().for_each(|(segment, _)| self.appender.seal(*segment));
-        // Those before a failure are still deleted, which may make room for the others.
+        // Segments emptied before a failure are still deleted, which may free space for the others.
         let mut emptied = Vec::new();
         let result = chosen.into_iter().try_for_each(|(segment, row)| {
             if row.live_bytes > 0 {
@@ -348,7 +352,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Repeats a call with the reserve's space if the disk is full.
+    /// Runs `call`. If the disk is full, releases the reserve and retries.
     fn with_reserve<T>(&mut self, call: impl Fn(&mut Self) -> Result<T, Fault>) -> Result<T, Fault> {
         match call(self) {
             Err(fault) if fault.is_full() && self.reserve.spend() => call(self),
@@ -398,7 +402,8 @@ impl Writer {
     }
 }
 
-/// Dates a new loss with an offset of its own, which tells the readers who were told of it from the others.
+/// Records or acknowledges an unidentified loss. A new loss gets its own arrival offset, so that a watermark
+/// shows whether its reader has been notified.
 fn write_loss(
     transaction: &mut Transaction<'_>,
     changes: &Changes,

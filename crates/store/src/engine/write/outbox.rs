@@ -9,7 +9,7 @@ use crate::engine::index::schema::OUTBOX;
 use crate::engine::record::{self, Mark, MessageId, OutboxRecord, Property, Record, ScopeList};
 use crate::error::Fault;
 
-/// Most channels whose last outbox message is remembered. All are read at each start.
+/// Maximum number of channels whose last outbox message is recorded. All are read at each start.
 const TAILS_MAX: u64 = 1 << 16;
 
 pub(super) fn write(transaction: &mut Transaction<'_>, changes: &Changes) -> Result<(), Fault> {

@@ -15,7 +15,7 @@ use crate::engine::index::schema::{STREAMS, VALUES, with_last};
 use crate::engine::record::{self, Property, PurgeEntry, Record, Times, ValueState};
 use crate::error::Fault;
 
-/// Rows per commit, whose records fit the reserve of a full disk.
+/// Maximum rows per commit, chosen so that their records fit in the reserve on a full disk.
 const ROWS_MAX: usize = 1024;
 const BATCHES_MAX: usize = 16_384;
 
@@ -23,7 +23,7 @@ const BATCHES_MAX: usize = 16_384;
 pub(crate) struct Purge {
     request: PurgeEntry,
     channels: Channels,
-    /// The keys at which the two searches continue; `None` at their ends.
+    /// The key at which the stream search continues, or `None` once it is complete.
     next_stream: Option<Vec<u8>>,
     next_value: Option<Vec<u8>>,
     is_recorded: bool,
@@ -46,7 +46,7 @@ impl Purge {
         })
     }
 
-    /// Returns the state to continue with if the transaction commits.
+    /// Adds the next part of the purge to a transaction. Returns the state to continue with if it commits.
     pub(super) fn step(mut self, transaction: &mut Transaction<'_>, now: Now) -> Result<Self, Fault> {
         let end = record::key_range(&self.channels).end;
         if let Some(start) = self.next_stream.take() {
@@ -69,7 +69,7 @@ impl Purge {
         self.next_stream.is_none() && self.next_value.is_none()
     }
 
-    /// Messages and values.
+    /// Returns the numbers of messages and of values purged so far.
     pub(crate) const fn removed(&self) -> (u64, u64) {
         (self.messages, self.values)
     }
@@ -119,7 +119,8 @@ impl Purge {
     ) -> Result<(), Fault> {
         for (name, mut row) in transaction.view().range(VALUES, keys).page(ROWS_MAX)? {
             self.next_value = Some(after(&name));
-            // A deletion stays: it has no payload, and hides older values elsewhere.
+            // Deletions are retained: they have no payload, and they supersede older values in other
+            // archives.
             if matches!(row.record.state(), ValueState::Set | ValueState::Damaged)
                 && is_before(row.record.times, self.request.before_ms, now)
                 && self.channels.contains(&record::split_key(&name)?.0)
@@ -133,7 +134,8 @@ impl Purge {
     }
 }
 
-/// A storage time in the future stems from a clock step, and then only the age tells.
+/// Returns whether an entry was stored before `before_ms`. A storage time in the future results from a clock
+/// step, so the steady time is used then.
 const fn is_before(times: Times, before_ms: u64, now: Now) -> bool {
     times.stored_ms < before_ms
         || (times.stored_ms > now.wall_ms && times.steady_ms < now.steady_at(before_ms))

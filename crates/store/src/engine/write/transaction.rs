@@ -9,7 +9,7 @@ use crate::engine::log::{Location, LogPosition};
 use crate::engine::record::{Catalog, Property, Record, Summary};
 use crate::error::Fault;
 
-/// How many findings of damage are kept for `store info`. The count goes on.
+/// Number of damage reports retained for `store info`. The total count is not limited.
 const DAMAGE_ENTRIES: u64 = 64;
 
 /// Encoded headers with their bodies.
@@ -17,9 +17,9 @@ pub(super) type Records = Vec<(Vec<u8>, Bytes)>;
 
 pub(crate) struct Transaction<'a> {
     update: Update<'a>,
-    /// Where its first record goes.
+    /// The log position of the transaction's first record.
     start: LogPosition,
-    /// Where the next one goes.
+    /// The log position of the next record.
     end: LogPosition,
     records: Records,
     revision: u64,
@@ -44,7 +44,7 @@ impl<'a> Transaction<'a> {
         self.push(record, body)
     }
 
-    /// Lists the earlier segments, without some that are about to be deleted.
+    /// Adds a catalog of the earlier segments, excluding those in `deleted`.
     pub(super) fn add_catalog(&mut self, deleted: &[u64]) -> Result<(), Fault> {
         let segments = self.view().segments()?;
         let kept = segments.range(..self.end.segment).filter(|(number, _)| !deleted.contains(number));
@@ -65,7 +65,7 @@ impl<'a> Transaction<'a> {
         self.view().get(PROPERTIES, &key)?.map_or(Ok(()), |_| self.add(Record::RemoveProperty(key)))
     }
 
-    /// Continues the arrival log in an era. Watermarks of the former one stay valid up to its present end.
+    /// Switches the arrival log to `era`. Watermarks of the previous era stay valid up to its current end.
     pub(super) fn enter_era(&mut self, era: u64) -> Result<(), Fault> {
         let Summary { era: former, offset, .. } = self.view().meta.summary;
         if former != era {
@@ -75,13 +75,13 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    /// The summary is written at the end of the commit.
+    /// Returns the summary for modification. It is then written at the end of the commit.
     pub(crate) const fn summary_mut(&mut self) -> &mut Summary {
         self.has_new_summary = true;
         &mut self.update.meta_mut().summary
     }
 
-    /// For hints that are not written.
+    /// Returns the index metadata, for hints that are not written to the log.
     pub(super) const fn meta_mut(&mut self) -> &mut Meta {
         self.update.meta_mut()
     }
@@ -102,12 +102,12 @@ impl<'a> Transaction<'a> {
         self.update.view()
     }
 
-    /// The revision of the streams and values that this commit changes.
+    /// Returns the revision assigned to the streams and values that this commit changes.
     pub(super) const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Whether a frame is from an earlier commit, and so can be read.
+    /// Returns whether a frame belongs to an earlier commit, and thus can be read.
     pub(super) fn is_committed(&self, Location { segment, offset, .. }: Location) -> bool {
         LogPosition { segment, offset } < self.start
     }
