@@ -1,4 +1,4 @@
-//! Meshes with certificates: verified names for everybody, and members that are expelled.
+//! Meshes with certificates: verified member names, revocation and expulsion.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -18,10 +18,10 @@ use crate::common::{PASSWORD, at, event, next_message, timing, within};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// What is stated for the expulsion of a linked member.
+/// Documented time limit for expelling a linked member.
 const EXPELLED: Duration = Duration::from_secs(10);
 
-/// An authority and a folder with its files.
+/// A CA and the temporary folder that holds its files.
 struct Authority {
     folder: tempfile::TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -75,7 +75,7 @@ impl Authority {
         std::fs::write(self.path("crl.pem"), list.signed_by(&self.issuer).unwrap().pem().unwrap()).unwrap();
     }
 
-    /// The files of a member that trusts this authority.
+    /// Returns the certificate files of a member that trusts this CA.
     fn files(&self, name: &str) -> CertificateFiles {
         let (certificate, key) = (self.path(&format!("{name}.pem")), self.path(&format!("{name}.key")));
         CertificateFiles::new(self.path("ca.pem"), certificate, key).revocations(self.path("crl.pem"))
@@ -119,11 +119,11 @@ async fn everybody_sees_the_names_of_the_certificates() {
     assert!(matches!(error, JoinError::NameOfCertificate { .. }), "{error}");
 }
 
-/// What a member's certificate says is known wherever its messages come.
+/// The name in a publisher's certificate is verified by every receiver, not only by its neighbors.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_name_of_who_is_no_neighbor_is_verified_too() {
     let authority = Authority::new("plant authority");
-    // Who asks only its resolvers links to nobody else.
+    // Without referrals, a node links only to the peers that its resolvers return.
     let mut config = Config::default();
     config.mesh.referrals = false;
     let member = |name, number| authority.member(name, number).config(config.clone());
@@ -141,7 +141,7 @@ async fn the_name_of_who_is_no_neighbor_is_verified_too() {
     assert_eq!(neighbors.iter().map(|neighbor| neighbor.node).collect::<Vec<_>>(), [bob.node_id()]);
 }
 
-/// One of several lists is damaged: what is revoked in another one counts all the same.
+/// If one of several CRLs is damaged, revocations in the others still apply.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_list_keeps_nobody_in_who_is_revoked_by_another() {
     let mut authority = Authority::new("plant authority");
@@ -167,7 +167,7 @@ async fn a_foreign_certificate_is_refused_on_both_sides() {
     let ann = authority.member("ann", 1).await.unwrap();
     let mut at_ann = ann.events();
     other.issue("eve", 1, SystemTime::now() + DAY);
-    // She knows whom to trust, and has nothing to show.
+    // Eve trusts the mesh's CA, but her own certificate is from another CA.
     let files = CertificateFiles::new(authority.path("ca.pem"), other.path("eve.pem"), other.path("eve.key"));
     let eve = join(files).resolver(at(&ann)).await.unwrap();
     let told = event(&mut eve.events(), "refusal", refused).await;
@@ -175,7 +175,7 @@ async fn a_foreign_certificate_is_refused_on_both_sides() {
     assert!(matches!(&told, MeshEvent::Refused { reason: r, .. } if *r == reason(true)), "{told}");
     let told = event(&mut at_ann, "turning away", |e| matches!(e, MeshEvent::TurnedAway { .. })).await;
     assert!(matches!(&told, MeshEvent::TurnedAway { reason: r, .. } if *r == reason(false)), "{told}");
-    // Whoever trusts another authority does not even show its own.
+    // A node that trusts another CA rejects the peer before presenting its own certificate.
     other.issue("eve", 2, SystemTime::now() + DAY);
     let eve = join(other.files("eve")).resolver(at(&ann)).await.unwrap();
     let told = event(&mut eve.events(), "refusal", refused).await;
@@ -215,7 +215,7 @@ async fn who_is_revoked_is_expelled_by_all_and_refused() {
     assert!(ann.members().await.unwrap().iter().all(|member| member.node != cy.node_id()));
     let mut rest = Vec::new();
     assert!(within(taken.read_to_end(&mut rest)).await.is_err(), "what it had open has ended too");
-    // The others go on.
+    // The remaining members still exchange messages.
     let mut inbox = bob.channel("c").subscribe();
     ann.channel("c").publish("among us").await.unwrap();
     assert_eq!(next_message(&mut inbox).await.text(), "among us");
@@ -226,7 +226,7 @@ async fn who_outlives_its_certificate_is_expelled() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let mut at_ann = ann.events();
-    // It has ended, and is taken for as long as clocks may differ: ten seconds more.
+    // The certificate has expired, but the clock skew tolerance keeps it valid for ten more seconds.
     authority.issue("bob", 2, SystemTime::now() - CLOCK_SKEW + Duration::from_secs(10));
     let bob = join(authority.files("bob")).resolver(at(&ann)).await.unwrap();
     within(bob.wait_online()).await.unwrap();
@@ -259,7 +259,7 @@ async fn whom_the_application_declines_is_neither_linked_nor_heard() {
     let not_eve = |who: &Applicant| who.name.as_ref().is_some_and(|name| name.as_str() != "eve");
     let ann = authority.member("ann", 1).admit_if(not_eve).resolver(at(&bob)).await.unwrap();
     within(ann.wait_online()).await.unwrap();
-    // Bob takes her, and passes on what she says.
+    // Bob admits Eve and forwards her messages.
     let eve = authority.member("eve", 3).resolver(at(&ann)).resolver(at(&bob)).await.unwrap();
     let mut at_eve = eve.events();
     let told = event(&mut at_eve, "refusal", refused).await;

@@ -66,7 +66,7 @@ async fn a_publisher_learns_how_many_have_a_message() {
     let last = ann.channel("c").publish("second").await.unwrap();
     let reached = within(last.delivered_within(HANG)).await.unwrap();
     assert_eq!((reached.to_string().as_str(), reached.is_everybody()), ("reached 2 of 2", true));
-    // To remember a message does not keep the mesh joined.
+    // Holding a `Published` handle does not keep the mesh joined.
     within(ann.leave()).await;
     assert!(matches!(last.delivered().await, Err(DeliveryError::Left(_))));
 }
@@ -192,7 +192,7 @@ async fn a_slow_reader_is_told_how_much_it_missed() {
     let (mut slow, mut quick) = (bob.channel("c").subscribe(), bob.channel("c").subscribe());
     within(bob.wait_online()).await.unwrap();
     let chat = ann.channel("c");
-    // Who keeps up has everything, whatever another subscriber of the same node does.
+    // A fast subscriber gets every message, even if another subscriber on the same node lags.
     for number in 0..100 {
         chat.publish(number.to_string()).await.unwrap();
         assert_eq!(next_message(&mut quick).await.text(), number.to_string());
@@ -202,7 +202,7 @@ async fn a_slow_reader_is_told_how_much_it_missed() {
     for number in 90..100 {
         assert_eq!(next_message(&mut slow).await.text(), number.to_string());
     }
-    // From there on it is like any other.
+    // After the lag report, the slow subscriber receives messages normally.
     chat.publish("later").await.unwrap();
     for reader in [&mut slow, &mut quick] {
         assert_eq!(next_message(reader).await.text(), "later");
@@ -245,7 +245,7 @@ async fn a_filter_bars_messages_and_its_panic_ends_nothing() {
     assert_eq!(bob.stats().await.unwrap().filter_panics, 1);
 }
 
-/// On one thread, so that nothing runs between the two calls but what they wait for.
+/// Uses a single thread, so that the driver runs only while one of the calls awaits it.
 #[tokio::test]
 async fn a_new_filter_judges_what_is_published_after_it() {
     let ann = join("new filter").await.unwrap();
@@ -291,7 +291,7 @@ async fn publishers_wait_in_order_while_the_window_is_full_and_one_given_up_is_n
     // Bob acknowledges nothing, so ann's window stays full.
     world.network.hold(bob.local_address());
 
-    // Twelve times the window. The first poll of a call gives it its place in the queue.
+    // Publishes twelve times the window. The first poll of a call fixes its position in the queue.
     let channel = ann.channel("c");
     let mut waiting = BTreeMap::new();
     for number in 0..120u8 {
@@ -308,7 +308,7 @@ async fn publishers_wait_in_order_while_the_window_is_full_and_one_given_up_is_n
     }
     drop(waiting.remove(&GIVEN_UP).unwrap());
 
-    // `try_publish` fails at once, whether or not the queue has a free place.
+    // `try_publish` fails immediately, whether or not the queue has a free slot.
     let assert_busy = async || {
         let busy = within(channel.try_publish("now")).await.unwrap_err();
         assert!(busy.to_string().contains("try again"), "{busy}");

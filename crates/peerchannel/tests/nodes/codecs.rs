@@ -11,7 +11,8 @@ use crate::world::{World, within};
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Tree(Vec<Tree>);
 
-/// `nested` opens one array in the format.
+/// Checks that a codec round-trips a value and rejects invalid payloads. `nested` is the byte that opens an
+/// array in its format.
 async fn check<C: Codec<Tree, Error: Debug>>(encoded: &[u8], nested: u8) {
     let (ann, bob) = World::new().pair().await;
     let mut trees = bob.channel("c").with_codec::<Tree, C>().subscribe();

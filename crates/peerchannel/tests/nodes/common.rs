@@ -7,12 +7,12 @@ use peerchannel::{Events, Incoming, Join, Mesh, MeshEvent, Message, Subscription
 
 pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// A node of an open mesh on loopback, with nobody to find.
+/// Prepares a node of an open mesh on loopback, whose resolver finds no peer.
 pub(crate) fn join(mesh: &str) -> Join {
     on_loopback(mesh).open()
 }
 
-/// The same with a password, which takes about 0.4 s of CPU to stretch.
+/// Prepares a loopback node of a password mesh. Key stretching takes about 0.4 s of CPU.
 pub(crate) fn join_with_password(mesh: &str) -> Join {
     on_loopback(mesh).password(PASSWORD)
 }
@@ -21,23 +21,23 @@ fn on_loopback(mesh: &str) -> Join {
     Mesh::join(mesh).listen("127.0.0.1:0".parse().unwrap()).resolver("static:127.0.0.1:9")
 }
 
-/// The resolver that finds a node.
+/// Returns the URI of a static resolver that points to `mesh`.
 pub(crate) fn at(mesh: &Mesh) -> String {
     format!("static:{}", mesh.local_address())
 }
 
-/// Two nodes of a mesh that are neighbors.
+/// Starts two nodes of an open mesh and waits until they are neighbors.
 pub(crate) async fn pair(mesh: &str) -> (Mesh, Mesh) {
     pair_of(join, mesh).await
 }
 
-/// The same with a password.
+/// Starts two nodes of a password mesh and waits until they are neighbors.
 pub(crate) async fn pair_with_password(mesh: &str) -> (Mesh, Mesh) {
     pair_of(join_with_password, mesh).await
 }
 
 async fn pair_of(join: fn(&str) -> Join, mesh: &str) -> (Mesh, Mesh) {
-    // Early events wait for a subscription for one second only.
+    // Early events are buffered for only one second, so subscribe immediately.
     let ann = join(mesh).name("ann").await.unwrap();
     let mut at_ann = ann.events();
     let bob = join(mesh).name("bob").resolver(at(&ann)).await.unwrap();
@@ -49,11 +49,11 @@ async fn pair_of(join: fn(&str) -> Join, mesh: &str) -> (Mesh, Mesh) {
     (ann, bob)
 }
 
-/// Nothing takes this long unless it hangs: five times the longest time that is stated for
-/// anything here, the ten seconds of an admission.
+/// Timeout after which a test counts as hung: five times the longest documented limit, the ten seconds of an
+/// admission.
 pub(crate) const HANG: Duration = Duration::from_secs(50);
 
-/// Fails a test that waits for what does not come.
+/// Awaits a future, and panics if it takes longer than `HANG`.
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(HANG, future).await.expect("it hangs")
 }
@@ -66,8 +66,8 @@ pub(crate) fn skip(name: &str, reason: &str) {
     file.write_all(format!("{name}: {reason}\n").as_bytes()).unwrap();
 }
 
-/// Notes a measured time beside the stated one. Exceeding it is judged by
-/// `cargo xtask test --timings`, not here: other tests share the machine.
+/// Records a measured duration and its documented limit. `cargo xtask test --timings` compares them, not this
+/// function, because other tests share the machine.
 pub(crate) fn timing(name: &str, stated: Duration, measured: Duration) {
     let Some(file) = std::env::var_os("PEERCHANNEL_TIMINGS") else { return };
     let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
@@ -79,7 +79,7 @@ pub(crate) async fn next_text(subscription: &mut Subscription) -> String {
     within(subscription.next()).await.expect("the mesh is joined").to_string()
 }
 
-/// The next item, which must be a message.
+/// Returns the next item, and panics unless it is a message.
 pub(crate) async fn next_message(subscription: &mut Subscription) -> Message {
     match within(subscription.next()).await {
         Some(Incoming::Message(message)) => message,
@@ -87,7 +87,7 @@ pub(crate) async fn next_message(subscription: &mut Subscription) -> Message {
     }
 }
 
-/// The first event that is asked for.
+/// Waits for the first event that matches the predicate.
 pub(crate) async fn event(events: &mut Events, what: &str, is: impl Fn(&MeshEvent) -> bool) -> MeshEvent {
     let mut seen = Vec::new();
     let wanted = async {

@@ -62,7 +62,7 @@ async fn reports_are_rate_limited_however_they_are_asked_for() {
     assert!(began.elapsed() >= Duration::from_secs(5), "{:?}", began.elapsed());
     drop(inspector);
 
-    // A new stream for each report gets no more than the member's two slots allow.
+    // Opening a new stream for each report is still limited by the member's two slots.
     let (mut answered, mut refused, began) = (0, 0, Instant::now());
     while began.elapsed() < Duration::from_secs(5) {
         match ann.inspect(bob.node_id()).report().await {

@@ -42,7 +42,8 @@ async fn a_restored_node_commits_its_first_message_and_stores_the_raised_epoch()
     assert!(IdentityFile::open(&image).unwrap().next_epoch(&mesh, 0).unwrap() > epochs[1]);
 }
 
-/// Runs two copies of one identity against a seed, and ends the second.
+/// Runs two nodes with one identity against a seed node, stops the second, and checks that the first
+/// recovers.
 pub(crate) async fn check_clones(seed: &Mesh, join: impl Fn() -> Join) {
     let mut inbox = seed.channel("c").subscribe();
     let identity = Identity::generate();

@@ -1,4 +1,4 @@
-//! How others hear of it that a member left, over a simulated network in virtual time.
+//! How peers learn that a member has left, over a simulated network in virtual time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 const ANN: &str = "192.0.2.1:4000";
 const BOB: &str = "192.0.2.2:4000";
 
-/// After this long a neighbor knows of a goodbye.
+/// Time limit for a neighbor to learn that a member has left.
 const KNOWN: Duration = Duration::from_secs(1);
 
 async fn member(network: &Network, name: &str, at: &str) -> (Node, Mesh) {
@@ -20,10 +20,10 @@ async fn member(network: &Network, name: &str, at: &str) -> (Node, Mesh) {
     (node, mesh)
 }
 
-/// When the only other member went, and why; `None` if there was none.
+/// Returns when and why the only other member went down, or `None` if it never appeared.
 async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
     let mut is_there = false;
-    // Whoever is taken for dead is so after ten seconds.
+    // A failure would be detected within ten seconds.
     while let Ok(Some(event)) = timeout(Duration::from_secs(20), events.next()).await {
         match event {
             MeshEvent::MemberUp { .. } => is_there = true,
@@ -35,7 +35,7 @@ async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
     None
 }
 
-/// Ann has accepted Bob when he does not know it yet.
+/// Covers the window in which Ann has accepted Bob's link but Bob has not yet received the reply.
 #[tokio::test(start_paused = true)]
 async fn who_leaves_while_it_is_being_accepted_is_not_taken_for_dead() {
     let mut departures = 0;
@@ -56,8 +56,8 @@ async fn who_leaves_while_it_is_being_accepted_is_not_taken_for_dead() {
     assert!(departures > 0);
 }
 
-/// The message, the goodbye and the answer to its Connect reach the other at once, whoever of the
-/// two dialed.
+/// The message, the leave notice and the reply to `Connect` reach the peer together, regardless of which node
+/// dialed.
 #[tokio::test(start_paused = true)]
 async fn what_a_node_says_just_before_it_leaves_arrives() {
     for first_leaves in [true, false] {

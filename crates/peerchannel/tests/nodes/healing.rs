@@ -14,7 +14,7 @@ use peerchannel_simnet::{Conditions, Network, Socket};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{advance, sleep};
 
-/// How long the network is cut, or a node is stopped.
+/// Duration of the partition, or of a node's stop.
 const AWAY: Duration = Duration::from_secs(60);
 
 /// Time to join, and to deliver a message in a healthy mesh.
@@ -31,13 +31,13 @@ fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
     let (all, halves) = (0..12, [0..6, 6..12]);
     let mut world = World::new();
     for index in all.clone() {
-        // Only the first node of the second half knows the first half.
+        // Only the first node of the second half has a seed in the first half.
         world.start(index / 6, if index == 6 { 0 } else { index / 6 * 6 }, Clock::Shared);
     }
     world.until("all have joined", ONLINE, |world| world.is_mesh(all.clone()));
     all.clone().for_each(|index| world.publish(index));
     world.until("the first messages", ONLINE, |world| world.has_all_messages(all.clone()));
-    // Six neighbors include one in the other half, who will notice the cut.
+    // Six neighbors include at least one in the other half, so every node detects the partition.
     world.until("links between the halves", 5 * ONLINE, |world| {
         world.members.iter().all(|member| member.neighbors.len() >= 6)
     });
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// Starts a node on one side of the cut, with the address of the node `seed`.
+    /// Starts a node on one side of the partition, with the node `seed` as its resolver entry.
     fn start(&mut self, side: usize, seed: usize, clock: Clock) {
         let address = SocketAddr::from(([10, self.members.len() as u8, side as u8, 1], 4000));
         let seed = self.members.get(seed).map_or(address, |seed| seed.mesh.local_address());
@@ -187,14 +187,14 @@ impl World {
         elapsed
     }
 
-    /// Whether each of these nodes sees exactly these nodes as members.
+    /// Returns whether each of these nodes sees exactly these nodes as members.
     fn is_mesh(&self, nodes: Range<usize>) -> bool {
         let members = &self.members[nodes];
         let ids: BTreeSet<NodeId> = members.iter().map(|member| member.mesh.node_id()).collect();
         members.iter().all(|member| member.alive == ids)
     }
 
-    /// Whether each of these nodes got every message of the others, or a gap in its place.
+    /// Returns whether each of these nodes got every message of the others, or a gap that covers it.
     fn has_all_messages(&self, nodes: Range<usize>) -> bool {
         let members = &self.members[nodes];
         members.iter().all(|member| {
@@ -210,7 +210,7 @@ struct Member {
     clock: Clock,
     events: Events,
     inbox: Subscription,
-    /// Includes the node itself.
+    /// The members that this node considers alive, including itself.
     alive: BTreeSet<NodeId>,
     neighbors: BTreeSet<NodeId>,
     published: u64,
@@ -236,7 +236,7 @@ impl Member {
         }
     }
 
-    /// Takes what is queued. Panics on a duplicate, a reordering or an unreported loss.
+    /// Drains the queued events and messages. Panics on a duplicate, a reordering or an unreported loss.
     fn read(&mut self) {
         while let Some(event) = self.events.try_next() {
             match event {
@@ -261,7 +261,8 @@ impl Member {
     }
 }
 
-/// Drops datagrams to the other side while the network is cut. The third byte of an address is its side.
+/// A socket that drops datagrams to the other side during a partition. The third byte of an address is its
+/// side.
 #[derive(Debug)]
 struct CuttableSocket {
     socket: Socket,
@@ -280,7 +281,7 @@ impl DatagramSocket for CuttableSocket {
             SocketAddr::V6(_) => None,
         };
         if !self.cut.load(Ordering::Relaxed) || side(to) == side(self.local_address().unwrap()) {
-            // The network must date the datagram by its own clock, not the sender's.
+            // The network must timestamp the datagram with its own clock, not the sender's.
             let _entered = self.network_runtime.enter();
             self.socket.send(to, datagram);
         }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::common::{join, next_message, pair, within};
 
-/// Names a node as soon as it may.
+/// A resolver that returns its node only once `wait` becomes true.
 #[derive(Debug)]
 struct Late {
     found: Found,
@@ -38,7 +38,7 @@ async fn publish(mesh: &Mesh, numbers: std::ops::Range<u32>) {
     within(last.unwrap().committed()).await.unwrap();
 }
 
-/// The next messages: their texts, and whether they are history.
+/// Reads `count` messages, and returns the number and history flag of each.
 async fn read(inbox: &mut Subscription, count: usize) -> Vec<(u32, bool)> {
     let mut seen = Vec::new();
     for _ in 0..count {
@@ -52,7 +52,7 @@ fn numbered(numbers: std::ops::Range<u32>, history: bool) -> Vec<(u32, bool)> {
     numbers.map(|number| (number, history)).collect()
 }
 
-/// Two members on a simulated network with a delay of 5 ms.
+/// Starts two members on a simulated network with a delay of 5 ms.
 async fn simulated_pair() -> (Network, Mesh, Mesh) {
     let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(5));
     let (ann, bob) = (simulated(&network, 1).await.unwrap(), simulated(&network, 2).await.unwrap());
@@ -60,7 +60,7 @@ async fn simulated_pair() -> (Network, Mesh, Mesh) {
     (network, ann, bob)
 }
 
-/// Each host knows the one before it.
+/// Prepares a node whose resolver points to the previous host.
 fn simulated(network: &Network, host: u8) -> Join {
     Mesh::join("history")
         .open()
@@ -68,8 +68,8 @@ fn simulated(network: &Network, host: u8) -> Join {
         .resolver(format!("static:10.0.0.{}:1", host - 1))
 }
 
-/// Joins when what was published is older than any transit time. A message from shortly before a join may
-/// be delivered as new (docs/protocol.md section 4.16), and on a real clock "shortly" depends on the load.
+/// Joins after a delay that exceeds any transit time. A message published shortly before a join may be
+/// delivered as new (docs/protocol.md section 4.16), and on a real clock "shortly" depends on the load.
 async fn join_late(join: Join) -> Mesh {
     tokio::time::sleep(Duration::from_secs(1)).await;
     join.await.unwrap()
@@ -84,7 +84,7 @@ async fn a_late_joiner_gets_the_last_messages_and_then_what_comes() {
     assert_eq!(read(&mut inbox, 5).await, numbered(15..20, true));
     publish(&ann, 20..25).await;
     assert_eq!(read(&mut inbox, 5).await, numbered(20..25, false));
-    // Who was there gets the same, and knows what is its own.
+    // The publisher also gets the history, with its messages flagged as its own.
     let mut own =
         ann.channel("log").subscribe().history(History::Since(Duration::from_secs(600))).await.unwrap();
     let first = next_message(&mut own).await;
@@ -101,7 +101,7 @@ async fn a_program_goes_on_from_its_cursor_after_a_restart() {
     let stored = inbox.cursor().unwrap().to_string();
     within(bob.leave()).await;
     publish_alone(&ann, 10..20).await;
-    // What was held comes with the first link: nobody is found before the subscription is there.
+    // Buffered messages arrive with the first link, so discovery is delayed until the subscription exists.
     let (subscribed, wait) = watch::channel(false);
     let found = Found { node: Some(ann.node_id()), addresses: vec![ann.local_address()] };
     let bob = join("cursor").name("bob").custom_resolver(Late { found, wait }).await.unwrap();
@@ -111,13 +111,13 @@ async fn a_program_goes_on_from_its_cursor_after_a_restart() {
     assert_eq!(inbox.cursor(), Some(cursor), "nothing was read yet");
     subscribed.send(true).unwrap();
     assert_eq!(read(&mut inbox, 3).await, numbered(7..10, true));
-    // Nobody had these: they were held for whoever comes.
+    // These were published while Ann had no neighbor, so they arrive as new messages.
     assert_eq!(read(&mut inbox, 10).await, numbered(10..20, false));
     publish(&ann, 20..21).await;
     assert_eq!(read(&mut inbox, 1).await, numbered(20..21, false));
 }
 
-/// Nobody is there to acknowledge.
+/// Publishes without waiting for a commit, since there is no peer to acknowledge.
 async fn publish_alone(mesh: &Mesh, numbers: std::ops::Range<u32>) {
     for number in numbers {
         mesh.channel("log").publish(number.to_string()).await.unwrap();
@@ -130,7 +130,7 @@ async fn what_cannot_be_is_said() {
     assert!(mesh.channel("a").subscribe().cursor().is_none(), "it did not begin with history");
     let all = mesh.subscribe_all().history(History::Last(1)).await;
     assert_eq!(all.unwrap_err(), HistoryError::AllChannels);
-    // Alone it waits for somebody who could know more.
+    // While the node is alone, the subscription waits for a peer that may have history.
     let mut waiting = mesh.channel("a").subscribe().history(History::Last(1)).await.unwrap();
     assert!(waiting.try_next().is_none());
     mesh.leave().await;
@@ -148,7 +148,7 @@ async fn set_values(mesh: &Mesh, count: u32) {
     }
 }
 
-/// Who went on from there would never get the other values.
+/// Resuming from a cursor taken mid-listing would skip the remaining values.
 #[tokio::test(flavor = "multi_thread")]
 async fn there_is_no_cursor_in_the_middle_of_the_latest_values() {
     let (ann, bob) = pair("values").await;

@@ -1,5 +1,4 @@
-//! Raw transport clients that do not keep to the protocol: closed with a reason, and nobody
-//! else is disturbed.
+//! Raw transport clients that violate the protocol are closed with a reason, without affecting the members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +28,7 @@ async fn intrude_as(me: &Identity, mesh: &Mesh) -> (Endpoint, Connection) {
     (endpoint, connection)
 }
 
-/// The mesh goes on, and has delivered nothing it should not.
+/// Asserts that the mesh still works and has delivered nothing unexpected.
 async fn undisturbed(ann: &Mesh, bob: &Mesh) {
     let mut inbox = bob.subscribe_all();
     ann.channel("c").publish("fine").await.unwrap();
@@ -44,7 +43,7 @@ async fn who_skips_admission_and_floods_is_refused_and_delivers_nothing() {
     let mut inbox = bob.subscribe_all();
     let (_endpoint, connection) = intrude(&bob).await;
     let mut control = connection.open_control().await.unwrap();
-    // Frames of a link, as if admission had happened.
+    // Sends link frames without prior admission.
     let flood = async {
         for number in 0..10_000 {
             control.send(ControlFrame::Ping(number).encode()).await?;
@@ -58,7 +57,7 @@ async fn who_skips_admission_and_floods_is_refused_and_delivers_nothing() {
     }
     let refused = AdmissionFrame::Refused { reason: AdmissionRefusal::Malformed, retry_after: None };
     assert!(answers.is_empty() || answers == [refused], "{answers:?}");
-    // Without anything to use it for, the connection is closed too.
+    // The connection is now unused, so it is closed too.
     within(connection.closed()).await;
     assert!(inbox.try_next().is_none());
     undisturbed(&ann, &bob).await;
@@ -91,7 +90,7 @@ async fn who_says_nothing_is_dropped_after_the_deadline() {
     let connection = within(endpoint.connect(bob.local_address(), Some(bob.node_id()))).await.unwrap();
     let started = Instant::now();
     let mut control = connection.open_control().await.unwrap();
-    // A peer learns of a stream with its first byte: half a frame.
+    // A peer sees a stream only once data arrives, so send an incomplete frame.
     control.send(Bytes::from_static(b"\x20")).await.unwrap();
     let answer = within(control.recv()).await;
     if let Ok(Some(body)) = answer {
@@ -107,7 +106,7 @@ async fn who_says_nothing_is_dropped_after_the_deadline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn who_takes_no_answer_is_dropped_after_the_deadline() {
     let (ann, bob) = pair_with_password("deaf").await;
-    // Flow control gives the answer not a single byte of room.
+    // A receive window of zero blocks the response entirely.
     let (tls, _) = Tls::new(&Identity::generate(), ALPN).unwrap().client(Some(bob.node_id())).unwrap();
     let mut transport = quinn::TransportConfig::default();
     transport.stream_receive_window(0u32.into());
@@ -125,7 +124,7 @@ async fn who_takes_no_answer_is_dropped_after_the_deadline() {
     undisturbed(&ann, &bob).await;
 }
 
-/// An admitted stranger: whoever knows an open mesh's name is one.
+/// Completes admission to an open mesh, which requires only its name, and returns the control stream.
 async fn admitted(connection: &Connection, me: &Identity, mesh: &str) -> ControlStream {
     let mut control = connection.open_control().await.unwrap();
     let mut opener = {
@@ -156,7 +155,7 @@ async fn who_sends_garbage_after_admission_is_closed_with_a_reason() {
     let bob = join().resolver(at(&ann)).await.unwrap();
     within(bob.wait_online()).await.unwrap();
     let mut inbox = bob.subscribe_all();
-    // Not protobuf; a kind of frame nobody knows; a frame that says nothing.
+    // Invalid protobuf, an unknown frame type, and an empty frame.
     let frames: [&[u8]; 3] = [b"\x05hello", b"\x03\xfa\x3e\x00", b"\x00"];
     for frame in frames {
         let me = Identity::generate();
@@ -170,7 +169,7 @@ async fn who_sends_garbage_after_admission_is_closed_with_a_reason() {
         };
         assert_eq!(closed, LinkLost::ClosedByPeer(CloseReason::ProtocolViolation), "{frame:?}");
     }
-    // A frame that is valid but comes before Connect.
+    // A valid frame that precedes `Connect`.
     let me = Identity::generate();
     let (_endpoint, connection) = intrude_as(&me, &bob).await;
     let (link, mut reader) = admitted(&connection, &me, "fair").await.into_link();

@@ -1,4 +1,4 @@
-//! Large messages between nodes: through the whole stack, and past a node that dies.
+//! Large messages through the full stack, including the crash of a forwarder.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use crate::world::World;
 
 const MIB: usize = 1 << 20;
 
-/// For messages up to 20 MiB.
+/// Returns a configuration for messages of up to 20 MiB.
 fn config() -> Config {
     let mut config = Config::default();
     config.mesh.max_message = 20 * MIB;
     config.mesh.retention_bytes = 80 * MIB;
     config.mesh.hold_back_bytes = 20 * MIB;
-    // Others are published while one is on its way.
+    // Allows further publishes while a large message is in flight.
     config.mesh.publish_window_bytes = 40 * MIB;
     config.mesh.held_alone_bytes = 20 * MIB;
     config
 }
 
-/// Nodes that are all neighbors.
+/// Starts `count` nodes and waits until they form a full mesh.
 async fn nodes(count: usize, mut join: impl FnMut() -> Join) -> Vec<Mesh> {
     let first = join().config(config()).await.unwrap();
     let mut nodes = vec![first.clone()];
@@ -39,7 +39,7 @@ async fn nodes(count: usize, mut join: impl FnMut() -> Join) -> Vec<Mesh> {
     nodes
 }
 
-/// The period is prime, so that chunks differ from each other.
+/// Returns a 20 MiB payload. Its period is prime, so that chunks differ from each other.
 fn body() -> Vec<u8> {
     const PERIOD: usize = 32_749;
     let period: Vec<u8> = (0..PERIOD).map(|at| (at >> 7) as u8 ^ at as u8).collect();
@@ -55,7 +55,7 @@ async fn next_gap_free(inbox: &mut Subscription) -> Vec<u8> {
     }
 }
 
-/// In virtual time, so that the transfer cannot finish before the kill.
+/// Runs in virtual time, so that the transfer cannot finish before the crash.
 #[tokio::test(start_paused = true)]
 async fn twenty_mebibytes_reach_five_though_one_of_six_dies_midway() {
     let mut world = World::new();
@@ -66,7 +66,7 @@ async fn twenty_mebibytes_reach_five_though_one_of_six_dies_midway() {
     let publisher = nodes[0].clone();
     publisher.channel("pictures").publish(body.clone()).await.unwrap();
     publisher.channel("pictures").publish("after it").await.unwrap();
-    // One that passes chunks on to others goes without a word while they come.
+    // A node that forwards chunks crashes during the transfer.
     let victim = nodes.remove(3);
     within(async {
         while victim.stats().await.unwrap().bytes_in < 2 * MIB as u64 {
@@ -102,7 +102,7 @@ async fn a_publisher_of_the_background_holds_up_no_other() {
     logs.set_priority(Priority::Background).await.unwrap();
     let writer = logs.clone();
     let writer = tokio::spawn(async move { while writer.publish(vec![0; 64 << 10]).await.is_ok() {} });
-    // Until it waits for room.
+    // Fills the window until the background channel is blocked.
     within(async { while logs.try_publish(vec![0; 64 << 10]).await.is_ok() {} }).await;
     chat.try_publish("hello").await.expect("half of the window is left to the others");
     assert_eq!(next_gap_free(&mut inbox).await, b"hello");

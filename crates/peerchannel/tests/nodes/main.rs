@@ -1,4 +1,4 @@
-//! Whole nodes in one process, through the public API: on loopback, or on a network in virtual time.
+//! Full nodes in one process, tested through the public API on loopback or on a simulated network.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "helpers of tests")]
 
 mod certificates;

@@ -1,4 +1,4 @@
-//! Coming and going: credentials, leaving, joining again, several meshes, handles.
+//! Membership: credentials, leaving, rejoining, multiple meshes and handle lifetimes.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::common::{
 };
 use crate::port::ReservedPort;
 
-/// What is stated for refusals and for leaving.
+/// Documented time limit for refusals and for leaving.
 const SOON: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,7 +34,7 @@ async fn a_wrong_password_is_refused_on_both_sides() {
     let MeshEvent::TurnedAway { node, reason, .. } = turned_away else { panic!() };
     assert_eq!((node, reason), (intruder.node_id(), Refusal::BadCredential));
     timing("wrong password: both ends know, its stretching included", SOON, started.elapsed());
-    // The mesh goes on, and the intruder is no part of it.
+    // The mesh still works, and the intruder is not a member.
     let mut inbox = bob.channel("c").subscribe();
     ann.channel("c").publish("still here").await.unwrap();
     assert_eq!(next_message(&mut inbox).await.text(), "still here");
@@ -161,7 +161,7 @@ async fn two_meshes_share_one_node_and_one_connection() {
     }
     let again = node.join("red").password(PASSWORD).await.unwrap_err();
     assert!(matches!(again, JoinError::AlreadyJoined { .. }), "{again}");
-    // Leaving one leaves the other alone; then the first can be joined again.
+    // Leaving one mesh does not affect the other, and the first can be rejoined.
     meshes[0].0.leave().await;
     meshes[1].0.channel("c").publish("still").await.unwrap();
     assert_eq!(next_message(&mut inboxes[1]).await.text(), "still");
@@ -218,7 +218,7 @@ async fn a_ticket_leads_to_the_mesh() {
     let old = ann.invite(Some(Duration::ZERO)).await.unwrap();
     let expired = Mesh::join("party").listen(listen).password(PASSWORD).ticket(old).await;
     assert!(matches!(expired, Err(JoinError::TicketExpired)), "{expired:?}");
-    // Another ticket's signature, in a text whose checksum is right.
+    // A ticket with a valid checksum but another ticket's signature.
     let (good, other): (Ticket, Ticket) =
         (ticket.parse().unwrap(), ann.invite(None).await.unwrap().parse().unwrap());
     let forged = good.facts().clone().unsigned().unwrap().sign(*other.signature());
@@ -237,7 +237,7 @@ async fn bad_options_are_refused_with_a_reason() {
     let taken = join_with_password("taken").await.unwrap();
     check(Mesh::join("m"), &[".password(", ".certificate(", ".ticket(", ".open()"]).await;
     check(Mesh::join("m").ticket("x"), &["pc1", "paste the whole ticket"]).await;
-    // One that says where the mesh is lets nobody in.
+    // A ticket without a grant is not a credential.
     let ticket = taken.invite(None).await.unwrap();
     check(Mesh::join("taken").ticket(ticket), &[".password("]).await;
     check(Mesh::join("m").password(PASSWORD).open(), &["not both"]).await;
@@ -278,7 +278,7 @@ async fn nodes_that_know_only_a_directory_find_each_other_and_leaving_takes_them
     ann.leave().await;
     assert_eq!(server.metrics().registrations, 0);
 
-    // Without the directory a node joins all the same, says so, and leaves in time.
+    // Without the directory, a node still joins, reports the failure and leaves promptly.
     server.shutdown().await;
     let alone = join().await.unwrap();
     let failed = |e: &MeshEvent| matches!(e, MeshEvent::ResolverFailed { .. });
@@ -297,10 +297,10 @@ async fn a_restarted_node_finds_its_neighbors_of_before_without_any_resolver() {
     let cy = join("anchored").identity(&key).resolver(at(&ann)).await.unwrap();
     within(cy.wait_online()).await.unwrap();
     cy.leave().await;
-    // `join` alone knows nobody.
+    // The default resolver of `join` finds no peer.
     let cy = join("anchored").identity(&key).await.unwrap();
     within(cy.wait_online()).await.unwrap();
-    // Abruptly, this time.
+    // This time the node stops without leaving.
     drop(cy);
     let started = Instant::now();
     let cy = loop {

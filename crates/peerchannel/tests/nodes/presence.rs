@@ -1,4 +1,4 @@
-//! Who is there, what members say of themselves, and taking a break.
+//! Presence: member lists, metadata and suspension.
 
 use peerchannel::{Features, MemberInfo, MemberStatus, Mesh, MeshEvent, MetadataError};
 
@@ -63,7 +63,7 @@ async fn a_break_is_no_failure_and_what_was_said_meanwhile_is_recovered() {
     assert!(matches!(told, MeshEvent::MemberUp { suspended: true, .. }), "{told:?}");
     cy.leave().await;
     ann.channel("c").publish("meanwhile").await.unwrap();
-    // Held until a neighbor is there.
+    // The message is buffered until the node has a neighbor.
     bob.channel("d").publish("from the break").await.unwrap();
 
     let mut of_bob = ann.channel("d").subscribe();

@@ -1,4 +1,4 @@
-//! Requests: who answers, who cannot, and who knows it.
+//! Requests: replies, failures, cancellation, limits and quorums.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use tokio::task::JoinHandle;
 
 use crate::common::{HANG, at, join, pair, within};
 
-/// The default: time enough to be asked on a busy machine, and to be waited for in vain.
+/// The default request timeout: long enough for a busy machine, and short enough for a test to let it expire.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// Answers every request of a channel with who was asked what by whom.
+/// Answers every request in a channel with the requester's name, the responder's name and the payload.
 fn answer_all(mesh: &Mesh, channel: &str) -> JoinHandle<()> {
     let (mut requests, name) = (mesh.channel(channel).requests(), mesh.name().clone());
     tokio::spawn(async move {
@@ -21,7 +21,7 @@ fn answer_all(mesh: &Mesh, channel: &str) -> JoinHandle<()> {
     })
 }
 
-/// A request on its way.
+/// Sends a request from a background task.
 fn ask(from: &Mesh, to: &Mesh) -> JoinHandle<Result<Bytes, RequestError>> {
     tokio::spawn(from.channel("c").request(to.node_id(), "x").within(HANG).into_future())
 }
@@ -107,7 +107,7 @@ async fn many_requests_at_once_wait_for_their_turn() {
     while open.len() < 8 {
         open.push(within(requests.next()).await.unwrap());
     }
-    // The ninth comes when one of them is answered.
+    // The ninth request is delivered only after one of the first eight is answered.
     assert!(tokio::time::timeout(Duration::from_millis(200), requests.next()).await.is_err());
     let answering = tokio::spawn(async move {
         loop {
@@ -129,7 +129,7 @@ async fn more_than_a_member_takes_at_a_time_is_refused_and_counted() {
     let (ann, bob) = pair("busy").await;
     let mut requests = bob.channel("c").requests();
     let mut open = Vec::new();
-    // Four members with eight mebibytes each: all that a channel has room for.
+    // Four members with 8 MiB each exhaust the channel's request budget.
     for name in ["cem", "dana", "eve", "fay"] {
         let asking = join("busy").name(name).resolver(at(&bob)).await.unwrap();
         within(asking.wait_members()).await.unwrap();
@@ -149,7 +149,7 @@ async fn more_than_a_member_takes_at_a_time_is_refused_and_counted() {
     assert_eq!(within(asked).await.unwrap().unwrap(), "room again");
 }
 
-/// Members with two neighbors each, that know of each other.
+/// Starts members with two neighbors each, and waits until all know each other.
 async fn ring(mesh: &str, names: &[&str]) -> Vec<Mesh> {
     let mut config = Config::default();
     (config.mesh.neighbors_low, config.mesh.neighbors_target) = (2, 2);
@@ -183,14 +183,14 @@ async fn any_member_or_all_of_them_answer_neighbors_or_not() {
 
     let nobody = within(question.request_any("x").within(HANG).into_future()).await;
     assert_eq!(nobody.unwrap_err(), RequestError::NotTaken);
-    // One that is silent, one that fails, one that answers, and one that does not know the channel.
+    // One member stays silent, one fails, one answers, and one does not serve the channel.
     let mut failing = nodes[2].channel("c").requests();
     tokio::spawn(async move {
         while let Some(request) = failing.next().await {
             request.fail("no").await.ok();
         }
     });
-    // The order is random, and those that do not listen must never hide the failure.
+    // The order is random, and members that do not serve the channel must never mask the failure.
     for _ in 0..10 {
         let failed = within(question.request_any("x").within(HANG).into_future()).await;
         assert_eq!(failed.unwrap_err(), RequestError::Failed("no".into()));
@@ -209,7 +209,7 @@ async fn any_member_or_all_of_them_answer_neighbors_or_not() {
     );
     let one = within(question.request_all("x").quorum(1).within(HANG).into_future()).await.unwrap();
     assert_eq!(one.replies, all.replies);
-    // Two cannot be had as soon as all others failed.
+    // The request fails as soon as a quorum of two is no longer possible.
     drop(silent);
     let none = within(question.request_all("x").quorum(2).within(HANG).into_future()).await.unwrap_err();
     assert!(matches!(none, RequestError::NoQuorum { quorum: 2, .. }), "{none}");

@@ -1,4 +1,4 @@
-//! Resolvers that name what is not so: who joins finds its mesh all the same, and nobody else.
+//! Resolvers that return false records: a node still finds its mesh, and links to no outsider.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use peerchannel::{Identity, NodeId};
 use crate::common::{at, join, join_with_password, next_message, pair, pair_with_password, timing, within};
 use crate::port::ReservedPort;
 
-/// A join beside resolvers that lie takes no longer than any other may.
+/// Time limit for any join, which also applies with false resolver records.
 const ONLINE: Duration = Duration::from_secs(10);
 
-/// Names the same places whatever is asked, and how many of them are wanted.
+/// A resolver that returns fixed records, ignoring the mesh key and the requested maximum.
 #[derive(Debug)]
 struct Liar(Vec<Found>);
 
@@ -33,7 +33,7 @@ fn record(node: NodeId, address: SocketAddr) -> Found {
 #[tokio::test(flavor = "multi_thread")]
 async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
     let (ann, bob) = pair_with_password("forged").await;
-    // It would like to be taken for bob, and can reach nobody by itself.
+    // An outsider whose address is advertised under Bob's id. It cannot find the members by itself.
     let stranger = join("elsewhere").await.unwrap();
     let nobody = || Identity::generate().node_id();
     let port = ReservedPort::new();
@@ -44,7 +44,7 @@ async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
         record(stranger.node_id(), bob.local_address()),
         record(ann.node_id(), silence),
     ];
-    // Far more than was asked for.
+    // Far more records than the node requests.
     forged.extend((0..1000).map(|_| record(nobody(), silence)));
 
     let started = Instant::now();
@@ -61,7 +61,7 @@ async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
     assert!(stranger.status().await.unwrap().neighbors.is_empty());
 }
 
-/// As when a node got a new identity and its resolver still has the old one.
+/// Models a node that has a new identity while a resolver still lists the old one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_place_that_is_known_by_an_old_identity_alone_is_found_as_soon_as_its_resolver_knows_better() {
     let (ann, _bob) = pair("old").await;
@@ -69,7 +69,7 @@ async fn a_place_that_is_known_by_an_old_identity_alone_is_found_as_soon_as_its_
     let cleo = join("old").custom_resolver(Liar(old)).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!cleo.is_online(), "whoever is named by a key has to have it");
-    // Ann looks for others as well.
+    // A third node that knows both addresses connects Ann and Cleo.
     let dan = join("old").resolver(at(&cleo)).resolver(at(&ann)).await.unwrap();
     within(dan.wait_online()).await.unwrap();
     within(cleo.wait_online()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Members behind routers without a forwarded port, over a simulated network in virtual time.
+//! Members behind NATs without port forwarding, over a simulated network in virtual time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 const HUB: &str = "192.0.2.1:4000";
 
-/// What a private message may take that has to find its way first: as much as any.
+/// Time limit for any direct message, including one that needs a new path.
 const FOUND: Duration = Duration::from_secs(10);
 
-/// A member that links to the hub and to nobody else. The node has to be kept.
+/// Starts a member that links only to the hub. The caller must keep the `Node` alive.
 async fn member(network: &Network, name: &str, at: &str, features: Features) -> (Node, Mesh) {
     let seed = [name.len() as u8 + name.as_bytes()[0]; 32];
     let socket = network.socket(at.parse().unwrap());
@@ -26,7 +26,7 @@ async fn member(network: &Network, name: &str, at: &str, features: Features) -> 
     (node, mesh)
 }
 
-/// Ann and Bob, each behind a router, and a neighbor of both.
+/// Starts a public hub, and Ann and Bob behind separate NATs.
 async fn apart(features: Features) -> (Network, [(Node, Mesh); 3]) {
     let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(20));
     let at = |text: &str| text.parse::<SocketAddr>().unwrap();
@@ -41,7 +41,7 @@ async fn apart(features: Features) -> (Network, [(Node, Mesh); 3]) {
     (network, [hub, ann, bob])
 }
 
-/// A second to see that nobody answers where Bob says that he is, and some round trips.
+/// Time limit for an introduction: one second of dialing Bob's advertised address, plus a few round trips.
 const INTRODUCED: Duration = Duration::from_millis(1500);
 
 #[tokio::test(start_paused = true)]
@@ -54,7 +54,7 @@ async fn members_behind_two_routers_send_each_other_private_messages_and_streams
     let IncomingDirect::Direct(direct) = inbox.next().await.unwrap() else { panic!("no message") };
     assert_eq!((direct.from, &direct.payload[..]), (ann.node_id(), &b"psst"[..]));
 
-    // The other way round, once the first link has ended: as if they had never met.
+    // Tests the opposite direction after the first link has expired, so that a new introduction is needed.
     sleep(Duration::from_secs(60)).await;
     let mut streams = ann.channel("files").streams();
     let calling = tokio::spawn(async move {
@@ -71,7 +71,7 @@ async fn members_behind_two_routers_send_each_other_private_messages_and_streams
     calling.await.unwrap();
 }
 
-/// The link that was made for the first of them lives on while it is used.
+/// The link opened for the first request stays open while it is in use.
 #[tokio::test(start_paused = true)]
 async fn requests_through_routers_wait_for_an_introduction_once() {
     let (_network, [_hub, (_a, ann), (_b, bob)]) = apart(Features::SUPPORTED).await;
@@ -90,7 +90,7 @@ async fn requests_through_routers_wait_for_an_introduction_once() {
     }
 }
 
-/// QUIC keeps the link to the hub, which sees Bob elsewhere from then on.
+/// QUIC migrates the connection to the hub, which then observes Bob's new address.
 #[tokio::test(start_paused = true)]
 async fn a_member_is_found_after_its_router_gave_it_another_port() {
     let (network, [(_h, hub), (_a, ann), (_b, bob)]) = apart(Features::SUPPORTED).await;
@@ -102,7 +102,7 @@ async fn a_member_is_found_after_its_router_gave_it_another_port() {
     timeout(INTRODUCED, ann.send_direct(bob.node_id(), "psst")).await.unwrap().unwrap();
 }
 
-/// What disturbs the node disturbs what its router passes on.
+/// Silencing a node's private address also drops its traffic through the NAT.
 #[tokio::test(start_paused = true)]
 async fn a_member_behind_a_router_that_falls_silent_is_lost() {
     let (network, [(_h, hub), _ann, _bob]) = apart(Features::SUPPORTED).await;
@@ -111,7 +111,7 @@ async fn a_member_behind_a_router_that_falls_silent_is_lost() {
     assert_eq!(hub.status().await.unwrap().neighbors.len(), 1);
 }
 
-/// That is what the others are for.
+/// Control case: shows that the other tests depend on introductions.
 #[tokio::test(start_paused = true)]
 async fn without_introductions_they_do_not_reach_each_other() {
     let features = Features::from_bits(Features::SUPPORTED.bits() & !Features::INTRODUCTIONS.bits());

@@ -1,4 +1,4 @@
-//! A runtime that ends under a mesh: how every program ends that returns early from `main`.
+//! Runtime shutdown while a mesh is joined, as happens when a program returns early from `main`.
 
 use std::fmt::Debug;
 use std::future::IntoFuture as _;
@@ -14,10 +14,10 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::common::join;
 
-/// Ends a test that hangs.
+/// Timeout after which the test counts as hung.
 const HANG: Duration = Duration::from_secs(60);
 
-/// Keeps what is logged as an error, on any thread of this process, and panics.
+/// Records panics and error-level log events from all threads of this process.
 #[derive(Clone, Default)]
 struct Errors(Arc<Mutex<Vec<String>>>);
 
@@ -75,8 +75,8 @@ fn in_own_process(name: &str) -> bool {
     false
 }
 
-/// Local messages are judged on the driver: this filter holds it while the runtime ends around
-/// it, so that the driver finds its tasks cancelled, which else is a matter of luck.
+/// The filter for local messages runs on the driver, so it can block the driver during runtime shutdown. The
+/// driver then reliably finds its tasks cancelled, which is otherwise a race.
 #[test]
 fn a_runtime_that_ends_under_a_mesh_is_no_fault() {
     // The subscriber and the panic hook are global, and would record other tests' errors.
@@ -94,7 +94,7 @@ fn a_runtime_that_ends_under_a_mesh_is_no_fault() {
     let metrics = runtime.handle().metrics();
     let (judging, judged) = channel();
     let (release, released) = channel::<()>();
-    // The sender ends with the filter, and that ends with the driver.
+    // The sender is dropped with the filter, which is dropped when the driver ends.
     let filter = move |_: &FilterView<'_>, judging: &Sender<()>| {
         judging.send(()).unwrap();
         released.recv_timeout(HANG).unwrap();

@@ -1,4 +1,5 @@
-//! Names and passwords that look alike are the same, and meshes under the names as written stay joinable.
+//! Equivalent spellings of names and passwords are normalized, and meshes with unnormalized names stay
+//! joinable.
 
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ async fn spellings_of_a_channel_name_share_messages_history_cursors_and_requests
     let cursor = live.cursor().unwrap();
     ann.channel(NFD).publish("2").await.unwrap();
     sleep(Duration::from_secs(1)).await;
-    // Newcomers are not told of a stream that ended so long ago.
+    // After this delay, the ended stream is no longer advertised to new members.
     ann.leave().await;
     sleep(Duration::from_secs(200)).await;
 

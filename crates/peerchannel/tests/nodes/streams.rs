@@ -1,11 +1,11 @@
-//! Streams of bytes between two members.
+//! Byte streams between two members.
 
 use peerchannel::{Features, Identity, MemberStream, StreamError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::common::{at, join, next_message, pair, within};
 
-/// Sends back what comes, until the other side ends.
+/// Echoes all data until the peer finishes the stream.
 async fn echo(mut stream: MemberStream) {
     let mut buffer = vec![0; 64 * 1024];
     loop {

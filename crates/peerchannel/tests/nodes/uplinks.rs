@@ -1,4 +1,4 @@
-//! A fast publisher on home lines: 20 Mbit/s uplinks and a round trip of 80 ms, in virtual time.
+//! A fast publisher on residential links: 20 Mbit/s uplinks and an RTT of 80 ms, in virtual time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -35,7 +35,8 @@ impl Homes {
         Self { network, members }
     }
 
-    /// The first member publishes. Returns how long the next `receivers` take to get everything in order.
+    /// Publishes a stream from the first member. The task returns how long the next `receivers` members take
+    /// to get all of it in order.
     fn stream(&self, receivers: usize) -> JoinHandle<Duration> {
         let mut receiving = JoinSet::new();
         for mesh in &self.members[1..=receivers] {

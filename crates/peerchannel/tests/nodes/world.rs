@@ -7,7 +7,7 @@ use peerchannel::resolver::{BoxFuture, Found, MeshKey, Resolver, ResolverError};
 use peerchannel::{Join, Mesh, Message, Subscription};
 use peerchannel_simnet::{Conditions, Network};
 
-/// Nothing takes this long, in virtual time.
+/// Timeout in virtual time after which a test counts as hung.
 pub(crate) const HANG: Duration = Duration::from_secs(3600);
 
 pub(crate) struct World {
@@ -21,12 +21,12 @@ impl World {
         Self { network: Network::new(1, Conditions::default(), delay), places: 0 }
     }
 
-    /// A node with an address of its own, 10.0.0.1 and so on, and nobody to find.
+    /// Prepares a node with the next address (10.0.0.1 and up), whose resolver finds no peer.
     pub(crate) fn join(&mut self, name: &str) -> Join {
         self.join_mesh("m", name).open()
     }
 
-    /// The same of any mesh, and without a credential.
+    /// Prepares a node of the given mesh with the next address, without choosing a credential.
     pub(crate) fn join_mesh(&mut self, mesh: impl Into<String>, name: &str) -> Join {
         self.places += 1;
         let address = SocketAddr::from(([10, 0, 0, self.places], 4000));
@@ -34,12 +34,12 @@ impl World {
         Mesh::join(mesh).name(name).socket(socket).resolver("static:10.0.0.255:9")
     }
 
-    /// A node that knows one other, and learns of no more.
+    /// Prepares a node that knows only `known` and uses no referrals.
     pub(crate) fn behind(&mut self, known: Option<&Mesh>, name: &str) -> Join {
         self.join(name).custom_resolver(Knows(known.map(Mesh::local_address)))
     }
 
-    /// Nodes in a line: each knows the one before it, and no other.
+    /// Starts nodes in a line topology, where each knows only its predecessor.
     pub(crate) async fn line(&mut self, names: &[&str]) -> Vec<Mesh> {
         let mut line: Vec<Mesh> = Vec::new();
         for name in names {
@@ -51,14 +51,14 @@ impl World {
         line
     }
 
-    /// Two nodes that are neighbors.
+    /// Starts two nodes that are neighbors.
     pub(crate) async fn pair(&mut self) -> (Mesh, Mesh) {
         let line = self.line(&["ann", "bob"]).await;
         (line[0].clone(), line[1].clone())
     }
 }
 
-/// A resolver of a program's own: it knows one node, and forbids members to tell of others.
+/// A custom resolver that returns at most one node and disables referrals.
 #[derive(Debug)]
 struct Knows(Option<SocketAddr>);
 

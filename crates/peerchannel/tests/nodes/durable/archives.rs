@@ -1,4 +1,4 @@
-//! What archives keep, confirm and serve.
+//! Storage, receipts and replay by archives.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ async fn history_beyond_all_buffers_streams_from_a_distant_archive_while_the_pub
     within(ann.wait_online()).await.unwrap();
     publish(0..3000).await;
     sleep(Duration::from_secs(5)).await;
-    // The only neighbor of the reader has none of it.
+    // The reader's only neighbor has none of the messages.
     let relay = world.behind(Some(&ann), "relay").await.unwrap();
     let reader = world.behind(Some(&relay), "reader").config(small).await.unwrap();
     sleep(Duration::from_secs(5)).await;
@@ -72,7 +72,7 @@ async fn history_beyond_all_buffers_streams_from_a_distant_archive_while_the_pub
 
     let mut all = reader.channel("c").subscribe().history(ALL).await.unwrap();
     expect(&mut all, 0..10).await;
-    // The reader stalls for longer than any session lasts, and its live queue overflows.
+    // The reader stalls for longer than the session timeout, and its live queue overflows.
     publish(3000..4000).await;
     sleep(Duration::from_secs(120)).await;
     expect(&mut all, 10..4000).await;
@@ -84,7 +84,7 @@ async fn history_beyond_all_buffers_streams_from_a_distant_archive_while_the_pub
 #[tokio::test(start_paused = true)]
 async fn archives_fill_each_others_holes_and_values() {
     let (mut world, mut disks) = (World::new(), [SimulatedDisk::default(), SimulatedDisk::default()]);
-    // Each is down while the other one stores a part.
+    // Each archive is down while the other one stores part of the messages.
     for (round, disk) in [0, 1, 0].into_iter().enumerate() {
         let archive = world.join("archive").store_with(on(&disks[disk])).await.unwrap();
         let (ann, first) = (beside(&archive, world.join("ann")).await, 10 * round as u32);

@@ -1,4 +1,4 @@
-//! Running subscriptions recover from archives what live delivery has missed.
+//! Running subscriptions recover messages from archives that live delivery missed.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on, publish};
 use crate::world::{World, within};
 
-/// Messages of 1 KB that exceed the retention of [`small`].
+/// Number of 1 KB messages that exceeds the retention of [`small`].
 const MANY: u32 = 2500;
 
 fn small() -> Config {
@@ -21,7 +21,8 @@ fn small() -> Config {
     config
 }
 
-/// An archive, a publisher and a reader, with a stalled subscription whose backlog has left every memory.
+/// Starts an archive, a publisher and a reader, with a stalled subscription whose backlog no node retains in
+/// memory.
 async fn stalled(
     world: &mut World,
     disk: &SimulatedDisk,
@@ -95,7 +96,7 @@ async fn a_stream_waits_for_an_unreachable_archive_and_its_cursor_stays() {
     let mut resumed = history(&reader, "c", History::From(running.cursor().unwrap())).await.lossless();
     assert_eq!(read_to_report(&mut resumed).await, 0);
     publish(&ann, "c", MANY..MANY + 1, 0).await;
-    // Other streams are not held up.
+    // Other streams are not blocked.
     let bob = beside(&ann, world.join("bob").config(small())).await;
     publish(&bob, "c", 7..8, 0).await;
     sleep(Duration::from_secs(900)).await;

@@ -1,4 +1,4 @@
-//! Cursors stay small however many publishers there were, and still neither skip nor repeat.
+//! Cursors stay small regardless of the number of publishers, and neither skip nor repeat messages.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,10 +20,10 @@ use crate::world::{World, next_message, within};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// More streams than a page of a scan has.
+/// A number of streams that exceeds one page of a scan.
 const MANY: u32 = 1300;
 
-/// The same for every disk, so that their streams are.
+/// Base time shared by all disks, so that they get identical stream ids.
 static NOW: LazyLock<SystemTime> = LazyLock::new(SystemTime::now);
 
 fn unsigned(world: &mut World, name: &str) -> Join {
@@ -32,12 +32,13 @@ fn unsigned(world: &mut World, name: &str) -> Join {
     world.join(name).config(config)
 }
 
-/// Stores each number as the only message of a publisher of its own, published that long ago.
+/// Stores each number as the only message of a separate publisher, published `age` ago.
 fn fill(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration) {
     fill_runs(disk, numbers, age, |_| None);
 }
 
-/// Like [`fill`], with some publishers as the next run of the outbox that published an earlier number.
+/// Like [`fill`], but `follows` can make a publisher the next outbox run after the publisher of an earlier
+/// number.
 fn fill_runs(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration, follows: fn(u32) -> Option<u32>) {
     let mesh = peerchannel_security::mesh_id(&MeshName::new("m").unwrap(), CredentialKind::Open);
     let store =
@@ -66,13 +67,13 @@ fn filled(numbers: Range<u32>, age: Duration) -> SimulatedDisk {
     disk
 }
 
-/// The cursor as a file has it, once nothing more comes.
+/// Waits until the subscription is idle, and returns its cursor after a round trip through the text form.
 async fn settled(mut subscription: Subscription) -> Cursor {
     expect_nothing(&mut subscription).await;
     subscription.cursor().unwrap().to_string().parse().unwrap()
 }
 
-/// Reads all of [`MANY`] streams in a run of its own.
+/// Reads all [`MANY`] streams on a new node, and returns the final cursor.
 async fn read_all(world: &mut World, member: &Mesh) -> Cursor {
     let reader = beside(member, unsigned(world, "reader")).await;
     let mut all = history(&reader, "c", ALL).await;
@@ -244,7 +245,7 @@ async fn an_archive_that_has_copied_the_old_one_replaces_it_even_for_late_messag
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &old).await;
-    // Its log continues in another era than the cursor has.
+    // After the restart, the archive's log is in a different era than the cursor's watermark.
     let disk = crash(&world, old, &disk);
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     publish(&old, "other", 0..1, 1).await;
@@ -269,7 +270,7 @@ async fn a_restored_archive_is_reported_and_its_new_messages_are_not_skipped() {
     let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &archive).await;
     kill(&world, archive);
-    // These get the offsets that the lost messages had.
+    // The new messages reuse the offsets of the lost ones.
     fill(&backup, MANY..MANY + 9, Duration::from_secs(90));
     let restored = unsigned(&mut world, "archive").store_with(on(&backup)).await.unwrap();
     let mut resumed = resume(&mut world, &restored, cursor).await;

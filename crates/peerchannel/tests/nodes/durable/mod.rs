@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
-/// Everything there is.
+/// Requests the complete history.
 const ALL: History = History::Last(u32::MAX);
 
-/// The true time of a test, which follows virtual time.
+/// The reference wall time of a test, which follows virtual time.
 #[derive(Clone, Copy)]
 struct Time(Instant);
 
@@ -29,7 +29,7 @@ impl Time {
         Self(Instant::now())
     }
 
-    /// A wall clock that is so many seconds ahead.
+    /// Returns a wall clock that is `ahead` seconds fast.
     fn clock(self, ahead: i64) -> impl Fn() -> SystemTime + use<> {
         move || UNIX_EPOCH + Duration::from_secs((1_800_000_000 + ahead).unsigned_abs()) + self.0.elapsed()
     }
@@ -39,14 +39,14 @@ fn on(disk: &SimulatedDisk) -> StoreOptions {
     StoreOptions::on_disk(disk.clone())
 }
 
-/// Joins beside a member, and waits until the other members are known.
+/// Joins through `member`, and waits until the member list is known.
 async fn beside(member: &Mesh, join: Join) -> Mesh {
     let mesh = join.resolver(at(member)).await.unwrap();
     within(mesh.wait_members()).await.unwrap();
     mesh
 }
 
-/// Cuts a node's power. Returns its disk without what was not synced.
+/// Simulates a power failure of a node. Returns its disk without the unsynced writes.
 fn crash(world: &World, mesh: Mesh, disk: &SimulatedDisk) -> SimulatedDisk {
     kill(world, mesh);
     disk.crash(|| false)
@@ -57,7 +57,7 @@ fn kill(world: &World, mesh: Mesh) {
     drop(mesh);
 }
 
-/// Publishes numbers, and waits until so many archives have each.
+/// Publishes numbers, and waits until `copies` archives have stored each one.
 async fn publish(mesh: &Mesh, channel: &str, numbers: Range<u32>, copies: usize) {
     let mut published = Vec::new();
     for number in numbers {
@@ -72,7 +72,7 @@ async fn history(mesh: &Mesh, channel: &str, history: History) -> Subscription {
     mesh.channel(channel).subscribe().history(history).await.unwrap()
 }
 
-/// The next items are exactly these numbers.
+/// Asserts that the next items are exactly these numbers.
 async fn expect(subscription: &mut Subscription, numbers: impl IntoIterator<Item = u32>) {
     for number in numbers {
         assert_eq!(next_message(subscription).await.text().trim(), number.to_string());

@@ -1,4 +1,4 @@
-//! What a publisher with a store accepts, keeps and sends.
+//! How a publisher's outbox accepts, persists and sends messages.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn what_was_accepted_offline_survives_crashes_and_is_sent_once_and_first()
         let unsynced = offline.channel("c").publish_now(&"key".into(), &"not synced".into());
         assert!(unsynced.unwrap().is_none(), "a synchronous call cannot wait for the disk");
         for number in numbers {
-            // More in all than a node without a store holds.
+            // The total exceeds what a node without a store buffers while offline.
             offline.channel("c").publish(format!("{number}{}", " ".repeat(900_000))).await.unwrap();
         }
         disk = crash(&world, offline, &disk);
@@ -44,7 +44,8 @@ async fn a_crash_at_any_moment_of_sending_repeats_and_loses_nothing() {
     let mut world = World::new();
     let reader = world.join("reader").await.unwrap();
     let mut live = reader.channel("c").subscribe();
-    // Some numbers are filtered, which upsets the numbers that the others are marked with.
+    // The filter drops some messages, which invalidates the sequence numbers that the others were marked
+    // with.
     let filter = |message: &FilterView<'_>| {
         if message.payload.ends_with(b"2") { Verdict::None } else { Verdict::LocalAndRemote }
     };
@@ -119,7 +120,7 @@ async fn offline_nothing_is_accepted_that_the_outbox_cannot_keep() {
     let reader = world.join("reader").resolver(at(&offline)).await.unwrap();
     let mut all = reader.channel("c").subscribe();
     expect(&mut all, 0..2).await;
-    // With a neighbor, a message that the outbox has no room for is sent without it.
+    // While the node has a neighbor, a message that does not fit the outbox bypasses it.
     within(channel.publish(format!("{:1000}", 2))).await.unwrap();
     expect(&mut all, [2]).await;
 }
@@ -153,7 +154,7 @@ async fn an_outbox_that_cannot_be_read_holds_up_no_live_message() {
     let offline = sensor(&mut world, &disk).await.unwrap();
     publish(&offline, "c", 0..1, 0).await;
     disk.set_full(true);
-    // Its publisher does not stay for the failure.
+    // The call is cancelled before the write fails.
     let _ = tokio::time::timeout(Duration::ZERO, offline.channel("c").publish("void")).await;
     let reader = world.join("reader").resolver(at(&offline)).await.unwrap();
     let mut live = reader.channel("c").subscribe();
@@ -200,7 +201,7 @@ async fn readers_that_were_cut_off_get_the_runs_of_an_outbox_in_order() {
     world.network.silence(reader.local_address());
     for number in 0..8 {
         let run = beside(&archive, sensor(&mut world, &outbox)).await;
-        // Each run's clock is behind that of the one before.
+        // Each run's clock is behind that of the previous run.
         sleep(Duration::from_secs(u64::from(8 - number))).await;
         publish(&run, "c", number..number + 1, 1).await;
         run.leave().await;
@@ -212,7 +213,8 @@ async fn readers_that_were_cut_off_get_the_runs_of_an_outbox_in_order() {
     }
 }
 
-/// A reader gets a message that no archive stores, and is cut off while the next run finds an archive.
+/// Checks that a message is delivered only once if it reaches a reader but no archive, and the reader is
+/// disconnected while the publisher's next run finds an archive.
 async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: usize) {
     let (mut world, disk, mut outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let payload = format!("0{}", " ".repeat(padding));
@@ -298,7 +300,7 @@ async fn a_crash_at_any_moment_stores_nothing_twice_in_archives_that_never_met()
     }
 }
 
-/// An outbox with a sent message and a queued one in `c`, whose only archive is gone.
+/// Returns the disks of a stopped archive and of an outbox that has one sent and one queued message in `c`.
 async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, SimulatedDisk) {
     let (disk, outbox) = (SimulatedDisk::default(), SimulatedDisk::default());
     let only_c = on(&disk).keep("c".parse().unwrap(), Limits::default());
@@ -385,7 +387,7 @@ async fn runs_that_are_minutes_apart_reach_a_reader_while_the_archive_is_down() 
     let (mut world, mut outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let reader = beside(&archive, world.join("reader")).await;
-    // A reader that loses its last link would be told that the archive does not answer.
+    // Without another neighbor, the reader would go offline and report the archive as unresponsive.
     let _bystander = beside(&reader, world.join("bystander")).await;
     let (mut live, mut archive) = (reader.channel("c").subscribe(), Some(archive));
     for number in 0..3 {

@@ -13,10 +13,10 @@ use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on,
 use crate::common::event;
 use crate::world::{World, within};
 
-/// Numbers that occur nowhere else on a disk.
+/// First of a series of numbers whose digits occur nowhere else on a disk.
 const FIRST: u32 = 777_777_000;
 
-/// Flips a byte some way before a stored number.
+/// Flips the byte that lies `before` bytes ahead of a stored number.
 fn flip(disk: &SimulatedDisk, number: u32, before: usize) {
     let mut content = vec![0; disk.size().unwrap() as usize];
     disk.read(0, &mut content).unwrap();
@@ -25,7 +25,7 @@ fn flip(disk: &SimulatedDisk, number: u32, before: usize) {
     disk.write(at as u64, &[!content[at]]).and_then(|()| disk.sync()).unwrap();
 }
 
-/// Stores three batches in two archives, and stops everything.
+/// Stores three batches in two archives, stops all nodes and returns the two disks.
 async fn two_copies(world: &mut World) -> [SimulatedDisk; 2] {
     let disks = [(); 2].map(|()| SimulatedDisk::default());
     let first = world.join("first").store_with(on(&disks[0])).await.unwrap();
@@ -104,7 +104,7 @@ async fn a_damaged_batch_is_a_gap_that_says_so_until_another_archive_replaces_it
 
     let _other = beside(&archive, world.join("other").store_with(on(&intact))).await;
     sleep(Duration::from_secs(5)).await;
-    // This one is hit after the archives have been compared.
+    // This batch is damaged after the archives have synchronized.
     flip(&damaged, FIRST + 2, 0);
     expect(&mut history(&archive, "c", ALL).await, FIRST..FIRST + 3).await;
     sleep(Duration::from_secs(5)).await;
@@ -190,7 +190,7 @@ async fn an_unidentified_loss_is_reported_and_fetched_again() {
     assert_eq!((health.messages, health.has_unidentified_loss), (3, true), "only the operator can tell");
 }
 
-/// Starts a new archive beside one, lets it copy, and returns it alone after a restart.
+/// Lets a new archive copy `original`, stops both, and returns the restarted copy.
 async fn replace(world: &mut World, original: Mesh) -> Mesh {
     let disk = SimulatedDisk::default();
     let copy = beside(&original, world.join("copy").store_with(on(&disk))).await;
@@ -233,7 +233,7 @@ async fn a_new_archive_does_not_revive_the_predecessor_of_a_damaged_value() {
     kill(&world, ann);
     let disk = crash(&world, original, &disk);
     let original = world.join("original").store_with(on(&disk)).await.unwrap();
-    // Once in its batch, and once as the latest value.
+    // The value is stored twice: in its batch and as the latest value.
     (0..2).for_each(|_| flip(&disk, FIRST + 1, 0));
 
     let copy = replace(&mut world, original).await;

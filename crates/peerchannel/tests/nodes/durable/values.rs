@@ -85,14 +85,14 @@ async fn the_last_listed_value_does_not_rewind_the_cursor() {
     expect_nothing(&mut history(&bob, "v", History::From(values.cursor().unwrap())).await).await;
 }
 
-/// Has a node take its place in a mesh while it is cut off.
+/// Joins a mesh and immediately disconnects the node from the network.
 async fn cut_off(world: &World, join: Join) -> Mesh {
     let mesh = join.await.unwrap();
     world.network.silence(mesh.local_address());
     mesh
 }
 
-/// An archive, and a writer beside it whose clock is so many seconds ahead.
+/// Starts an archive, and a writer whose clock is `ahead` seconds fast.
 async fn archive_and_writer(world: &mut World, time: Time, ahead: i64) -> (Mesh, Mesh) {
     let disk = SimulatedDisk::default();
     let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk)).await.unwrap();
@@ -100,7 +100,7 @@ async fn archive_and_writer(world: &mut World, time: Time, ahead: i64) -> (Mesh,
     (archive, ann)
 }
 
-/// The values of new readers on some nodes.
+/// Asserts that a new reader on each node gets exactly these latest values.
 async fn expect_values(meshes: &[&Mesh], values: &[u32]) {
     for mesh in meshes {
         let mut reader = history(mesh, "v", History::Latest).await;
@@ -405,7 +405,7 @@ async fn a_resumed_reader_gets_a_value_whose_message_the_first_run_skipped() {
 
 #[tokio::test(start_paused = true)]
 async fn a_resumed_reader_does_not_go_back_to_the_value_of_an_outdated_archive() {
-    // With 600 newer keys, the cursor no longer has the date of the first one.
+    // With 600 newer keys, the cursor no longer holds the timestamp of the first key.
     for other_keys in [0, 600] {
         let (mut world, time) = (World::new(), Time::new());
         let mut join = |name| world.join(name).wall_clock(time.clock(0));

@@ -1,4 +1,4 @@
-//! A directory in memory: what the simulator's resolver does, as a `Resolver`.
+//! An in-memory directory that implements `Resolver` and behaves like the simulator's resolver.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,10 +9,10 @@ use peerchannel::resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Reso
 use rand::seq::IteratorRandom;
 use rand_chacha::ChaCha8Rng;
 
-/// Nodes in one answer.
+/// Maximum number of nodes in one response.
 pub(crate) const ANSWERS: usize = 8;
 
-/// How long an answer takes.
+/// Latency of a query.
 pub(crate) const DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]

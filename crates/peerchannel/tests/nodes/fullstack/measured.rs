@@ -1,43 +1,43 @@
-//! What is measured of a mesh, be it of whole nodes or of the simulator's.
+//! Metrics collected from both the full stack and the simulator.
 
-/// A mesh in numbers. Times in the unit the name says.
+/// The metrics of one run. Each field name ends in its unit.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Measured {
-    /// From the first start until every node has a neighbor.
+    /// Time from the first node's start until every node has a neighbor.
     pub(crate) all_online_s: f64,
-    /// From a node's start to its first neighbor, median.
+    /// Median time from a node's start to its first neighbor.
     pub(crate) joining_p50_s: f64,
-    /// Neighbors of a settled node, mean.
+    /// Mean number of neighbors once the topology is stable.
     pub(crate) degree: f64,
-    /// Publication to delivery.
+    /// Median latency from publication to delivery.
     pub(crate) latency_p50_ms: f64,
     pub(crate) latency_p99_ms: f64,
-    /// Publication to the last delivery, median.
+    /// Median latency from publication to a message's last delivery.
     pub(crate) last_p50_ms: f64,
-    /// Copies that came in per delivery.
+    /// Copies received per delivered message.
     pub(crate) copies: f64,
     /// Bytes sent per second and node while nothing is published.
     pub(crate) idle_bytes_s: f64,
-    /// The same per neighbor.
+    /// Bytes sent per second, node and neighbor while nothing is published.
     pub(crate) idle_bytes_s_link: f64,
-    /// From a crash to a neighbor's notice.
+    /// Median time from a crash until a neighbor detects it.
     pub(crate) neighbor_notice_p50_s: f64,
     pub(crate) neighbor_notice_max_s: f64,
-    /// From a crash to the member-failed event of the last member, the worst of all crashes.
+    /// Time from a crash until the last member reports the failure, as the maximum over all crashes.
     pub(crate) last_notice_s: f64,
 }
 
-/// One number of a mesh.
+/// One named metric.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Row {
     pub(crate) name: &'static str,
     pub(crate) value: f64,
-    /// Whether it is a promise of the model, and not one mesh's chance.
+    /// Whether the model must match this metric. Other metrics vary too much between runs.
     pub(crate) must_agree: bool,
 }
 
 impl Measured {
-    /// The mean of each number.
+    /// Returns the mean of each metric.
     pub(crate) fn mean(all: &[Self]) -> Self {
         let of = |number: fn(&Self) -> f64| mean(all.iter().map(number));
         Self {
@@ -56,7 +56,7 @@ impl Measured {
         }
     }
 
-    /// Every number with its name.
+    /// Returns every metric with its name.
     pub(crate) fn rows(&self) -> [Row; 12] {
         let chance = |name, value| Row { name, value, must_agree: false };
         let promise = |name, value| Row { name, value, must_agree: true };
@@ -77,7 +77,7 @@ impl Measured {
     }
 }
 
-/// The value at a share of the way from the smallest to the largest; 0 of none.
+/// Returns the quantile `share` (0 to 1) of the values, or 0 if there are none.
 pub(crate) fn percentile(values: impl IntoIterator<Item = f64>, share: f64) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);

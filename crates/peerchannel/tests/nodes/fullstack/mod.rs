@@ -1,7 +1,7 @@
-//! Sixty-four whole nodes over a simulated UDP network, in virtual time.
+//! Sixty-four full nodes over a simulated UDP network, in virtual time.
 //!
-//! `PEERCHANNEL_SEED` names the seed of places, joins, traffic, crashes and the network's
-//! chance (docs/testing.md says what it does not decide).
+//! `PEERCHANNEL_SEED` seeds node positions, joins, traffic, crashes and the network's RNG (docs/testing.md
+//! lists what it does not determine).
 
 mod directory;
 mod measured;
@@ -19,18 +19,17 @@ use measured::{Measured, mean, percentile};
 use rig::Rig;
 use schedule::{CRASHES, IDLE, JOINING, PAYLOAD, PUBLISHERS, RATE, SETTLED, TRAFFIC};
 
-/// How far the model may be from the whole stack.
+/// Maximum relative difference between the model and the full stack.
 const AGREEMENT: f64 = 0.15;
 
-/// Bytes that a node with eight neighbors may send per second while nothing is published,
-/// headers of IP and UDP included.
+/// Maximum bytes per second that an idle node with eight neighbors may send, including IP and UDP headers.
 const IDLE_BYTES_MAX: f64 = 450.0;
 
-/// How much more one small mesh may send by chance: a quarter of it are dials, and sixty-four
-/// nodes make about three hundred in ten minutes.
+/// Relative allowance for random variation in idle traffic. Dials cause a quarter of that traffic, and
+/// sixty-four nodes make only about three hundred in ten minutes.
 const CHANCE: f64 = 0.05;
 
-/// The seed of the run: 1 unless `PEERCHANNEL_SEED` names another.
+/// Returns the seed from `PEERCHANNEL_SEED`, or 1 by default.
 fn seed() -> u64 {
     match std::env::var("PEERCHANNEL_SEED") {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("PEERCHANNEL_SEED={text} is not a number")),
@@ -38,7 +37,7 @@ fn seed() -> u64 {
     }
 }
 
-/// Runs the whole stack through the schedule.
+/// Runs the full stack through the schedule.
 async fn whole_stack(seed: u64) -> Measured {
     let mut rig = Rig::start(seed).await;
     rig.until(SETTLED).await;
@@ -99,8 +98,8 @@ async fn whole_stack(seed: u64) -> Measured {
     }
 }
 
-/// Prints what an idle node sends per second, by the size of datagrams: keep-alives and
-/// acknowledgements are the smallest, handshakes and searches for the path's MTU the largest.
+/// Prints an idle node's traffic per second by datagram size. Keep-alives and acknowledgements are the
+/// smallest, handshakes and path MTU probes the largest.
 fn print_by_size(sent: &[Traffic], seconds: u64) {
     const UP_TO: [usize; 6] = [40, 90, 150, 300, 1199, usize::MAX];
     let per_node = (sent.len() as u64 * seconds) as f64;

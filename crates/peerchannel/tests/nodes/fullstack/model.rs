@@ -1,4 +1,4 @@
-//! The same mesh in the simulator: the same map, join, traffic and crashes.
+//! Runs the full-stack scenario in the simulator, with the same map, joins, traffic and crashes.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ fn plan(seed: u64) -> Plan {
         nodes: NODES,
         seed,
         duration: at(CRASHES.2),
-        // Sizes are those of the real frames.
+        // Uses the sizes of real encoded frames.
         codec: true,
-        // Virtual time passes by waiting alone, here and there.
+        // Processing takes no virtual time in the full stack, so it takes none in the model.
         map: Map { handling: Duration::ZERO, ..Map::default() },
         undialable: 0.0,
         bandwidth: vec![BandwidthClass { weight: 1.0, uplink_bits: UPLINK }],
@@ -44,15 +44,15 @@ fn plan(seed: u64) -> Plan {
             .map(|crash| Scripted { at: at(crash), what: Happening::Crash { who: Who::Count(1) } })
             .collect(),
         sample_every: Duration::from_millis(100),
-        // Who can be dialed takes in strangers up to this (docs/protocol.md section 3).
+        // A dialable node accepts inbound links up to this limit (docs/protocol.md section 3).
         checks: Checks { neighbors_max: Some(32), ..Checks::default() },
         config,
         ..Plan::default()
     }
 }
 
-/// Runs the model through the schedule a few times: what one mesh's chance is shall not count
-/// twice.
+/// Runs the model several times and averages the metrics, so that its random variation does not add to that
+/// of the full stack.
 pub(crate) fn model(seed: u64) -> Measured {
     let runs = (seed..seed + RUNS).map(|seed| {
         let outcome = World::run(plan(seed)).unwrap();

@@ -1,4 +1,4 @@
-//! Where nodes are: eight regions on a plane of 120 by 60 ms, and each node's last mile.
+//! Node positions: eight regions on a plane of 120 by 60 ms, plus a last-mile delay for each node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Places {
         Self((0..nodes).map(place).collect())
     }
 
-    /// Each node in a network of its own.
+    /// Returns a node's address. Each node is in a separate subnet.
     pub(crate) fn address(index: usize) -> SocketAddr {
         let [_, _, high, low] = u32::try_from(index).unwrap().to_be_bytes();
         SocketAddr::from(([10 + high, low, 0, 1], 4000))
@@ -52,7 +52,7 @@ impl Places {
         usize::from(high - 10) * 256 + usize::from(low)
     }
 
-    /// One way.
+    /// Returns the one-way delay between two nodes.
     pub(crate) fn delay(&self, from: SocketAddr, to: SocketAddr) -> Duration {
         let (a, b) = (self.0[Self::index(from)], self.0[Self::index(to)]);
         let ms = (a.x - b.x).hypot(a.y - b.y) + a.last_mile + b.last_mile;

@@ -1,4 +1,4 @@
-//! Many whole nodes on a simulated network, and what they saw.
+//! A test rig that runs many full nodes on a simulated network and records their events.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use super::directory::Directory;
 use super::places::Places;
 use super::schedule::{JITTER, JOINING, NODES, TREES, UPLINK};
 
-/// Longer than anything is on its way.
+/// Upper bound on the time that a packet is in flight.
 const SETTLING: Duration = Duration::from_secs(1);
 
 pub(crate) struct Rig {
@@ -32,25 +32,25 @@ pub(crate) struct Member {
     pub(crate) mesh: Mesh,
     pub(crate) id: NodeId,
     _node: Node,
-    /// Their subscriptions keep the mesh joined, so they must end when the member crashes.
+    /// Tasks whose subscriptions keep the mesh joined, so they must end when the member crashes.
     _observers: JoinSet<()>,
 }
 
-/// What all nodes saw.
+/// Events recorded from all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    /// From the start of each node to its first neighbor.
+    /// Time from each node's start to its first neighbor.
     pub(crate) joining: Vec<Duration>,
-    /// When the last node had one.
+    /// Time until every node had a neighbor.
     pub(crate) all_online: Duration,
     published: Vec<Instant>,
-    /// Delays by message.
+    /// Delivery latencies by message number.
     pub(crate) deliveries: BTreeMap<u32, Vec<Duration>>,
-    /// Neighbors lost: by whom, which, when.
+    /// Lost neighbors, as (observer index, neighbor, time).
     pub(crate) neighbors_down: Vec<(usize, NodeId, Instant)>,
-    /// Members that failed: by whom, which, when.
+    /// Failed members, as (observer index, member, time).
     pub(crate) members_down: Vec<(usize, NodeId, Instant)>,
-    /// Things that must not happen.
+    /// Unexpected subscription items, such as gaps.
     pub(crate) wrong: Vec<String>,
 }
 
@@ -128,17 +128,17 @@ impl Rig {
         self.seen.lock().unwrap()
     }
 
-    /// Waits until a time since the beginning.
+    /// Sleeps until `seconds` after the start of the run.
     pub(crate) async fn until(&self, seconds: u64) {
         sleep_until(self.begin + Duration::from_secs(seconds)).await;
     }
 
-    /// What each node has sent so far.
+    /// Returns the traffic that each node has sent so far.
     pub(crate) fn sent(&self) -> Vec<Traffic> {
         (0..self.members.len()).map(|index| self.network.sent(Places::address(index))).collect()
     }
 
-    /// Neighbors of each node that runs.
+    /// Returns the number of neighbors of each running node.
     pub(crate) async fn degrees(&self) -> Vec<usize> {
         let mut degrees = Vec::new();
         for member in self.members.iter().flatten() {
@@ -147,7 +147,7 @@ impl Rig {
         degrees
     }
 
-    /// First and further copies of messages that came in at all nodes.
+    /// Returns the numbers of delivered and of duplicate messages, summed over all nodes.
     pub(crate) async fn copies(&self) -> (u64, u64) {
         let (mut first, mut further) = (0, 0);
         for member in self.members.iter().flatten() {
@@ -158,7 +158,7 @@ impl Rig {
         (first, further)
     }
 
-    /// Publishes at random times for so long, by random ones of so many publishers.
+    /// Publishes for `seconds` as a Poisson process, choosing each sender from `publishers` random nodes.
     pub(crate) async fn publish(&mut self, per_second: f64, publishers: usize, bytes: usize, seconds: u64) {
         let publishers = (0..self.members.len()).sample(&mut self.chance, publishers);
         let (begin, until) = (Instant::now(), Duration::from_secs(seconds));
@@ -187,13 +187,14 @@ impl Rig {
         self.seen().published.len()
     }
 
-    /// A random node dies without a word: which, and how many neighbors it had.
+    /// Crashes a random node. Returns its id, its number of neighbors and the time at which they were
+    /// counted.
     pub(crate) async fn kill_one(&mut self) -> (NodeId, usize, Instant) {
         let up = (0..NODES).filter(|index| self.members[*index].is_some());
         let index = up.choose(&mut self.chance).unwrap();
         let member = self.members[index].take().unwrap();
         self.network.silence(Places::address(index));
-        // What it sent before still arrives, perhaps a goodbye: nobody has noticed anything else by then.
+        // Lets packets in flight arrive, since one may close a link. No node detects the crash this early.
         sleep(SETTLING).await;
         let mut neighbors = 0;
         for other in self.members.iter().flatten() {

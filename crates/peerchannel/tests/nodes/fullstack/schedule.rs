@@ -1,11 +1,11 @@
-//! When things happen in a run, for the whole stack and for the model alike.
+//! The schedule and parameters of a run, shared by the full stack and the model.
 
 use std::time::Duration;
 
-/// Members of the mesh.
+/// Number of mesh members.
 pub(crate) const NODES: usize = 64;
 
-/// They join one after another, evenly over this time.
+/// Period over which the nodes join, at even intervals.
 pub(crate) const JOINING: Duration = Duration::from_secs(10);
 
 /// Random jitter of each packet, as a share of its path's delay.
@@ -14,21 +14,21 @@ pub(crate) const JITTER: f64 = 0.05;
 /// Bits per second of every node's uplink.
 pub(crate) const UPLINK: u64 = 100_000_000;
 
-/// Messages per second, by so many publishers, of so many bytes.
+/// Messages per second, summed over all publishers.
 pub(crate) const RATE: f64 = 2.0;
 pub(crate) const PUBLISHERS: usize = 16;
 pub(crate) const PAYLOAD: usize = 256;
 
-/// Messages go over every link: how long that takes is the network's doing, which is compared.
-/// Along trees it depends on where a few of them happen to have their roots.
+/// Disables broadcast trees. Flooding latency depends only on the network, which is what the test compares,
+/// whereas tree latency depends on where the few roots happen to be.
 pub(crate) const TREES: bool = false;
 
-/// Seconds from the beginning. From here on the mesh keeps its shape.
+/// Time at which the topology is stable, in seconds from the start.
 pub(crate) const SETTLED: u64 = 45;
-/// When messages are published.
+/// Start and end of publishing, in seconds.
 pub(crate) const TRAFFIC: (u64, u64) = (50, 70);
-/// Nothing is published, and positions are compared as rarely as they ever are.
-/// Long enough that what is done every five and ten minutes counts with its share.
+/// Start and end of the idle period in seconds, during which digests are exchanged at their longest interval.
+/// It is long enough to give tasks that run every five or ten minutes their proper weight.
 pub(crate) const IDLE: (u64, u64) = (190, 790);
-/// The first crash, the pause between two, how many, and the end.
+/// Time of the first crash and interval between crashes in seconds, and the number of crashes.
 pub(crate) const CRASHES: (u64, u64, u64) = (IDLE.1, 15, 4);

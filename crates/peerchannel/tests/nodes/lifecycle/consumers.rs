@@ -7,10 +7,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::world::{World, ms};
 
-/// Messages of 1 KiB that fill retention three times.
+/// Number of 1 KiB messages that fills retention three times.
 const MANY: u64 = 6000;
 
-/// A publisher and a subscriber with 2 MiB of retention and room for 16 queued messages.
+/// Starts a publisher and a subscriber, with 2 MiB of retention and a queue of 16 messages.
 async fn pair() -> (Mesh, Mesh, Subscription) {
     let (world, mut config) = (World::new(0, 0.0, ms(0)), Config::default());
     (config.mesh.max_message, config.subscription_items) = (1024, 16);
@@ -31,7 +31,7 @@ async fn publish(mesh: &Mesh, count: u64) -> Duration {
     began.elapsed()
 }
 
-/// Reads up to message `last`, checking the order. Returns how many were gaps.
+/// Reads up to message `last`, checking the order. Returns the number of messages covered by gaps.
 async fn read(subscription: &mut Subscription, last: u64, pause: Duration) -> u64 {
     let (mut position, mut lost) = (0, 0);
     while position < last {

@@ -1,6 +1,6 @@
-//! Whole nodes that come and go, on a simulated network in virtual time.
+//! Full nodes under churn, on a simulated network in virtual time.
 //!
-//! `PEERCHANNEL_SEEDS=FIRST..END` chooses the runs. See [`seeds`] for what a seed fixes.
+//! `PEERCHANNEL_SEEDS=FIRST..END` selects the runs. See [`seeds`] for what a seed determines.
 
 mod consumers;
 mod durable;

@@ -38,7 +38,7 @@ struct Subscriber {
 pub(crate) struct Verdict {
     pub(crate) delivered: usize,
     pub(crate) gaps: usize,
-    /// A hash of all that the readers got.
+    /// A hash of everything that the readers received.
     pub(crate) transcript: u64,
     pub(crate) violations: Vec<String>,
 }
@@ -80,7 +80,7 @@ impl Oracle {
 }
 
 impl Subscriber {
-    /// Within a stream, each item begins right after the one before: no duplicate, swap or hole.
+    /// Checks that each stream's items are contiguous, without duplicates, reordering or unreported loss.
     fn check_order(&self, verdict: &mut Verdict) {
         let mut positions = BTreeMap::new();
         for (stream, first, last) in self.items.iter().filter_map(span) {

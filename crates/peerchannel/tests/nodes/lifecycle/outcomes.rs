@@ -1,4 +1,4 @@
-//! Calls that did not do their job say so.
+//! Operations that do not achieve their goal report the failure.
 
 use peerchannel::{Incoming, IncompleteReason};
 use tokio::time::timeout;

@@ -49,7 +49,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
         }
         sleep(ms(1000)).await;
     }
-    // Duplicates may still be on their way.
+    // Duplicates may still be in flight.
     sleep(ms(5000)).await;
     oracle.verdict()
 }
@@ -74,7 +74,7 @@ impl Actor {
                 2 => mesh.suspend().await.unwrap(),
                 _ => self.publish_and_commit(&mesh).await,
             }
-            // A long pause outlasts the time for which digests list an ended stream.
+            // A long pause exceeds the time for which digests list an ended stream.
             let longest = if self.rng.random_bool(0.1) { 150_000 } else { 12_000 };
             self.wait(longest).await;
             self.world.network.restore(address(self.host));
@@ -120,7 +120,7 @@ impl Actor {
         }
         self.publish_and_commit(&mesh).await;
         if self.rng.random_bool(0.2) {
-            // It crashes.
+            // The publisher crashes.
             self.world.network.silence(address(self.host));
         } else {
             mesh.leave().await;

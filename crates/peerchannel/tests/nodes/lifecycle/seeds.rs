@@ -1,7 +1,8 @@
-//! Runs each seed in a process of its own, whose every source of randomness is that seed.
+//! Runs each seed in a separate process, in which all randomness derives from that seed.
 //!
-//! The schedule, the network and the clocks are seeded directly. Keys, the cores' seeds, hash map order and tokio's
-//! `select!` all draw on `getrandom`, which libfaketime replaces. Without that library they differ from run to run.
+//! The schedule, the network and the clocks are seeded directly. Keys, the cores' seeds, hash map order and
+//! tokio's `select!` all use `getrandom`, which libfaketime replaces. Without that library they differ from
+//! run to run.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -15,10 +16,10 @@ use tracing_subscriber::fmt::time::FormatTime;
 use super::oracle::Verdict;
 use crate::common::skip;
 
-/// Set in a child process, to the seed that it runs.
+/// Environment variable that passes the seed to a child process.
 const CHILD: &str = "PEERCHANNEL_CHILD_SEED";
 
-/// Precedes the child's counts and the hash of what its readers saw.
+/// Prefix of the output line with the child's counts and transcript hash.
 const RESULT: &str = "lifecycle result:";
 
 pub(super) struct Runs<F> {
@@ -69,7 +70,7 @@ impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
         assert_eq!(self.spawn(seed).unwrap(), self.spawn(seed).unwrap());
     }
 
-    /// `None` if the run failed.
+    /// Runs one seed in a child process. Returns `None` if the run failed.
     fn spawn(&self, seed: u64) -> Option<Outcome> {
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args([&format!("lifecycle::{}", self.test), "--exact", "--nocapture"]);
@@ -102,7 +103,7 @@ impl<F: AsyncFn(u64) -> Verdict> Runs<F> {
     }
 }
 
-/// Dates the lines that `RUST_LOG` asks for.
+/// Timestamps log lines with virtual time.
 struct VirtualTime(Instant);
 
 impl FormatTime for VirtualTime {
@@ -111,13 +112,13 @@ impl FormatTime for VirtualTime {
     }
 }
 
-/// libfaketime uses its seed as the increment of a Weyl sequence, and returns only zeros for a small one. It takes
-/// a large odd number of at most 63 bits.
+/// Maps a seed to a large odd number of at most 63 bits. libfaketime uses its seed as the increment of a Weyl
+/// sequence, and returns only zeros for a small one.
 const fn weyl_constant(seed: u64) -> u64 {
     (2 * seed + 1).wrapping_mul(0x5851_f42d_4c95_7f2d) & (u64::MAX >> 1)
 }
 
-/// Where Debian and Fedora install the library.
+/// Returns the path of libfaketime, if it is installed in Debian's or Fedora's location.
 fn faketime() -> Option<PathBuf> {
     let folders = [format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64".to_owned()];
     let mut paths = folders.iter().map(|folder| PathBuf::from(folder).join("faketime/libfaketime.so.1"));

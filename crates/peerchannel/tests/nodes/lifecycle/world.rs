@@ -30,7 +30,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Half of the pairs of hosts discover each other at once, the others within `discovery_max`.
+    /// Creates a network in which half of the host pairs discover each other immediately, and the others
+    /// within `discovery_max`.
     pub(crate) fn new(seed: u64, loss: f64, discovery_max: Duration) -> Self {
         Self::with(seed, Conditions { loss, jitter: 0.2, ..Conditions::default() }, discovery_max)
     }
@@ -47,21 +48,21 @@ impl World {
         }
     }
 
-    /// Cuts a node's power.
+    /// Simulates a power failure of a node.
     pub(crate) fn kill(&self, mesh: Mesh) {
         self.network.silence(mesh.local_address());
         self.registered.lock().unwrap().remove(&mesh.local_address());
         drop(mesh);
     }
 
-    /// A join with default options.
+    /// Prepares a node on `host`, with default options.
     pub(crate) fn join(&self, host: u16) -> Join {
         let resolver = Discovery { world: self.clone(), host, since: Instant::now() };
         let join = Mesh::join("lifecycle").open().socket(self.network.socket(address(host)));
         join.custom_resolver(resolver).wall_clock(self.clock())
     }
 
-    /// The true time, which follows virtual time.
+    /// Returns an unskewed wall clock that follows virtual time.
     pub(crate) fn clock(&self) -> impl Fn() -> SystemTime + use<> {
         let began = self.began;
         move || UNIX_EPOCH + Duration::from_secs(1_800_000_000) + began.elapsed()

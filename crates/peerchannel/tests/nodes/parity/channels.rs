@@ -1,4 +1,4 @@
-//! Channels: their halves, their limits, their filters.
+//! Channels: publisher and subscriber halves, size limits and filters.
 
 use std::sync::{Arc, Mutex};
 
@@ -23,7 +23,7 @@ async fn channels_share_the_links_and_do_not_mix() {
 #[tokio::test(start_paused = true)]
 async fn one_half_of_a_channel_speaks_and_the_other_listens() {
     let (ann, bob) = World::new().pair().await;
-    // Neither has the other's methods: that is checked by the compiler.
+    // The compiler ensures that neither half has the other's methods.
     let (prices, mut inbox) = (ann.channel("prices").publisher(), bob.channel("prices").subscribe());
     prices.publish("7").await.unwrap();
     prices.publish_keyed("tea", "8").await.unwrap();
@@ -45,7 +45,7 @@ async fn a_channel_neither_sends_nor_takes_more_than_it_was_told() {
     let Some(Incoming::Gap(gap)) = within(inbox.next()).await else { panic!("the second was taken") };
     assert_eq!((gap.first.get(), gap.last.get(), gap.reason), (2, 2, GapReason::TooLarge));
     assert_eq!(next_message(&mut inbox).await.text(), "fits too");
-    // Each handle has its own settings, and they share the mesh all the same.
+    // The size limit applies per handle, although the handles share the mesh.
     for _ in 0..3 {
         next_message(&mut whole).await;
     }
@@ -54,7 +54,7 @@ async fn a_channel_neither_sends_nor_takes_more_than_it_was_told() {
     small.publish("ten bytes.").await.unwrap();
 }
 
-/// In a line of three, what the one in the middle says is all there is.
+/// In a line of three nodes, the middle node's filters decide what reaches the last one.
 #[tokio::test(start_paused = true)]
 async fn the_filters_of_a_mesh_and_of_a_channel_both_have_their_say() {
     let line = World::new().line(&["ann", "bob", "cy"]).await;
@@ -92,12 +92,12 @@ async fn the_filters_of_a_mesh_and_of_a_channel_both_have_their_say() {
     assert_eq!(seen, expected.map(|(origination, key, hops)| (origination, key.to_owned(), hops)));
     assert_eq!(next_message(&mut at_cy).await.text(), "mine");
 
-    // Without the channel's own, that of the mesh is left.
+    // After the channel's filter is cleared, the mesh's filter still applies.
     bob.channel("staff").clear_filter().await.unwrap();
     staff.publish("spam again").await.unwrap();
     staff.publish("open again").await.unwrap();
     loop {
-        // What bob barred is told as a gap.
+        // Messages that Bob filtered are reported as a gap.
         match within(at_cy.next()).await.unwrap() {
             Incoming::Message(message) => break assert_eq!(message.text(), "open again"),
             Incoming::Gap(gap) => assert_eq!(gap.reason, GapReason::Filtered),

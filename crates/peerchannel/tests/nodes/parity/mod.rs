@@ -1,5 +1,5 @@
-//! What docs/parity.md promises and no other test shows: whole nodes on a simulated network, in
-//! virtual time, through the public API alone.
+//! Claims of docs/parity.md that no other test covers, checked through the public API with full nodes on a
+//! simulated network in virtual time.
 
 mod channels;
 mod people;

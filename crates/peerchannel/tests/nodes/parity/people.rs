@@ -1,4 +1,4 @@
-//! Knowing people again.
+//! Contacts: local names for node ids.
 
 use peerchannel::{Contacts, ContactsError};
 

@@ -1,4 +1,4 @@
-//! Who is linked to whom, and who decides it.
+//! Mesh topology, and how resolvers and settings control it.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use peerchannel::{Config, Mesh, MeshEvent, NodeId};
 
 use crate::world::{World, next_message, within};
 
-/// Long enough for every timer of a mesh.
+/// A duration that exceeds every timer of a mesh.
 const SETTLED: Duration = Duration::from_secs(1200);
 
 async fn neighbors(mesh: &Mesh) -> Vec<NodeId> {
@@ -66,7 +66,7 @@ async fn neighbors_are_listed_and_their_coming_and_going_is_told() {
     assert!(ann.status().await.unwrap().neighbors.is_empty());
 }
 
-/// Each is told of the other at the same moment, and dials it.
+/// Both nodes resolve and dial each other at the same moment.
 #[tokio::test(start_paused = true)]
 async fn two_that_dial_each_other_keep_one_link() {
     let mut world = World::new();

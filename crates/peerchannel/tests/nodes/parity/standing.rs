@@ -1,4 +1,4 @@
-//! How a node stands in its mesh, and how its program learns of it.
+//! A node's status: online state, resolver queries, identity and listen address.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ async fn online_is_a_property_an_event_and_something_to_wait_for() {
     within(waiting).await.unwrap().unwrap();
     assert!(ann.is_online());
     while within(events.next()).await != Some(MeshEvent::Online) {}
-    // A pulled cable.
+    // Simulates an unplugged cable.
     world.network.silence(bob.local_address());
     while within(events.next()).await != Some(MeshEvent::Offline) {}
     assert!(!ann.is_online());
@@ -32,7 +32,7 @@ async fn online_is_a_property_an_event_and_something_to_wait_for() {
     while within(events.next()).await != Some(MeshEvent::Online) {}
 }
 
-/// A list that others write to, and how often it was read.
+/// A resolver backed by a shared address list, which counts its queries.
 #[derive(Debug, Clone, Default)]
 struct Book {
     nodes: Arc<Mutex<Vec<SocketAddr>>>,
@@ -57,7 +57,7 @@ async fn refresh_asks_the_resolvers_at_once() {
     let book = Book::default();
     let ann = world.join("ann").custom_resolver(book.clone()).await.unwrap();
     let bob = world.join("bob").await.unwrap();
-    // By now it asks twice a minute.
+    // By now the node queries its resolver twice a minute.
     sleep(Duration::from_secs(600)).await;
     book.nodes.lock().unwrap().push(bob.local_address());
     for _ in 0..20 {
@@ -81,7 +81,7 @@ async fn the_intervals_are_settings() {
     within(bob.wait_online()).await.unwrap();
     sleep(Duration::from_secs(3600)).await;
     let [often, rarely] = [often, rarely].map(|book| book.read.load(Ordering::Relaxed));
-    // An hour has twelve times five minutes.
+    // The default interval of five minutes gives about twelve queries in an hour.
     assert!(often > 100 && rarely < 40, "{often} {rarely}");
 }
 
@@ -127,7 +127,7 @@ async fn cancel_a_join() {
     .await;
 }
 
-/// Real sockets: addresses and ports are the system's.
+/// Uses real sockets, so the OS assigns and checks addresses and ports.
 #[tokio::test]
 async fn a_node_listens_where_it_is_told_and_says_its_port() {
     let join = |address: &str| {

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::oracle::Reader;
 use super::{OUTBOXES, READERS, Site, ms};
 
-/// Starts readers that run to the end, on one node or on one each.
+/// Starts readers that run until the end of the schedule, on one shared node or on one node each.
 pub(super) async fn stay(site: &Site, readers: Vec<(Reader, Option<History>)>) {
     let mut mesh = site.join(READERS).await.unwrap();
     for (index, (reader, history)) in readers.into_iter().enumerate() {
@@ -42,7 +42,8 @@ pub(super) async fn latecomer(site: &Site) {
     site.oracle.late_reader_started(old);
 }
 
-/// Publishes one message in each of so many channels: enough streams for cursors to drop positions.
+/// Publishes one message in each of `channels` channels, which creates enough streams for cursors to drop
+/// positions.
 pub(super) async fn burst(site: &Site, channels: u16) {
     if channels == 0 || !site.pause(30_000).await {
         return;
@@ -64,7 +65,8 @@ pub(super) async fn burst(site: &Site, channels: u16) {
     mesh.leave().await;
 }
 
-/// Short runs that each resume the cursor of the previous one. Returns where the next one begins.
+/// Runs short-lived readers that each resume the previous one's cursor. Returns the start for the next
+/// reader.
 pub(super) async fn cursor_runs(site: &Site) -> History {
     let mut history = History::Last(u32::MAX);
     while site.pause(10_000).await {
@@ -83,7 +85,7 @@ pub(super) async fn cursor_runs(site: &Site) -> History {
     history
 }
 
-/// Streams of many messages.
+/// Runs successive publishers that each write a stream of up to 19 messages and then crash.
 pub(super) async fn steady_writer(site: &Site) {
     while site.pause(3000).await {
         let mesh = site.join(3).role(Role::Transient).await.unwrap();
@@ -96,7 +98,7 @@ pub(super) async fn steady_writer(site: &Site) {
     }
 }
 
-/// Processes that each publish one message, and set or delete one key.
+/// Runs short-lived processes that each publish one message, and set or delete one key.
 pub(super) async fn one_shot_writers(site: &Site) {
     while site.pause(6000).await {
         let mesh = site.join(3 + site.below(2)).role(Role::Transient).await.unwrap();
@@ -106,7 +108,7 @@ pub(super) async fn one_shot_writers(site: &Site) {
     }
 }
 
-/// Runs that share an outbox, some of which crash. Returns its disk.
+/// Runs successive publishers that share an outbox, some of which crash. Returns the outbox's disk.
 pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
     let mut disk = SimulatedDisk::default();
     let first = with_outbox(site, &disk).await;

@@ -1,4 +1,4 @@
-//! The archives of a run, and the faults that hit them.
+//! The archives of a run, and fault injection for them.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ pub(super) struct Archives<'a> {
 }
 
 impl<'a> Archives<'a> {
-    /// Starts three archives of everything, and some that keep only unused channels.
+    /// Starts three archives for all channels, and `unrelated` archives that store only unused channels.
     pub(super) async fn start(site: &'a Site, unrelated: u16) -> Self {
         let mut others = Vec::new();
         for index in 0..unrelated {
@@ -60,7 +60,7 @@ impl<'a> Archives<'a> {
             }
             site.pause(20_000).await;
             if fault >= 6 {
-                // What the readers missed is now on disk only.
+                // After the restart, the messages that the readers missed exist only on disk.
                 (0..3).for_each(|index| self.kill(index));
             }
             self.disks[index].set_full(false);
@@ -69,7 +69,7 @@ impl<'a> Archives<'a> {
         }
     }
 
-    /// Damages the store that may be lost anyway, in a byte that is in use.
+    /// Flips a nonzero byte in the first archive's store, which the schedule is allowed to lose.
     fn flip_byte(&self) {
         let disk = &self.disks[0];
         let mut content = vec![0; usize::try_from(disk.size().unwrap()).unwrap()];
@@ -99,7 +99,7 @@ impl<'a> Archives<'a> {
     }
 }
 
-/// Sets the clocks of random machines ahead, behind or right again.
+/// Steps the clocks of random machines forward, backward or back to the correct time.
 pub(super) async fn step_clocks(site: &Site, is_enabled: bool) {
     while is_enabled && site.pause(12_000).await {
         let skew = [0, 90, 3600, SKEW_MAX_S][usize::from(site.below(4))];

@@ -26,27 +26,28 @@ const MACHINES: u16 = 6;
 const OUTBOXES: u16 = 4;
 const READERS: u16 = 5;
 
-/// Most processes of one run.
+/// Maximum number of processes in one run.
 const PROCESSES_MAX: u16 = 400;
 
-/// The most by which a clock is ahead or behind.
+/// Maximum clock skew in either direction, in seconds.
 const SKEW_MAX_S: u64 = 3 * 24 * 3600;
 
 const FAULTS_FOR: Duration = Duration::from_secs(45);
 
-/// Seconds to wait for the last deliveries: longer than a wiped store is waited for.
+/// Seconds to wait for the last deliveries. Exceeds the time for which readers wait for a wiped store.
 const SETTLE_MAX: u64 = 750;
 
-/// Seconds without a violation that end a run: duplicates and queued values may still be in flight.
+/// Seconds without a violation after which a run ends. Duplicates and queued values may still be in flight
+/// until then.
 const QUIET_FOR: u64 = 5;
 
-/// What the actors of one run share.
+/// State shared by the actors of one run.
 struct Site {
     world: World,
     oracle: Arc<Oracle>,
     rng: Mutex<ChaCha8Rng>,
     processes: AtomicU16,
-    /// By machine, how far its clock is ahead of the slowest possible one, in seconds.
+    /// Each machine's clock offset in seconds, relative to the slowest possible clock.
     clocks: Arc<[AtomicU64; MACHINES as usize]>,
     readers_share_nodes: bool,
     damages_store: bool,
@@ -111,7 +112,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
 }
 
 impl Site {
-    /// A new process on a machine.
+    /// Prepares a new process on a machine.
     fn join(&self, machine: u16) -> Join {
         let process = self.processes.fetch_add(1, Ordering::Relaxed);
         assert!(process < PROCESSES_MAX);
@@ -133,7 +134,7 @@ impl Site {
         self.rng.lock().unwrap().random_range(0..end)
     }
 
-    /// Sleeps for a random time. Returns whether the schedule goes on.
+    /// Sleeps for a random time below `most_ms`. Returns whether the schedule is still running.
     async fn pause(&self, most_ms: u16) -> bool {
         sleep(ms(self.below(most_ms).into())).await;
         Instant::now() < self.end

@@ -13,17 +13,17 @@ use crate::lifecycle::oracle::Verdict;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reader {
     Plain,
-    /// It has no history, and starts among the faults.
+    /// A reader without history that starts while faults are being injected.
     LatePlain,
     History,
-    /// All runs that share a cursor.
+    /// Successive readers that share a cursor.
     Cursor,
     Latest,
-    /// It starts after the last write.
+    /// A reader of latest values that starts after the last write.
     LateLatest,
-    /// All runs that share a cursor in the latest values.
+    /// Successive readers of latest values that share a cursor.
     ResumedLatest,
-    /// Every write of a key.
+    /// A reader of the full history of keyed writes.
     ValueLog,
 }
 
@@ -35,9 +35,10 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
-    /// The last payload before [`Reader::LatePlain`] subscribed, and those that had arrived well before.
+    /// The number of the last payload before [`Reader::LatePlain`] subscribed, and the payloads that had
+    /// arrived well before then.
     late_start: Option<(u64, Vec<String>)>,
-    /// The clock of the outbox's machine was stepped.
+    /// Whether the clock of the outbox's machine was stepped.
     outbox_dates_jump: bool,
     writes: Writes,
     items: Vec<(Reader, Incoming)>,
@@ -55,7 +56,7 @@ impl Oracle {
         self.0.lock().unwrap().stored.push(payload);
     }
 
-    /// The stored payloads that have reached the readers' machine.
+    /// Returns the stored payloads that have reached the readers' machine.
     pub(super) fn arrived_so_far(&self) -> Vec<String> {
         let records = self.0.lock().unwrap();
         let read = records.messages(Reader::Plain).map(|message| message.text().trim_end().to_owned());
@@ -71,7 +72,7 @@ impl Oracle {
         self.0.lock().unwrap().queued.push(payload);
     }
 
-    /// An outbox waits for one archive, which may have been this one.
+    /// Stops expecting the queued payloads: an outbox waits for only one archive, which may be the lost one.
     pub(super) fn store_lost(&self) {
         self.0.lock().unwrap().queued.clear();
     }
@@ -122,14 +123,15 @@ impl Oracle {
 }
 
 impl Records {
-    /// No report excuses a missing message: every archive returns in the end.
+    /// Checks that a reader got every due message once and in order. A loss report does not excuse a missing
+    /// message, because every archive eventually returns.
     fn check_log(&self, reader: Reader, verdict: &mut Verdict) {
         let (first, old) = match (reader, &self.late_start) {
             (Reader::LatePlain, Some((last, old))) => (last + 1, &old[..]),
             _ => (0, &[][..]),
         };
         let is_due = |payload: &String| payload.parse::<u64>().unwrap() >= first;
-        // Only dates tell a reader that is new to an outbox, while no archive answers, which runs it has to wait for.
+        // While no archive responds, a new reader can order an outbox's runs only by their timestamps.
         let orders_runs = reader != Reader::LatePlain || !self.outbox_dates_jump;
         let (mut positions, mut payloads, mut last_queued) = (BTreeMap::new(), BTreeSet::new(), None);
         for message in self.messages(reader) {
@@ -151,7 +153,7 @@ impl Records {
             }
             payloads.insert(payload);
         }
-        // With wrong clocks, a message that may be new is delivered rather than lost.
+        // With skewed clocks, a message that may be new is delivered rather than lost.
         if let Some(old) = old.iter().find(|old| payloads.contains(*old) && !self.writes.clocks_differ) {
             verdict.violations.push(format!("{reader:?} got {old}, which is history"));
         }

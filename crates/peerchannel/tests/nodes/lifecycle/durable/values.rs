@@ -1,4 +1,4 @@
-//! The writers and the resuming reader of latest values, and what their writes allow readers to see.
+//! Writers and a resuming reader of latest values, and the consistency checks for their results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub(super) struct Write {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Confirmed,
-    /// It was accepted into an outbox, and nobody waited for more.
+    /// The write was accepted into an outbox, and the writer did not wait for confirmation.
     Queued,
     TimedOut,
 }
@@ -51,7 +51,7 @@ async fn write_with(site: &Site, mesh: &Mesh, waits: bool) {
     site.oracle.wrote(Write { key, value, began, ended: Instant::now(), outcome });
 }
 
-/// Runs of one identity that each write a few keys.
+/// Runs successive nodes with one identity that each write a few keys.
 pub(super) async fn identity_runs(site: &Site) {
     let identity = Identity::generate();
     while site.pause(8000).await {
@@ -64,7 +64,7 @@ pub(super) async fn identity_runs(site: &Site) {
     }
 }
 
-/// Runs that write keys through one outbox, and crash. Returns its disk.
+/// Runs successive nodes that write a key through a shared outbox and then crash. Returns the outbox's disk.
 pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
     let mut disk = SimulatedDisk::default();
     while site.pause(10_000).await {
@@ -81,7 +81,7 @@ pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
     disk
 }
 
-/// Short runs that each resume the cursor of the previous one, and a last one that stays.
+/// Runs short-lived readers that each resume the previous one's cursor, then one that stays until the end.
 pub(super) async fn resuming_reader(site: &Site) {
     let mut cursor = None;
     while site.pause(10_000).await {
@@ -109,7 +109,7 @@ async fn resume(site: &Site, cursor: Option<Cursor>) -> (Mesh, Subscription) {
     let begun = match cursor {
         Some(cursor) => subscription.resume_latest(cursor).await,
         None => {
-            // Without a cursor, a program has kept nothing.
+            // A reader without a cursor starts from empty state.
             site.oracle.forget(Reader::ResumedLatest);
             subscription.history(History::Latest).await
         }
@@ -118,7 +118,8 @@ async fn resume(site: &Site, cursor: Option<Cursor>) -> (Mesh, Subscription) {
 }
 
 impl Writes {
-    /// The violations in what some readers got. The first one started after the last write.
+    /// Returns the consistency violations in the readers' messages. The first reader must have started after
+    /// the last write.
     pub(super) fn check(&self, readers: &[(Reader, Vec<&Message>)], log: &[&Message]) -> Vec<String> {
         let (mut violations, late) = (Vec::new(), final_values(&readers[0].1));
         for (reader, messages) in readers {
@@ -139,8 +140,11 @@ impl Writes {
         violations
     }
 
-    /// A write that was made without knowing of an earlier one can lose to it until its confirmation. It is then
-    /// published again, unless a concurrent write has superseded both. A reader may see the earlier value meanwhile.
+    /// Returns the cases in which a reader got an older value after a newer one.
+    ///
+    /// A write made without knowledge of an earlier one can lose to it until the write is confirmed. It is
+    /// then republished, unless a concurrent write has superseded both. A reader may see the earlier value
+    /// meanwhile.
     fn check_order(&self, reader: Reader, messages: &[&Message], log: &[&Message]) -> Vec<String> {
         let write_of = |message: &Message| {
             self.all.iter().find(|write| !write.value.is_empty() && write.value == message.text())
