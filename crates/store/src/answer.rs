@@ -30,7 +30,7 @@ pub struct Answer {
     channels: Channels,
     // Taken before anything is read, so that the revision is not newer than the content.
     end: Option<ReplayEnd>,
-    rest: Rest,
+    rest: Phase,
     selection: Selection,
 }
 
@@ -46,7 +46,7 @@ enum Selection {
 }
 
 #[derive(Debug)]
-enum Rest {
+enum Phase {
     Scan { scan: Box<Scan>, now_ms: u64 },
     Choose { query: ReplayQuery, count: u32, last: Last },
     List { query: ReplayQuery, starts: HashMap<StreamId, Start>, after: Option<StreamId> },
@@ -59,17 +59,17 @@ impl Answer {
     /// Creates an answer that lists the streams matching a query.
     #[must_use]
     pub fn list(query: ReplayQuery) -> Self {
-        Self::new(query.channels.clone(), Rest::list(query))
+        Self::new(query.channels.clone(), Phase::list(query))
     }
 
     /// Creates an answer that lists one page of the streams that have grown. `now_ms` is the time in ms since
     /// 1970.
     #[must_use]
     pub fn scan(scan: Scan, now_ms: u64) -> Self {
-        Self::new(scan.query.channels.clone(), Rest::Scan { scan: Box::new(scan), now_ms })
+        Self::new(scan.query.channels.clone(), Phase::Scan { scan: Box::new(scan), now_ms })
     }
 
-    const fn new(channels: Channels, rest: Rest) -> Self {
+    const fn new(channels: Channels, rest: Phase) -> Self {
         Self { channels, end: None, rest, selection: Selection::All }
     }
 
@@ -78,7 +78,7 @@ impl Answer {
     pub fn values(query: ReplayQuery) -> Self {
         Self::new(
             query.channels.clone(),
-            Rest::Values { after: query.after.clone(), query, lists_damage: false },
+            Phase::Values { after: query.after.clone(), query, lists_damage: false },
         )
     }
 
@@ -87,7 +87,7 @@ impl Answer {
     pub fn values_and_damage(query: ReplayQuery) -> Self {
         Self::new(
             query.channels.clone(),
-            Rest::Values { after: query.after.clone(), query, lists_damage: true },
+            Phase::Values { after: query.after.clone(), query, lists_damage: true },
         )
     }
 
@@ -96,7 +96,7 @@ impl Answer {
     #[must_use]
     pub fn read(mut ranges: Vec<StreamRange>) -> Self {
         ranges.sort_by(|a, b| Merge::order(a).cmp(&Merge::order(b)));
-        Self::new(Channels::All, Rest::Read(Merge { ranges, heads: None }))
+        Self::new(Channels::All, Phase::Read(Merge { ranges, heads: None }))
     }
 
     /// Returns the next page of frames, which may be empty. The last frame of the last page is
@@ -111,7 +111,7 @@ impl Answer {
         };
         let mut frames = Vec::new();
         let more = match &mut self.rest {
-            Rest::Scan { scan, now_ms } => {
+            Phase::Scan { scan, now_ms } => {
                 self.selection = match log.scan(scan, *now_ms)? {
                     Some((mut streams, end)) => {
                         streams.sort_unstable_by(|a, b| a.listed.stream.cmp(&b.listed.stream));
@@ -120,18 +120,18 @@ impl Answer {
                     None if end.store.is_none() => Selection::Windowed,
                     None => Selection::All,
                 };
-                self.rest = Rest::list(scan.query.clone());
+                self.rest = Phase::list(scan.query.clone());
                 return self.page(log);
             }
-            Rest::Choose { query, count, last } => {
+            Phase::Choose { query, count, last } => {
                 if let Some(window) = last.step(log, &self.selection, query, *count)? {
                     let (query, starts) =
                         (ReplayQuery { window, ..query.clone() }, std::mem::take(&mut last.starts));
-                    self.rest = Rest::List { query, starts, after: None };
+                    self.rest = Phase::List { query, starts, after: None };
                 }
                 true
             }
-            Rest::List { query, starts, after } => {
+            Phase::List { query, starts, after } => {
                 let page = self.selection.streams(log, query, after.as_ref())?;
                 for mut listed in page.items {
                     listed.start = match query.window {
@@ -143,7 +143,7 @@ impl Answer {
                 *after = page.next;
                 after.is_some()
             }
-            Rest::Values { query, after, lists_damage } => {
+            Phase::Values { query, after, lists_damage } => {
                 let (page, mut described) = (log.values(query, after.as_ref())?, HashSet::new());
                 let since_ms = if let Window::Since(ms) = query.window { ms } else { 0 };
                 for (value, publisher) in page.items {
@@ -158,18 +158,18 @@ impl Answer {
                 end.truncated |= log.describe(&self.channels)?.truncated;
                 *after = page.next;
                 if after.is_none() && *lists_damage && end.truncated {
-                    self.rest = Rest::DamagedValues { after: query.after.clone(), query: query.clone() };
+                    self.rest = Phase::DamagedValues { after: query.after.clone(), query: query.clone() };
                     return Ok(frames);
                 }
                 after.is_some()
             }
-            Rest::DamagedValues { query, after } => {
+            Phase::DamagedValues { query, after } => {
                 let page = log.damaged_values(query, after.as_ref())?;
                 frames.extend(page.items.into_iter().map(ReplayReply::DamagedValue));
                 *after = page.next;
                 after.is_some()
             }
-            Rest::Read(merge) => merge.page(log, &mut frames)?,
+            Phase::Read(merge) => merge.page(log, &mut frames)?,
         };
         if !more {
             if let Selection::Scanned(_, end) = &self.selection {
@@ -181,7 +181,7 @@ impl Answer {
     }
 }
 
-impl Rest {
+impl Phase {
     fn list(query: ReplayQuery) -> Self {
         match query.window {
             Window::Last(count @ 1..) => Self::Choose { query, count, last: Last::default() },

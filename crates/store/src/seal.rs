@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seal_opens_only_with_the_entries_that_it_was_made_of() {
+    fn seal_opens_only_with_its_original_entries() {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let (channel, first) = (ChannelName::new("c").unwrap(), Sequence::ZERO.next());
         let batch = UnsignedBatch::new(first, 7, vec!["a".into(), "".into()]).unwrap();

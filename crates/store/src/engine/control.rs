@@ -133,11 +133,11 @@ impl Mailbox {
     }
 
     /// Returns the pending request, if any. Discards a purge whose tool has exited, for example on Ctrl-C.
-    pub(super) fn unanswered(&mut self, folder: &Path) -> Option<Request> {
+    pub(super) fn pending_request(&mut self, folder: &Path) -> Option<Request> {
         let request =
             self.read::<Request>(0).filter(|request| request.id != 0 && self.reply_to(request).is_none())?;
         if request.purge.is_some()
-            && let Ok(_turn) = lock_file(&folder.join(LOCK_FILE))
+            && let Ok(_control_lock) = lock_file(&folder.join(LOCK_FILE))
         {
             // If this write fails, the next call discards the request.
             let _ = self.send(&Request::default());
@@ -175,16 +175,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_purge_is_served_only_while_its_tool_waits() {
+    fn purge_is_dropped_when_its_tool_exits() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
-        let take_turn = || lock_file(&path.join(LOCK_FILE)).unwrap();
-        let (mut mailbox, turn) = (Mailbox::create(path).unwrap(), take_turn());
+        let lock_control = || lock_file(&path.join(LOCK_FILE)).unwrap();
+        let (mut mailbox, turn) = (Mailbox::create(path).unwrap(), lock_control());
         mailbox.send(&Request { id: 1, purge: Some(PurgeEntry::default()), ..Request::default() }).unwrap();
-        assert!(mailbox.unanswered(path).is_some());
+        assert!(mailbox.pending_request(path).is_some());
         drop(turn);
-        assert!(mailbox.unanswered(path).is_none());
-        let _next_tool = take_turn();
-        assert!(mailbox.unanswered(path).is_none());
+        assert!(mailbox.pending_request(path).is_none());
+        let _next_tool = lock_control();
+        assert!(mailbox.pending_request(path).is_none());
     }
 }

@@ -11,7 +11,7 @@ const FILE: &str = "reserve";
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Free space at which a full disk counts as usable again.
-const ROOM_BYTES: u64 = 1 << 20;
+const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// The reserve file. The default, used for a custom disk, reserves nothing.
 #[derive(Debug, Default)]
@@ -62,8 +62,8 @@ impl Reserve {
     }
 
     /// Returns whether the disk has free space beyond the reserve, or `true` if that is unknown.
-    pub(super) fn has_room(&self) -> bool {
-        self.free_bytes().is_none_or(|free| free + self.bytes.min(STEP_BYTES) >= STEP_BYTES + ROOM_BYTES)
+    pub(super) fn has_free_space(&self) -> bool {
+        self.free_bytes().is_none_or(|free| free + self.bytes.min(STEP_BYTES) >= STEP_BYTES + FREE_BYTES_MIN)
     }
 
     pub(super) fn free_bytes(&self) -> Option<u64> {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reserve_outlives_its_run_and_is_spent_once() {
+    fn reserve_persists_across_runs_and_is_spent_once() {
         let folder = tempfile::tempdir().unwrap();
         (0..2).for_each(|_| Reserve::new(folder.path()).fill(1));
         assert_eq!(length(&folder.path().join(FILE)), STEP_BYTES);

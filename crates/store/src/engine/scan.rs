@@ -129,7 +129,7 @@ impl<'a> Scanner<'a> {
         let (mut batches, mut keys, mut oldest_ms) =
             (self.view.range_back(BY_TIME, key([floor_ms])..), Keys::new(), u64::MAX);
         for _ in 0..STEPS_MAX {
-            let Some((place, count)) = batches.next().transpose()?.filter(|_| wanted > 0) else {
+            let Some((row_key, count)) = batches.next().transpose()?.filter(|_| wanted > 0) else {
                 let since_ms = if wanted > 0 { 0 } else { oldest_ms };
                 return Ok(if keys.len() > WINDOW_STREAMS_MAX {
                     Recent::Many(since_ms)
@@ -137,7 +137,7 @@ impl<'a> Scanner<'a> {
                     Recent::Few(keys)
                 });
             };
-            let [stored_ms, number] = numbers(&place);
+            let [stored_ms, number] = numbers(&row_key);
             // An emptied stream matters only to a cursor, which must report it.
             let Some(name) = self.key_if_selected(number)?.filter(|_| count > 0 || floor_ms > 0) else {
                 continue;
@@ -162,9 +162,9 @@ impl<'a> Scanner<'a> {
                 self.end.more_since_ms = Some(since_ms);
                 break;
             }
-            let (place, number) = entry?;
+            let (row_key, number) = entry?;
             keys.extend(self.key_if_selected(number)?);
-            [offset] = numbers(&place);
+            [offset] = numbers(&row_key);
         }
         Ok(keys)
     }

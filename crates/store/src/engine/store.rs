@@ -124,7 +124,8 @@ impl Store {
     /// [`StoreError`]. A full disk only postpones the work.
     pub fn maintain(&self, now: ClockReading) -> Result<Vec<Damage>, StoreError> {
         if let Some((mailbox, unfinished)) = &mut *lock(&self.mailbox)
-            && let Some(mut job) = unfinished.take().or_else(|| mailbox.unanswered(&self.path).map(Job::new))
+            && let Some(mut job) =
+                unfinished.take().or_else(|| mailbox.pending_request(&self.path).map(Job::new))
         {
             // Requests are idempotent, so it is harmless to serve one again if its reply cannot be written.
             let _ = mailbox.answer(job.reply());
@@ -149,13 +150,14 @@ impl Store {
     pub fn scrub(&self) -> Result<Option<u64>, StoreError> {
         self.with(|Engine { storage, .. }| {
             let start = key([self.scrubbed.swap(0, Ordering::Relaxed) + 1]);
-            let Some((place, row)) = storage.index.read(|view| view.range(SEGMENTS, start..).first())? else {
+            let Some((row_key, row)) = storage.index.read(|view| view.range(SEGMENTS, start..).first())?
+            else {
                 return storage.index.verify().map(|()| None);
             };
-            let [segment] = numbers(&place);
+            let [segment] = numbers(&row_key);
             self.scrubbed.store(segment, Ordering::Relaxed);
             if !Inspection::read(storage, segment)?.is_intact(storage)?
-                && storage.index.read(|view| view.get(SEGMENTS, &place))?.is_some()
+                && storage.index.read(|view| view.get(SEGMENTS, &row_key))?.is_some()
             {
                 lock(&storage.suspects).insert(segment);
             }

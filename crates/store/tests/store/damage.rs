@@ -49,7 +49,7 @@ fn is_truncated(store: &Store) -> bool {
 }
 
 #[test]
-fn small_commits_overwrite_preallocated_space_that_holds_no_data() {
+fn small_commits_use_harmless_preallocated_space() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     let commit = |number| store.commit(&changes([batch(&stream(1, "a"), number, number, &["text"])]), number);
@@ -69,7 +69,7 @@ fn small_commits_overwrite_preallocated_space_that_holds_no_data() {
 }
 
 #[test]
-fn after_random_damage_the_store_opens_serves_what_is_intact_and_names_the_rest() {
+fn random_damage_is_reported_and_intact_data_served() {
     check_random_damage(0..60);
 }
 
@@ -151,7 +151,7 @@ fn check_random_damage(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn a_start_reads_no_checkpointed_segment_and_a_reader_is_told_what_is_damaged() {
+fn checkpointed_damage_is_found_on_read_not_on_open() {
     let [folder, _] = stores();
     flip(find(&folder, "<7>").unwrap());
     let store = open(&folder, everything());
@@ -182,7 +182,7 @@ fn report(store: &Store, reports: &[(u64, u64, u64)]) -> bool {
 }
 
 #[test]
-fn reports_of_other_archives_are_merged_and_survive_a_rebuild_of_the_index() {
+fn damage_reports_merge_and_survive_index_rebuild() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     store.commit(&changes([message(3)]), 1).unwrap();
@@ -198,7 +198,7 @@ fn reports_of_other_archives_are_merged_and_survive_a_rebuild_of_the_index() {
 }
 
 #[test]
-fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
+fn false_damage_report_neither_replaces_nor_blocks_batch() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     store.commit(&changes([message(1), message(9)]), 1).unwrap();
@@ -214,7 +214,7 @@ fn a_false_report_of_damage_neither_replaces_nor_blocks_a_batch() {
 }
 
 #[test]
-fn an_expiring_false_report_takes_no_batch_with_it_and_blocks_none() {
+fn expiry_of_false_damage_report_affects_no_batch() {
     let (folder, rules) =
         (tempfile::tempdir().unwrap(), || keep("a", Limits::default().age(Duration::from_secs(10))));
     let store = open(&folder, rules());
@@ -233,7 +233,7 @@ fn an_expiring_false_report_takes_no_batch_with_it_and_blocks_none() {
 }
 
 #[test]
-fn scattered_reports_leave_no_trace_once_they_have_expired() {
+fn expired_damage_reports_leave_no_ranges_behind() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     assert!(report(&store, &Vec::from_iter((1..1100).map(|n| (2 * n, 2 * n, 7)))));
@@ -247,7 +247,7 @@ fn scattered_reports_leave_no_trace_once_they_have_expired() {
 }
 
 #[test]
-fn an_expired_report_truncates_the_scans_that_have_missed_it() {
+fn expired_damage_report_truncates_older_watermarks() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     store.commit(&changes([batch(&stream(2, "a"), 1, 1, &["other"])]), 1).unwrap();
@@ -268,7 +268,7 @@ fn an_expired_report_truncates_the_scans_that_have_missed_it() {
 }
 
 #[test]
-fn a_watermark_keeps_covering_a_stand_in_that_is_extended_or_repaired() {
+fn watermark_still_covers_updated_placeholder() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     let scan = |after| store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap();
@@ -282,7 +282,7 @@ fn a_watermark_keeps_covering_a_stand_in_that_is_extended_or_repaired() {
 }
 
 #[test]
-fn a_report_that_expires_on_arrival_truncates_no_scan() {
+fn already_expired_damage_report_truncates_no_scan() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     store.commit(&changes([batch(&stream(2, "a"), 1, 50_000, &["new"])]), 50_000).unwrap();
@@ -296,7 +296,7 @@ fn a_report_that_expires_on_arrival_truncates_no_scan() {
 }
 
 #[test]
-fn a_reported_value_with_a_false_number_does_not_block_later_ones() {
+fn false_sequence_in_damage_report_blocks_no_value() {
     let (folder, mut reports) = (tempfile::tempdir().unwrap(), Changes::default());
     let store = open(&folder, everything());
     reports.append_damaged_value(DamagedValue::new(stream(1, "a"), seq(1 << 40), "k".into(), 5000));
@@ -307,7 +307,7 @@ fn a_reported_value_with_a_false_number_does_not_block_later_ones() {
 }
 
 #[test]
-fn a_live_batch_refutes_the_reports_after_it() {
+fn live_batch_removes_later_unverified_placeholders() {
     let folder = tempfile::tempdir().unwrap();
     let (store, mut live) = (open(&folder, everything()), Changes::default());
     assert!(report(&store, &[(1, 1, 7), (5, 9, 7), (500, 900, 7)]));
@@ -317,7 +317,7 @@ fn a_live_batch_refutes_the_reports_after_it() {
 }
 
 #[test]
-fn a_purge_removes_a_stream_that_has_only_a_copied_loss() {
+fn purge_removes_stream_with_only_placeholders() {
     let folder = tempfile::tempdir().unwrap();
     assert!(report(&open(&folder, everything()), &[(1, 900, 7)]));
     let tools = StoreFolder::open(&folder).unwrap();
@@ -328,7 +328,7 @@ fn a_purge_removes_a_stream_that_has_only_a_copied_loss() {
 }
 
 #[test]
-fn a_reported_value_replaces_only_an_older_one_and_cannot_be_in_the_future() {
+fn value_damage_report_ignored_if_older_or_future() {
     let remaining = |published_ms| {
         let (folder, mut reports) = (tempfile::tempdir().unwrap(), Changes::default());
         let store = open(&folder, everything());
@@ -341,7 +341,7 @@ fn a_reported_value_replaces_only_an_older_one_and_cannot_be_in_the_future() {
 }
 
 #[test]
-fn a_batch_that_replaces_a_copied_stand_in_keeps_its_own_age() {
+fn batch_replacing_placeholder_keeps_its_own_age() {
     let copy = |number| LoggedBatch { stored_ms: 1000 * number, ..message(number) };
     let purge = |folder: &TempDir| {
         let before = Some(UNIX_EPOCH + Duration::from_millis(1500));
@@ -365,7 +365,7 @@ fn a_batch_that_replaces_a_copied_stand_in_keeps_its_own_age() {
 }
 
 #[test]
-fn a_damaged_header_in_the_last_commit_before_a_kill_is_not_taken_for_a_torn_write() {
+fn damaged_last_commit_is_not_treated_as_torn_write() {
     let [_, folder] = stores();
     flip(find(&folder, "<60>").map(|(file, at)| (file, at - 60)).unwrap());
     let store = open(&folder, everything());
@@ -378,7 +378,7 @@ fn a_damaged_header_in_the_last_commit_before_a_kill_is_not_taken_for_a_torn_wri
 }
 
 #[test]
-fn a_damaged_value_is_reported_and_only_the_same_or_a_newer_one_replaces_it() {
+fn damaged_value_is_not_replaced_by_older_one() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     let set = |number, text| {
@@ -407,7 +407,7 @@ fn a_damaged_outbox_entry_is_reported_and_the_others_are_read() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_format_number_does_not_lock_the_store_out() {
+fn store_opens_despite_flipped_bit_in_format_number() {
     let [folder, _] = stores();
     let file = folder.path().join("format");
     for digit in ["3", "0"] {

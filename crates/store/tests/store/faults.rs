@@ -54,7 +54,7 @@ fn check_power_failures(rounds: u32) {
 }
 
 #[test]
-fn a_full_disk_is_named_and_the_store_recovers() {
+fn full_disk_returns_error_and_store_recovers() {
     let (disk, ann) = (SimulatedDisk::default(), stream(1, "a"));
     let store = on(&disk, everything());
     store.commit(&changes([batch(&ann, 1, 1, &["before"])]), 1).unwrap();
@@ -70,7 +70,7 @@ fn a_full_disk_is_named_and_the_store_recovers() {
 }
 
 #[test]
-fn power_failures_during_eviction_and_compaction_lose_and_revive_nothing() {
+fn power_failure_during_compaction_stays_consistent() {
     let (mut rng, mut disk) = (ChaCha8Rng::seed_from_u64(7), SimulatedDisk::default());
     let rules = keep("bulk", Limits::default().bytes(300_000)).keep_all(Limits::default());
     let (kept, bulk, filler) = (stream(1, "kept"), stream(1, "bulk"), "x".repeat(100_000));
@@ -115,7 +115,7 @@ fn power_failures_during_eviction_and_compaction_lose_and_revive_nothing() {
 }
 
 #[test]
-fn a_killed_store_resumes_from_its_checkpoint_and_equals_a_rebuilt_one() {
+fn checkpoint_recovery_matches_full_index_rebuild() {
     let (mut rng, mut folder) = (ChaCha8Rng::seed_from_u64(3), tempfile::tempdir().unwrap());
     let rules =
         keep("0", Limits::default().bytes(400_000)).keep_all(Limits::default().age(Duration::from_secs(60)));
@@ -148,7 +148,7 @@ fn a_killed_store_resumes_from_its_checkpoint_and_equals_a_rebuilt_one() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_used_says_why() {
+fn unusable_folder_returns_its_specific_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("new/store");
     let error = |mesh| Store::open(&path, mesh, everything()).unwrap_err();

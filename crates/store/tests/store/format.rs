@@ -76,7 +76,7 @@ fn check(store: &Store) -> Result<(), Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn a_store_of_format_1_opens_whole() {
+fn golden_format_1_store_migrates_completely() {
     let folder = copy_of(GOLDEN);
     drop(open(&folder, rules()));
     assert!(!folder.path().join("messages.redb").exists());
@@ -84,20 +84,20 @@ fn a_store_of_format_1_opens_whole() {
 }
 
 #[test]
-fn a_store_of_format_2_opens_whole() {
+fn golden_format_2_store_reads_completely() {
     let folder = copy_of(Path::new(GOLDEN).with_file_name("format-2"));
     check(&open(folder.path(), rules())).unwrap();
 }
 
 #[test]
-fn a_new_store_with_the_same_content_reads_the_same() {
+fn new_store_reads_like_the_golden_stores() {
     let folder = tempfile::tempdir().unwrap();
     fill(&open(&folder, rules()));
     check(&open(&folder, rules())).unwrap();
 }
 
 #[test]
-fn a_migration_of_a_folder_continues_from_each_state_that_a_kill_can_leave() {
+fn interrupted_folder_migration_resumes_from_any_step() {
     let migrated = copy_of(GOLDEN);
     drop(open(&migrated, rules()));
     for restored in [&["format", "messages.redb"][..], &["messages.redb"], &[]] {
@@ -134,7 +134,7 @@ fn a_migration_survives_a_power_failure_at_every_write() {
 }
 
 #[test]
-fn a_migration_that_is_refused_changes_nothing() {
+fn refused_migration_leaves_the_folder_unchanged() {
     let folder = copy_of(GOLDEN);
     let error = |mesh| {
         let (before, error) = (contents(&folder), Store::open(&folder, mesh, rules()).unwrap_err());

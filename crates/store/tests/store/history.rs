@@ -8,7 +8,7 @@ use peerchannel_wire::{Channels, Epoch, LoggedBatch, ReplayQuery, StreamId, Wind
 use crate::common::{batch, changes, everything, history, list, on, seq, stream, values};
 
 #[test]
-fn a_replay_is_in_the_order_of_publish_times_and_never_against_a_publisher() {
+fn replay_orders_by_time_and_keeps_publisher_order() {
     let store = on(&SimulatedDisk::default(), everything());
     let (ann, bob) = (stream(1, "a"), stream(2, "a"));
     let restarted = StreamId { epoch: Epoch::new(2).unwrap(), ..ann.clone() };
@@ -81,7 +81,7 @@ fn a_listing_pages_through_the_selected_streams() {
 }
 
 #[test]
-fn a_withheld_body_is_not_certain_until_the_complete_batch_arrives() {
+fn withheld_body_is_doubtful_until_full_batch_arrives() {
     let store = on(&SimulatedDisk::default(), everything());
     let whole = batch(&stream(1, "a"), 1, 1, &["x", "y"]);
     let part =
@@ -94,7 +94,7 @@ fn a_withheld_body_is_not_certain_until_the_complete_batch_arrives() {
 }
 
 #[test]
-fn the_latest_value_wins_in_any_order_of_arrival_and_a_deletion_stays() {
+fn values_and_deletions_converge_in_any_order() {
     let (ann, bob) = (stream(1, "a"), stream(2, "a"));
     let batches = [
         batch(&ann, 1, 10, &["k=old", "gone=here", "k=ann"]),

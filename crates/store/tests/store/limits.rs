@@ -10,7 +10,7 @@ use crate::common::{
 };
 
 #[test]
-fn each_pattern_has_its_own_budget_and_the_file_stops_growing() {
+fn byte_limit_applies_per_pattern_and_bounds_disk() {
     let disk = SimulatedDisk::default();
     let store = on(&disk, keep("logs/#", Limits::default().bytes(1 << 20)).keep_all(Limits::default()));
     let (logs, large) = (stream(1, "logs/a"), "x".repeat(66_000));
@@ -25,7 +25,7 @@ fn each_pattern_has_its_own_budget_and_the_file_stops_growing() {
 }
 
 #[test]
-fn messages_expire_by_age_and_their_values_and_position_stay() {
+fn age_limit_expires_messages_but_not_values() {
     let store = on(&SimulatedDisk::default(), keep("#", Limits::default().age(Duration::from_secs(1))));
     let ann = stream(1, "a");
     // The publisher's clock says 1970. Age counts from when the message was stored.
@@ -40,7 +40,7 @@ fn messages_expire_by_age_and_their_values_and_position_stay() {
 }
 
 #[test]
-fn a_copy_from_another_archive_keeps_its_age_and_cannot_expire_what_precedes_it() {
+fn copied_batch_keeps_age_but_expires_no_predecessor() {
     let store = on(&SimulatedDisk::default(), keep("#", Limits::default().age(Duration::from_secs(1))));
     let copied = |logged| LoggedBatch { stored_ms: 1, ..logged };
     let batches = [
@@ -53,7 +53,7 @@ fn a_copy_from_another_archive_keeps_its_age_and_cannot_expire_what_precedes_it(
 }
 
 #[test]
-fn other_rules_apply_to_what_is_stored_and_delete_nothing_that_they_do_not_match() {
+fn changed_rules_evict_only_matching_channels() {
     let disk = SimulatedDisk::default();
     let batches = [batch(&stream(1, "a"), 1, 1, &["k=a"]), batch(&stream(1, "b"), 1, 2, &["k=b"])];
     on(&disk, everything()).commit(&changes(batches), 1).unwrap();
@@ -81,7 +81,7 @@ fn evicted_values_are_reported_for_their_channel() {
 }
 
 #[test]
-fn the_folder_shrinks_with_its_limit_and_expired_text_is_erased() {
+fn lower_limit_shrinks_folder_and_erases_payloads() {
     let (folder, ann, filler) = (tempfile::tempdir().unwrap(), stream(1, "a"), "x".repeat(500_000));
     let store = open(&folder, everything());
     for n in 1..=40 {
@@ -126,7 +126,7 @@ fn small_messages_count_with_their_framing_and_index() {
 
 mod full {
     #[test]
-    fn two_thousand_channels_stay_within_the_bound_of_the_folder() {
+    fn two_thousand_channels_stay_within_disk_bound() {
         let peak = super::peak_bytes(20_000_000, 2000);
         assert!(peak <= 22_000_000 + (8 << 20), "{peak} bytes");
     }
@@ -140,7 +140,7 @@ fn monthly(disk: &SimulatedDisk) -> Store {
 
 /// Commits a message from a new publisher, `uptime_ms` after a boot on wall clock day `day`. Returns the
 /// number of stored messages.
-fn left_after(store: &Store, day: u64, uptime_ms: u64) -> usize {
+fn stored_count_after(store: &Store, day: u64, uptime_ms: u64) -> usize {
     let origin = store.usage().expect("usage").streams as u8;
     let now = ClockReading::new(day * DAY_MS + uptime_ms, uptime_ms);
     store.commit_at(&changes([batch(&stream(origin, "a"), 1, 1, &["x"])]), now).expect("a commit");
@@ -148,34 +148,34 @@ fn left_after(store: &Store, day: u64, uptime_ms: u64) -> usize {
 }
 
 #[test]
-fn a_clock_step_in_either_direction_deletes_nothing_and_messages_still_age() {
+fn clock_step_neither_causes_nor_prevents_expiry() {
     for wrong_day in [140, 0] {
         let store = monthly(&SimulatedDisk::default());
         let steps = [(100, 0), (wrong_day, 1000), (100, 4000), (100, 29 * DAY_MS), (100, 31 * DAY_MS)];
-        assert_eq!(steps.map(|(day, uptime_ms)| left_after(&store, day, uptime_ms)), [1, 2, 3, 4, 2]);
+        assert_eq!(steps.map(|(day, uptime_ms)| stored_count_after(&store, day, uptime_ms)), [1, 2, 3, 4, 2]);
     }
 }
 
 #[test]
-fn downtime_counts_only_once_the_clock_has_kept_to_it() {
+fn long_downtime_counts_only_after_clock_probation() {
     for (boot_day, later_day, left) in [(140, 140, 3), (140, 100, 4), (0, 100, 4)] {
         let disk = SimulatedDisk::default();
-        left_after(&monthly(&disk), 100, 0);
-        assert_eq!(left_after(&monthly(&disk), boot_day, 0), 2);
+        stored_count_after(&monthly(&disk), 100, 0);
+        assert_eq!(stored_count_after(&monthly(&disk), boot_day, 0), 2);
         let store = monthly(&disk);
-        assert_eq!(left_after(&store, boot_day, 1000), 3);
-        assert_eq!(left_after(&store, later_day, 3_600_000), left);
+        assert_eq!(stored_count_after(&store, boot_day, 1000), 3);
+        assert_eq!(stored_count_after(&store, later_day, 3_600_000), left);
     }
 }
 
 #[test]
-fn the_correction_of_a_slow_clock_during_a_restart_is_not_downtime() {
+fn clock_correction_during_restart_is_not_downtime() {
     let disk = SimulatedDisk::default();
     let store = monthly(&disk);
-    assert_eq!([left_after(&store, 100, 0), left_after(&store, 60, 1000)], [1, 2]);
+    assert_eq!([stored_count_after(&store, 100, 0), stored_count_after(&store, 60, 1000)], [1, 2]);
     drop(store);
     let store = monthly(&disk);
-    assert_eq!([left_after(&store, 100, 2000), left_after(&store, 100, 3_600_000)], [3, 4]);
+    assert_eq!([stored_count_after(&store, 100, 2000), stored_count_after(&store, 100, 3_600_000)], [3, 4]);
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn head(store: &Store) -> Watermark {
 }
 
 #[test]
-fn only_streams_that_grew_are_listed_even_after_they_expired() {
+fn scan_lists_grown_streams_even_after_expiry() {
     let store = on(
         &SimulatedDisk::default(),
         Rules::default().keep_all(Limits::default().age(Duration::from_secs(1))),
@@ -52,7 +52,7 @@ fn only_streams_that_grew_are_listed_even_after_they_expired() {
 }
 
 #[test]
-fn a_watermark_survives_a_restart_but_not_a_restore_to_before_it() {
+fn watermark_survives_restart_but_not_older_restore() {
     let disk = SimulatedDisk::default();
     let store = on(&disk, everything());
     store.commit(&changes([batch(&stream(1, "a"), 1, 1, &["x"])]), 0).unwrap();
@@ -68,7 +68,7 @@ fn a_watermark_survives_a_restart_but_not_a_restore_to_before_it() {
 }
 
 #[test]
-fn many_streams_come_in_pages_unless_the_window_has_few() {
+fn scan_is_paged_unless_window_has_few_streams() {
     let store = on(&SimulatedDisk::default(), everything());
     let one = |number: u64| {
         let logged = batch(&stream(1, &format!("{number:04}")), 1, number, &["x"]);

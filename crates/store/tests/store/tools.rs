@@ -59,7 +59,7 @@ fn a_running_store_is_described_exported_and_backed_up() {
 }
 
 #[test]
-fn what_is_purged_is_erased_and_not_accepted_again() {
+fn purged_data_is_erased_and_not_accepted_again() {
     for is_running in [false, true] {
         let path = tempfile::tempdir().unwrap();
         let (running, folder) =
@@ -88,7 +88,7 @@ fn what_is_purged_is_erased_and_not_accepted_again() {
 }
 
 #[test]
-fn tools_see_no_damage_in_a_store_that_evicts_and_compacts_meanwhile() {
+fn tools_see_no_damage_during_concurrent_compaction() {
     let path = tempfile::tempdir().unwrap();
     let store = open(&path, keep("bulk", Limits::default().bytes(1 << 20)).keep_all(Limits::default()));
     let (folder, kept) = (StoreFolder::open(&path).unwrap(), stream(1, "kept"));

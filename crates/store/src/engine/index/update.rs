@@ -19,8 +19,8 @@ use super::schema::{
 };
 use crate::engine::log::Location;
 use crate::engine::record::{
-    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, Property, PropertyRecord, Record,
-    StandInKey, ValueRecord, ValueState, sequence,
+    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, PlaceholderKey, Property,
+    PropertyRecord, Record, ValueRecord, ValueState, sequence,
 };
 use crate::error::Fault;
 use crate::rules::{Pool, Rules};
@@ -85,7 +85,7 @@ impl<'a> Update<'a> {
                 self.property(Change::Insert, &key, &PropertyRow { location, value })
             }
             Record::RemoveStream(name) => self.remove_stream(&name),
-            Record::RemoveStandIn(place) => self.remove_stand_in(&place),
+            Record::RemovePlaceholder(row_key) => self.remove_placeholder(&row_key),
             Record::RemoveValue(name) => self.remove_value(&name),
             Record::RemoveOutbox(id) => self.remove_outbox(id),
             Record::RemoveProperty(name) => self.remove_property(&name),
@@ -130,8 +130,8 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    pub(crate) fn reassign_batch(&mut self, place: &[u8], row: BatchRow) -> Result<(), Fault> {
-        let [number, last] = numbers(place);
+    pub(crate) fn reassign_batch(&mut self, row_key: &[u8], row: BatchRow) -> Result<(), Fault> {
+        let [number, last] = numbers(row_key);
         let (_, mut stream) = self.view().stream(number)?;
         if row.pool != stream.pool {
             let moved = BatchRow { pool: stream.pool, ..row };
@@ -277,7 +277,10 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    fn remove_stand_in(&mut self, StandInKey { stream: name, last }: &StandInKey) -> Result<(), Fault> {
+    fn remove_placeholder(
+        &mut self,
+        PlaceholderKey { stream: name, last }: &PlaceholderKey,
+    ) -> Result<(), Fault> {
         let Some(old) = self.view().get(STREAMS, name)? else { return Ok(()) };
         let row = self.view().get(BATCHES, &key([old.number, *last]))?;
         let Some(row) = row.filter(|row| row.is_unverified) else { return Ok(()) };
@@ -320,14 +323,15 @@ impl<'a> Update<'a> {
     /// Inserts or updates an arrival. The batches of one commit share an arrival, and the last batch carries
     /// its final state.
     fn add_arrival(&mut self, stream: &mut StreamRow, arrival: Arrival) -> Result<(), Fault> {
-        let (place, rank) =
+        let (row_key, rank) =
             (key([stream.number, arrival.offset]), |arrival: Arrival| (arrival.end, arrival.live));
         stream.offset_floor = stream.offset_floor.min(arrival.offset);
         let is_new = arrival.offset > stream.last_offset;
         stream.last_offset = stream.last_offset.max(arrival.offset);
-        if is_new || self.view().get(STREAM_ARRIVALS, &place)?.is_none_or(|known| rank(known) < rank(arrival))
+        if is_new
+            || self.view().get(STREAM_ARRIVALS, &row_key)?.is_none_or(|known| rank(known) < rank(arrival))
         {
-            self.set(Change::Insert, STREAM_ARRIVALS, &place, &arrival);
+            self.set(Change::Insert, STREAM_ARRIVALS, &row_key, &arrival);
             self.set(Change::Insert, ARRIVALS, &key([arrival.offset]), &stream.number);
         }
         Ok(())
@@ -336,8 +340,8 @@ impl<'a> Update<'a> {
     /// Removes a stream's arrivals up to `through`, and returns the highest removed offset.
     fn remove_arrivals(&mut self, stream: &StreamRow, through: u64) -> Result<u64, Fault> {
         let arrivals = self.view().arrivals_back(stream, through).into_vec()?;
-        for (place, arrival) in &arrivals {
-            self.set(Change::Remove, STREAM_ARRIVALS, place, arrival);
+        for (row_key, arrival) in &arrivals {
+            self.set(Change::Remove, STREAM_ARRIVALS, row_key, arrival);
             self.set(Change::Remove, ARRIVALS, &key([arrival.offset]), &0);
         }
         Ok(arrivals.first().map_or(0, |(_, arrival)| arrival.offset))
@@ -428,11 +432,11 @@ impl<'a> Update<'a> {
 
     fn frame(&mut self, change: Change, location: Location) -> Result<(), Fault> {
         change.count(&mut self.delta.meta.index_budget, schema::index_bytes(location));
-        let place = key([location.segment]);
-        let Some(mut segment) = self.view().get(SEGMENTS, &place)? else { return Ok(()) };
+        let row_key = key([location.segment]);
+        let Some(mut segment) = self.view().get(SEGMENTS, &row_key)? else { return Ok(()) };
         change.count(&mut segment.live_bytes, location.bytes());
         change.count(&mut self.delta.meta.log.live_bytes, location.bytes());
-        self.set(Change::Insert, SEGMENTS, &place, &segment);
+        self.set(Change::Insert, SEGMENTS, &row_key, &segment);
         match change {
             Change::Remove => self.dead.frames.push(location),
             // A row that changes its pool is removed and inserted again, with the same frame.
@@ -455,12 +459,12 @@ impl<'a> Update<'a> {
 
     /// Updates the eviction queue. Must precede [`charge`](Self::charge), because it checks whether the pool
     /// is still empty.
-    fn queue_for_eviction(&mut self, change: Change, place: [u64; 4], value_key: &[u8]) {
-        let (pool, place) = (self.delta.meta.pools.entry(place[0]).or_default(), key(place));
-        if pool.cost.nominal == 0 || place < pool.floor {
-            pool.floor.clone_from(&place);
+    fn queue_for_eviction(&mut self, change: Change, row_key: [u64; 4], value_key: &[u8]) {
+        let (pool, row_key) = (self.delta.meta.pools.entry(row_key[0]).or_default(), key(row_key));
+        if pool.cost.nominal == 0 || row_key < pool.floor {
+            pool.floor.clone_from(&row_key);
         }
-        self.set(change, EVICTION, &place, &value_key.to_vec());
+        self.set(change, EVICTION, &row_key, &value_key.to_vec());
     }
 
     fn charge(&mut self, change: Change, pool: u64, cost: Cost) {

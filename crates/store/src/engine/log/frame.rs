@@ -166,7 +166,7 @@ mod tests {
     const NAME: FileName = FileName { number: 1, salt: 0x1234_5678_9abc };
 
     #[test]
-    fn a_flipped_byte_costs_one_frame_and_a_frame_in_a_payload_is_ignored() {
+    fn flipped_byte_loses_one_frame_and_forges_none() {
         let (mut inner, mut segment) = (Vec::new(), Vec::new());
         encode(&mut inner, (NAME, 0), 0, (b"forged", b""));
         for _ in 0..3 {

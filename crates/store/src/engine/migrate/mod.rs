@@ -100,7 +100,7 @@ impl Migration {
         let (meta, expiry, mut newest_ms) = (self.meta.clone(), self.source.open_table(EXPIRY)?, 0);
         for pool in meta.pools.keys() {
             let newest = expiry.range((*pool, 0, 0, 0)..(pool + 1, 0, 0, 0))?.next_back().transpose()?;
-            newest_ms = newest.map_or(0, |(place, _)| place.value().1).max(newest_ms);
+            newest_ms = newest.map_or(0, |(row_key, _)| row_key.value().1).max(newest_ms);
         }
         Ok(Record::Summary(Summary {
             id: meta.id,
@@ -146,8 +146,8 @@ impl Migration {
         let expiry = self.source.open_table(EXPIRY)?;
         let mut entries = expiry.range((Pool::Expired.number() + 1, 0, 0, 0)..)?;
         import.extend(|transaction| {
-            let Some((place, entry)) = entries.next().transpose()? else { return Ok(None) };
-            let ((pool, _, _, last), (_, key)) = (place.value(), entry.value());
+            let Some((row_key, entry)) = entries.next().transpose()? else { return Ok(None) };
+            let ((pool, _, _, last), (_, key)) = (row_key.value(), entry.value());
             if Pool::holds_messages(pool) {
                 self.batch(transaction.view(), key, last)
             } else {
@@ -220,12 +220,12 @@ impl Migration {
         let mut arrivals = Vec::from_iter(latest.filter(|latest| latest.end >= last));
         let from = latest.map_or(0, |latest| latest.offset + 1);
         for entry in self.source.open_table(ENDS)?.range((row.number, from)..(row.number + 1, 0))? {
-            let (place, entry) = entry?;
+            let (row_key, entry) = entry?;
             let (end, live, arrived_ms) = entry.value();
             if end > last && arrivals.last().is_some_and(|arrival| arrival.end >= last) {
                 break;
             }
-            arrivals.push(Arrival { offset: place.value().1, end, live, arrived_ms });
+            arrivals.push(Arrival { offset: row_key.value().1, end, live, arrived_ms });
         }
         Ok(arrivals)
     }

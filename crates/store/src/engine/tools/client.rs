@@ -24,7 +24,7 @@ pub(super) fn execute(
     now_ms: u64,
     report: &mut dyn FnMut(&Reply),
 ) -> Result<Reply, Fault> {
-    let _turn = take_turn(path)?;
+    let _control_lock = lock_control(path)?;
     let (request, mut deadline) = (Request { id: random_id(), ..request }, Instant::now() + ACCEPT_TIMEOUT);
     loop {
         // A store that is still starting has no mailbox yet, and clears any request when it creates one.
@@ -48,7 +48,7 @@ pub(super) fn execute(
         }
         match Folder::lock(path) {
             Err(Fault::InUse) => mailbox.into_iter().try_for_each(|mut mailbox| mailbox.send(&request))?,
-            folder => return execute_here(folder?, &request, ClockReading::trusted(now_ms), report),
+            folder => return execute_locally(folder?, &request, ClockReading::trusted(now_ms), report),
         }
         thread::sleep(POLL);
     }
@@ -56,11 +56,11 @@ pub(super) fn execute(
 
 /// Leaves a request for a running store, without waiting for it.
 pub(super) fn notify(path: &Path, request: Request) -> Result<(), Fault> {
-    let (mut mailbox, _turn) = (Mailbox::open(path)?, take_turn(path)?);
+    let (mut mailbox, _control_lock) = (Mailbox::open(path)?, lock_control(path)?);
     Ok(mailbox.send(&Request { id: random_id(), ..request })?)
 }
 
-fn take_turn(path: &Path) -> Result<std::fs::File, Fault> {
+fn lock_control(path: &Path) -> Result<std::fs::File, Fault> {
     lock_file(&path.join(LOCK_FILE)).map_err(|fault| match fault {
         Fault::InUse => Fault::other("another command is changing it: wait until that has ended"),
         fault => fault,
@@ -68,7 +68,7 @@ fn take_turn(path: &Path) -> Result<std::fs::File, Fault> {
 }
 
 /// Executes a request in this process. The store is opened without rules, so that nothing is evicted.
-fn execute_here(
+fn execute_locally(
     folder: Folder,
     request: &Request,
     now: ClockReading,

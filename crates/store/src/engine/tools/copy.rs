@@ -161,8 +161,8 @@ impl<'a> Records<'a> {
     }
 
     fn next_batch(&mut self, walk: &mut Walk<u64>) -> Result<Option<(Record, Bytes)>, Fault> {
-        while let Some((place, count)) = walk.next(&mut self.snapshot)? {
-            let [_, number, last] = numbers(&place);
+        while let Some((row_key, count)) = walk.next(&mut self.snapshot)? {
+            let [_, number, last] = numbers(&row_key);
             self.progress.done += count;
             if let Some(name) = self.snapshot.read(|view| view.get(STREAM_KEYS, &key([number])))?
                 && self.channels.contains(&record::split_key(&name)?.0)

@@ -81,12 +81,12 @@ impl Snapshot {
 
     /// Returns the record of a batch by stream number and last sequence, a placeholder if it is damaged, or
     /// `None` if it has expired.
-    pub(super) fn batch(&mut self, place: [u64; 2]) -> Result<Option<(Record, Bytes)>, Fault> {
+    pub(super) fn batch(&mut self, row_key: [u64; 2]) -> Result<Option<(Record, Bytes)>, Fault> {
         self.record(
             BATCHES,
-            &key(place),
+            &key(row_key),
             |row| row.location,
-            |view, row| damage::damaged_batch(view, place, *row),
+            |view, row| damage::damaged_batch(view, row_key, *row),
         )
     }
 
@@ -114,7 +114,7 @@ impl Snapshot {
         table: &Table<V>,
         key: &[u8],
         locate: fn(&V) -> Location,
-        stand_in: impl Fn(View<'_>, &V) -> Result<Record, Fault>,
+        placeholder: impl Fn(View<'_>, &V) -> Result<Record, Fault>,
     ) -> Result<Option<(Record, Bytes)>, Fault> {
         let mut failed = None;
         loop {
@@ -123,7 +123,7 @@ impl Snapshot {
                 return Ok(Some((Record::parse(&header)?, body)));
             }
             if failed.replace(locate(&row)) == Some(locate(&row)) || !self.is_stale() {
-                return Ok(Some((self.read(|view| stand_in(view, &row))?, Bytes::new())));
+                return Ok(Some((self.read(|view| placeholder(view, &row))?, Bytes::new())));
             }
             self.reload()?;
         }

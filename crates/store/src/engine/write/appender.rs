@@ -118,7 +118,7 @@ impl Appender {
     ///
     /// Returns the affected segments, which must be compacted afterwards. After a crash in between, they
     /// count as damaged.
-    pub(super) fn free_in_advance<T>(
+    pub(super) fn punch_before_commit<T>(
         &mut self,
         build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
     ) -> Result<Vec<u64>, Fault> {

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn segments_are_copied_only_if_deleting_the_empty_ones_is_too_little() {
+    fn compaction_prefers_empty_segments_to_copying() {
         assert_eq!(chosen(&[0, 0, 500, 1024]), [1, 2]);
         assert_eq!(chosen(&[0, 900, 300, 10, 1024]), [1, 4, 3]);
     }

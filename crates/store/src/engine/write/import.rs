@@ -36,11 +36,11 @@ impl Import {
         mut next: impl FnMut(&Transaction<'_>) -> Result<Option<(Record, Bytes)>, Fault>,
     ) -> Result<(), Fault> {
         loop {
-            let mut room = self.0.segment_bytes();
+            let mut budget = self.0.segment_bytes();
             let is_done = self.0.transact(|transaction| {
-                while room > 0 && transaction.record_count() < RECORDS_MAX {
+                while budget > 0 && transaction.record_count() < RECORDS_MAX {
                     let Some((record, body)) = next(transaction)? else { return Ok(true) };
-                    room = room.saturating_sub(body.len() as u64);
+                    budget = budget.saturating_sub(body.len() as u64);
                     transaction.add_with_body(record, body)?;
                 }
                 Ok(false)

@@ -122,7 +122,7 @@ impl Writer {
         self.now = self.clock.read(reading);
         let syncs = self.appender.syncs();
         let result = match self.write(changes) {
-            Err(fault) if fault.is_full() => self.make_room(changes).and_then(|()| self.write(changes)),
+            Err(fault) if fault.is_full() => self.free_space(changes).and_then(|()| self.write(changes)),
             result => result,
         };
         let streams = result.inspect_err(|fault| self.is_full = fault.is_full())?;
@@ -133,7 +133,7 @@ impl Writer {
         }
         let wait_ms = self.eviction_due_in_ms();
         // A successful empty commit does not prove that there is free space again.
-        self.is_full = self.is_full && changes.is_empty() && !self.reserve.has_room();
+        self.is_full = self.is_full && changes.is_empty() && !self.reserve.has_free_space();
         if self.is_full && wait_ms != Some(0) {
             return Err(Fault::Io(io::ErrorKind::StorageFull.into()));
         }
@@ -255,7 +255,7 @@ impl Writer {
 
     /// Frees space on a full disk by evicting what the limits require. Only eviction, draining the outbox and
     /// acknowledging a loss may spend the reserve here.
-    fn make_room(&mut self, changes: &Changes) -> Result<(), Fault> {
+    fn free_space(&mut self, changes: &Changes) -> Result<(), Fault> {
         if changes.only_drains_outbox() || changes.acknowledges_loss {
             self.reserve.spend();
         }
@@ -278,7 +278,7 @@ impl Writer {
 
     /// Commits a removal when the disk has no space even for the removal's own records.
     fn force<T>(&mut self, build: impl Fn(&mut Transaction<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
-        self.punched.extend(self.appender.free_in_advance(&build)?);
+        self.punched.extend(self.appender.punch_before_commit(&build)?);
         let result = self.appender.transact(build)?;
         while let Some(segment) = self.punched.first().copied() {
             self.evacuate(segment)?;
@@ -373,7 +373,7 @@ impl Writer {
             return Ok(());
         }
         self.update_rows(STREAMS, |update, name, row| update.reassign_stream(name, row))?;
-        self.update_rows(BATCHES, |update, place, row| update.reassign_batch(place, row))?;
+        self.update_rows(BATCHES, |update, row_key, row| update.reassign_batch(row_key, row))?;
         self.update_rows(VALUES, |update, name, row| update.reassign_value(name, row))?;
         self.storage.index.update(&self.storage.rules, |update| {
             update.meta_mut().fingerprint = fingerprint;

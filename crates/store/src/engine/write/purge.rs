@@ -80,30 +80,32 @@ impl Purge {
         keys: Range<Vec<u8>>,
         now: Now,
     ) -> Result<(), Fault> {
-        let mut room = BATCHES_MAX;
+        let mut budget = BATCHES_MAX;
         for (name, row) in transaction.view().range(STREAMS, keys).page(ROWS_MAX)? {
             self.next_stream = Some(after(&name));
             if !self.channels.contains(&record::split_key(&name)?.0) {
                 continue;
             }
-            let batches = transaction.view().batches_from(&row, 0).page(room)?.into_iter().map(with_last);
-            let (mut through, mut stand_ins) = (None, Vec::new());
+            let batches = transaction.view().batches_from(&row, 0).page(budget)?.into_iter().map(with_last);
+            let (mut through, mut placeholders) = (None, Vec::new());
             for (last, batch) in
                 batches.take_while(|(_, batch)| is_before(batch.times, self.request.before_ms, now))
             {
                 if batch.is_unverified {
-                    stand_ins.push(last);
+                    placeholders.push(last);
                 } else {
                     through = Some(last);
                 }
-                room -= 1;
+                budget -= 1;
                 self.messages += last - batch.first + 1;
             }
             through
                 .into_iter()
                 .try_for_each(|through| eviction::expire(transaction, (name.clone(), &row), through, now))?;
-            stand_ins.into_iter().try_for_each(|last| eviction::evict_stand_in(transaction, &name, last))?;
-            if room == 0 {
+            placeholders
+                .into_iter()
+                .try_for_each(|last| eviction::evict_placeholder(transaction, &name, last))?;
+            if budget == 0 {
                 self.next_stream = Some(name);
                 break;
             }
