@@ -19,7 +19,7 @@ use crate::common::{PASSWORD, at, event, next_message, timing, within};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Documented time limit for expelling a linked member.
-const EXPELLED: Duration = Duration::from_secs(10);
+const EXPULSION_MAX: Duration = Duration::from_secs(10);
 
 /// A CA and the temporary folder that holds its files.
 struct Authority {
@@ -97,7 +97,7 @@ fn refused(event: &MeshEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_is_delegated_again_for_a_raised_epoch() {
+async fn certificate_is_redelegated_for_raised_epoch() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     authority.issue("bob", 2, SystemTime::now() + DAY);
@@ -105,7 +105,7 @@ async fn a_certificate_is_delegated_again_for_a_raised_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everybody_sees_the_names_of_the_certificates() {
+async fn member_names_come_from_their_certificates() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let bob = authority.member("bob", 2).resolver(at(&ann)).await.unwrap();
@@ -121,7 +121,7 @@ async fn everybody_sees_the_names_of_the_certificates() {
 
 /// The name in a publisher's certificate is verified by every receiver, not only by its neighbors.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_name_of_who_is_no_neighbor_is_verified_too() {
+async fn name_of_non_neighbor_is_verified() {
     let authority = Authority::new("plant authority");
     // Without referrals, a node links only to the peers that its resolvers return.
     let mut config = Config::default();
@@ -143,7 +143,7 @@ async fn the_name_of_who_is_no_neighbor_is_verified_too() {
 
 /// If one of several CRLs is damaged, revocations in the others still apply.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_list_keeps_nobody_in_who_is_revoked_by_another() {
+async fn damaged_crl_does_not_disable_other_crls() {
     let mut authority = Authority::new("plant authority");
     let mut second = Authority::new("another authority");
     second.revoke(7);
@@ -162,7 +162,7 @@ async fn a_damaged_list_keeps_nobody_in_who_is_revoked_by_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_foreign_certificate_is_refused_on_both_sides() {
+async fn foreign_certificate_is_refused_on_both_sides() {
     let (authority, other) = (Authority::new("plant authority"), Authority::new("foreign authority"));
     let ann = authority.member("ann", 1).await.unwrap();
     let mut at_ann = ann.events();
@@ -170,20 +170,23 @@ async fn a_foreign_certificate_is_refused_on_both_sides() {
     // Eve trusts the mesh's CA, but her own certificate is from another CA.
     let files = CertificateFiles::new(authority.path("ca.pem"), other.path("eve.pem"), other.path("eve.key"));
     let eve = join(files).resolver(at(&ann)).await.unwrap();
-    let told = event(&mut eve.events(), "refusal", refused).await;
+    let reported = event(&mut eve.events(), "refusal", refused).await;
     let reason = |own| Refusal::Certificate { reason: CertificateRefusal::UnknownIssuer, own };
-    assert!(matches!(&told, MeshEvent::Refused { reason: r, .. } if *r == reason(true)), "{told}");
-    let told = event(&mut at_ann, "turning away", |e| matches!(e, MeshEvent::TurnedAway { .. })).await;
-    assert!(matches!(&told, MeshEvent::TurnedAway { reason: r, .. } if *r == reason(false)), "{told}");
+    assert!(matches!(&reported, MeshEvent::Refused { reason: r, .. } if *r == reason(true)), "{reported}");
+    let reported = event(&mut at_ann, "turning away", |e| matches!(e, MeshEvent::TurnedAway { .. })).await;
+    assert!(
+        matches!(&reported, MeshEvent::TurnedAway { reason: r, .. } if *r == reason(false)),
+        "{reported}"
+    );
     // A node that trusts another CA rejects the peer before presenting its own certificate.
     other.issue("eve", 2, SystemTime::now() + DAY);
     let eve = join(other.files("eve")).resolver(at(&ann)).await.unwrap();
-    let told = event(&mut eve.events(), "refusal", refused).await;
-    assert!(matches!(&told, MeshEvent::Refused { reason: r, .. } if *r == reason(false)), "{told}");
+    let reported = event(&mut eve.events(), "refusal", refused).await;
+    assert!(matches!(&reported, MeshEvent::Refused { reason: r, .. } if *r == reason(false)), "{reported}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_revoked_is_expelled_by_all_and_refused() {
+async fn revoked_member_is_expelled_and_refused() {
     let mut authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let bob = authority.member("bob", 2).resolver(at(&ann)).await.unwrap();
@@ -201,16 +204,16 @@ async fn who_is_revoked_is_expelled_by_all_and_refused() {
     let started = Instant::now();
     authority.revoke(3);
     for events in &mut events {
-        let told = event(events, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
-        let MeshEvent::Expelled { node, name, reason } = told else { panic!() };
+        let reported = event(events, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
+        let MeshEvent::Expelled { node, name, reason } = reported else { panic!() };
         assert_eq!((node, name.as_str(), reason), (cy.node_id(), "cy", CertificateRefusal::Revoked));
         event(events, "its end", |e| matches!(e, MeshEvent::MemberDown { reason: MemberLoss::Expelled, .. }))
             .await;
     }
     event(&mut at_cy, "being alone", |e| *e == MeshEvent::Offline).await;
-    timing("a revoked member has no links", EXPELLED, started.elapsed());
-    let told = event(&mut at_cy, "refusal", refused).await;
-    let MeshEvent::Refused { reason, .. } = told else { panic!() };
+    timing("a revoked member has no links", EXPULSION_MAX, started.elapsed());
+    let reported = event(&mut at_cy, "refusal", refused).await;
+    let MeshEvent::Refused { reason, .. } = reported else { panic!() };
     assert_eq!(reason, Refusal::Certificate { reason: CertificateRefusal::Revoked, own: true });
     assert!(ann.members().await.unwrap().iter().all(|member| member.node != cy.node_id()));
     let mut rest = Vec::new();
@@ -222,7 +225,7 @@ async fn who_is_revoked_is_expelled_by_all_and_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_outlives_its_certificate_is_expelled() {
+async fn member_with_expired_certificate_is_expelled() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let mut at_ann = ann.events();
@@ -230,30 +233,30 @@ async fn who_outlives_its_certificate_is_expelled() {
     authority.issue("bob", 2, SystemTime::now() - CLOCK_SKEW + Duration::from_secs(10));
     let bob = join(authority.files("bob")).resolver(at(&ann)).await.unwrap();
     within(bob.wait_online()).await.unwrap();
-    let told = event(&mut at_ann, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
-    let MeshEvent::Expelled { node, reason, .. } = told else { panic!() };
+    let reported = event(&mut at_ann, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
+    let MeshEvent::Expelled { node, reason, .. } = reported else { panic!() };
     assert_eq!((node, reason), (bob.node_id(), CertificateRefusal::Expired));
     event(&mut at_ann, "being alone", |e| *e == MeshEvent::Offline).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_and_a_certificate_are_another_mesh_than_each_alone() {
+async fn password_plus_certificate_mesh_requires_both() {
     let authority = Authority::new("plant authority");
     let both = |name, number| authority.member(name, number).password(PASSWORD);
     let ann = both("ann", 1).await.unwrap();
     let bob = both("bob", 2).resolver(at(&ann)).await.unwrap();
     within(bob.wait_online()).await.unwrap();
     let alone = authority.member("cy", 3).resolver(at(&ann)).await.unwrap();
-    let told = event(&mut alone.events(), "refusal", refused).await;
-    assert!(matches!(told, MeshEvent::Refused { reason: Refusal::UnknownMesh, .. }), "{told}");
+    let reported = event(&mut alone.events(), "refusal", refused).await;
+    assert!(matches!(reported, MeshEvent::Refused { reason: Refusal::UnknownMesh, .. }), "{reported}");
     let wrong = authority.member("di", 4).password("copper lantern misty walnut fable drum");
     let wrong = wrong.resolver(at(&ann)).await.unwrap();
-    let told = event(&mut wrong.events(), "refusal", refused).await;
-    assert!(matches!(told, MeshEvent::Refused { reason: Refusal::BadCredential, .. }), "{told}");
+    let reported = event(&mut wrong.events(), "refusal", refused).await;
+    assert!(matches!(reported, MeshEvent::Refused { reason: Refusal::BadCredential, .. }), "{reported}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whom_the_application_declines_is_neither_linked_nor_heard() {
+async fn declined_peer_is_neither_linked_nor_delivered() {
     let authority = Authority::new("plant authority");
     let bob = authority.member("bob", 2).await.unwrap();
     let not_eve = |who: &Applicant| who.name.as_ref().is_some_and(|name| name.as_str() != "eve");
@@ -262,8 +265,8 @@ async fn whom_the_application_declines_is_neither_linked_nor_heard() {
     // Bob admits Eve and forwards her messages.
     let eve = authority.member("eve", 3).resolver(at(&ann)).resolver(at(&bob)).await.unwrap();
     let mut at_eve = eve.events();
-    let told = event(&mut at_eve, "refusal", refused).await;
-    assert!(matches!(told, MeshEvent::Refused { reason: Refusal::Declined, .. }), "{told}");
+    let reported = event(&mut at_eve, "refusal", refused).await;
+    assert!(matches!(reported, MeshEvent::Refused { reason: Refusal::Declined, .. }), "{reported}");
     within(eve.wait_online()).await.unwrap();
     let (mut at_ann, mut at_bob) = (ann.channel("c").subscribe(), bob.channel("c").subscribe());
     eve.channel("c").publish("it is me").await.unwrap();
@@ -274,20 +277,21 @@ async fn whom_the_application_declines_is_neither_linked_nor_heard() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_file_leaves_everything_as_it_was() {
+async fn damaged_crl_fails_reload_and_new_joins() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let mut events = ann.events();
     std::fs::write(authority.path("crl.pem"), "-----BEGIN X509 CRL-----\nhalf of it").unwrap();
     assert!(ann.reload_certificates().await.unwrap_err().to_string().contains("crl.pem"));
-    let told = event(&mut events, "warning", |e| matches!(e, MeshEvent::CertificatesUnusable { .. })).await;
-    assert!(told.to_string().contains("crl.pem"), "{told}");
+    let reported =
+        event(&mut events, "warning", |e| matches!(e, MeshEvent::CertificatesUnusable { .. })).await;
+    assert!(reported.to_string().contains("crl.pem"), "{reported}");
     let bob = authority.member("bob", 2);
     assert!(matches!(bob.await.unwrap_err(), JoinError::Certificate(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_certificate_of_its_own_keeps_nobody_from_expelling_others() {
+async fn damaged_own_certificate_does_not_block_expulsion() {
     let mut authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let bob = authority.member("bob", 2).resolver(at(&ann)).await.unwrap();
@@ -306,9 +310,9 @@ async fn assert_revoked(mesh: &Mesh, authority: &Authority, number: u64) {
     std::fs::write(path("eve-ca.pem"), authority.issuer.pem()).unwrap();
     let files = CertificateFiles::new(path("eve-ca.pem"), path("eve.pem"), path("eve.key"));
     let eve = join(files).resolver(at(mesh)).await.unwrap();
-    let told = event(&mut eve.events(), "a verdict", |e| refused(e) || *e == MeshEvent::Online).await;
+    let reported = event(&mut eve.events(), "a verdict", |e| refused(e) || *e == MeshEvent::Online).await;
     let revoked = Refusal::Certificate { reason: CertificateRefusal::Revoked, own: true };
-    assert!(matches!(&told, MeshEvent::Refused { reason, .. } if *reason == revoked), "{told}");
+    assert!(matches!(&reported, MeshEvent::Refused { reason, .. } if *reason == revoked), "{reported}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -359,7 +363,7 @@ async fn joining_with_the_crl_of_another_ca_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replay_names_publishers_that_are_gone_and_leaves_out_the_revoked() {
+async fn replay_names_past_publishers_and_omits_revoked() {
     let mut authority = Authority::new("plant authority");
     let store = authority.path("store");
     let archive = authority.member("archive", 1).store(&store).await.unwrap();
@@ -379,7 +383,7 @@ async fn a_replay_names_publishers_that_are_gone_and_leaves_out_the_revoked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_outlives_a_ca_or_a_revocation_only_where_it_is_trusted() {
+async fn history_of_old_or_revoked_signer_needs_explicit_trust() {
     let (mut old, new) = (Authority::new("old"), Authority::new("new"));
     let store = old.path("store");
     let archive = old.member("archive", 1).store(&store).await.unwrap();
@@ -423,7 +427,7 @@ async fn history_outlives_a_ca_or_a_revocation_only_where_it_is_trusted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stats_follow_a_renewed_certificate_and_count_refused_admissions() {
+async fn stats_show_certificate_renewal_and_refusals() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     let (mut events, stats) = (ann.events(), ann.stats().await.unwrap());

@@ -31,7 +31,7 @@ async fn two_nodes_chat() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thread_without_a_runtime_publishes() {
+async fn publish_now_works_without_a_runtime() {
     let (ann, bob) = common::pair_with_password("synchronous").await;
     let mut inbox = bob.channel("c").subscribe();
     let channel = ann.channel("c");
@@ -48,7 +48,7 @@ async fn a_thread_without_a_runtime_publishes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_publisher_learns_how_many_have_a_message() {
+async fn delivered_reports_number_of_members_reached() {
     let ann = join("reached").await.unwrap();
     let alone = ann.channel("c").publish("first").await.unwrap();
     let reached = within(alone.delivered_within(Duration::ZERO)).await.unwrap();
@@ -72,7 +72,7 @@ async fn a_publisher_learns_how_many_have_a_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_published_alone_is_held_and_arrives() {
+async fn messages_published_offline_reach_first_neighbor() {
     let ann = join("alone").await.unwrap();
     let chat = ann.channel("chat");
     let mut last = None;
@@ -127,7 +127,7 @@ async fn five_nodes_get_every_message_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_message_arrives_and_an_oversized_one_is_refused_by_name_of_the_limit() {
+async fn max_size_message_arrives_and_larger_is_rejected() {
     let (ann, bob) = pair("large").await;
     let mut inbox = bob.channel("files").subscribe();
     let body = vec![7u8; 1 << 20];
@@ -173,7 +173,7 @@ struct Line {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_typed_channel_carries_protobuf_and_survives_what_is_none() {
+async fn typed_channel_decodes_protobuf_and_flags_invalid() {
     let (ann, bob) = pair("typed").await;
     let mut inbox = bob.channel_of::<Line>("lines").subscribe();
     ann.channel_of::<Line>("lines").publish(&Line { text: "typed".into() }).await.unwrap();
@@ -184,7 +184,7 @@ async fn a_typed_channel_carries_protobuf_and_survives_what_is_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_reader_is_told_how_much_it_missed() {
+async fn slow_reader_gets_count_of_missed_messages() {
     let mut config = Config::default();
     config.subscription_items = 10;
     let ann = join("slow").await.unwrap();
@@ -227,7 +227,7 @@ async fn a_direct_message_reaches_its_member_only() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_filter_bars_messages_and_its_panic_ends_nothing() {
+async fn filter_drops_messages_and_its_panic_is_contained() {
     let ann = join("filter").await.unwrap();
     let filter = |message: &peerchannel::FilterView<'_>| match &message.payload[..] {
         b"barred" => Verdict::None,
@@ -247,7 +247,7 @@ async fn a_filter_bars_messages_and_its_panic_ends_nothing() {
 
 /// Uses a single thread, so that the driver runs only while one of the calls awaits it.
 #[tokio::test]
-async fn a_new_filter_judges_what_is_published_after_it() {
+async fn new_filter_applies_to_later_publishes() {
     let ann = join("new filter").await.unwrap();
     let chat = ann.channel("c");
     ann.set_filter(|_: &peerchannel::FilterView<'_>| Verdict::None).await.unwrap();
@@ -259,7 +259,7 @@ async fn a_new_filter_judges_what_is_published_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alone_and_full_is_an_error_at_once() {
+async fn publish_fails_when_offline_buffer_is_full() {
     let mut config = Config::default();
     config.mesh.max_message = 60_000;
     config.mesh.held_alone_bytes = 60_000;
@@ -277,7 +277,7 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn publishers_wait_in_order_while_the_window_is_full_and_one_given_up_is_not_published() {
+async fn blocked_publishes_keep_order_and_can_be_cancelled() {
     const SIZE: usize = 100_000;
     const GIVEN_UP: u8 = 60;
     let mut config = Config::default();
@@ -337,7 +337,7 @@ async fn publishers_wait_in_order_while_the_window_is_full_and_one_given_up_is_n
 }
 
 #[test]
-fn the_readme_shows_the_example_and_it_has_at_most_25_lines_of_code() {
+fn readme_matches_chat_example_within_25_lines() {
     let example = include_str!("../../examples/chat.rs");
     let code: Vec<_> = example.lines().filter(|line| !line.is_empty() && !line.starts_with("//")).collect();
     assert!(code.len() <= 25, "{} lines", code.len());
@@ -346,9 +346,9 @@ fn the_readme_shows_the_example_and_it_has_at_most_25_lines_of_code() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mesh_of_ipv6_alone_works_the_same() {
+async fn ipv6_only_mesh_delivers_its_messages() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return common::skip("a_mesh_of_ipv6_alone_works_the_same", "no IPv6");
+        return common::skip("ipv6_only_mesh_delivers_its_messages", "no IPv6");
     }
     let here = "[::1]:0".parse().unwrap();
     let ann = join("v6").listen(here).name("ann").await.unwrap();

@@ -29,13 +29,13 @@ async fn check<C: Codec<Tree, Error: Debug>>(encoded: &[u8], nested: u8) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn serde_types_travel_as_json_and_cbor_and_other_payloads_are_invalid() {
+async fn json_and_cbor_round_trip_and_reject_invalid() {
     check::<Json>(b"[[]]", b'[').await;
     check::<Cbor>(b"\x81\x80", 0x81).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_that_the_format_cannot_represent_is_an_error() {
+async fn unrepresentable_value_fails_with_encode_error() {
     let ann = World::new().join("ann").await.unwrap();
     let published = ann.channel("c").json().publish(&BTreeMap::from([((1, 2), 3)])).await;
     assert!(matches!(published, Err(PublishError::Encode(why)) if why.contains("key")));

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::world::{World, next_message, within};
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_is_no_neighbor_reports_its_links_and_counters() {
+async fn non_neighbor_reports_its_links_and_counters() {
     let line = World::new().line(&["ann", "bob", "cleo"]).await;
     let [ann, bob, cleo] = &line[..] else { unreachable!() };
     let mut inbox = cleo.channel("c").subscribe();
@@ -52,7 +52,7 @@ async fn a_slow_reader_shows_in_the_report() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reports_are_rate_limited_however_they_are_asked_for() {
+async fn reports_are_rate_limited_across_streams() {
     let (ann, bob) = World::new().pair().await;
     sleep(Duration::from_secs(2)).await;
     let (mut inspector, began) = (ann.inspect(bob.node_id()), Instant::now());
@@ -75,7 +75,7 @@ async fn reports_are_rate_limited_however_they_are_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inspector_outlives_its_sessions_and_cancelled_requests() {
+async fn inspector_survives_session_expiry_and_cancellation() {
     let (ann, bob) = World::new().pair().await;
     sleep(Duration::from_secs(2)).await;
     let mut inspector = ann.inspect(bob.node_id());
@@ -88,7 +88,7 @@ async fn an_inspector_outlives_its_sessions_and_cancelled_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_error_says_why_there_is_no_report() {
+async fn failed_report_returns_its_specific_cause() {
     let mut world = World::new();
     let mut config = Config::default();
     config.diagnostics = false;

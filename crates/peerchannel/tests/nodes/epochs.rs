@@ -19,7 +19,7 @@ fn is_conflict(event: &MeshEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_node_commits_its_first_message_and_stores_the_raised_epoch() {
+async fn restored_identity_commits_and_persists_new_epoch() {
     let seed = join().await.unwrap();
     let mut inbox = seed.channel("c").subscribe();
     let folder = tempfile::tempdir().unwrap();
@@ -66,7 +66,7 @@ pub(crate) async fn check_clones(seed: &Mesh, join: impl Fn() -> Join) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clones_report_the_conflict_and_the_survivor_recovers() {
+async fn cloned_identity_is_reported_and_survivor_recovers() {
     let seed = join().await.unwrap();
     check_clones(&seed, || join_at(&seed)).await;
 }
@@ -82,7 +82,7 @@ async fn clones_that_dial_each_other_report_the_conflict() {
 }
 
 #[tokio::test]
-async fn restores_of_an_image_that_is_ahead_of_the_clock_do_not_repeat_one_epoch() {
+async fn restored_future_dated_identity_gets_varied_epochs() {
     let mesh = mesh_id(&MeshName::new("epochs").unwrap(), CredentialKind::Open);
     let mut epochs = std::collections::BTreeSet::new();
     for _ in 0..4 {

@@ -10,7 +10,7 @@ const ANN: &str = "192.0.2.1:4000";
 const BOB: &str = "192.0.2.2:4000";
 
 /// Time limit for a neighbor to learn that a member has left.
-const KNOWN: Duration = Duration::from_secs(1);
+const LEAVE_NOTICE_MAX: Duration = Duration::from_secs(1);
 
 async fn member(network: &Network, name: &str, at: &str) -> (Node, Mesh) {
     let identity = Identity::from_seed(&[name.as_bytes()[0]; 32]);
@@ -37,7 +37,7 @@ async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
 
 /// Covers the window in which Ann has accepted Bob's link but Bob has not yet received the reply.
 #[tokio::test(start_paused = true)]
-async fn who_leaves_while_it_is_being_accepted_is_not_taken_for_dead() {
+async fn leave_during_link_setup_is_not_a_failure() {
     let mut departures = 0;
     for wait in (0..400).step_by(10).map(Duration::from_millis) {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(40));
@@ -50,7 +50,7 @@ async fn who_leaves_while_it_is_being_accepted_is_not_taken_for_dead() {
         if let Some((at, reason)) = departure {
             departures += 1;
             assert_eq!(reason, MemberLoss::Left, "{wait:?} after he came");
-            assert!(at - left <= KNOWN, "{wait:?} after he came: known {:?} later", at - left);
+            assert!(at - left <= LEAVE_NOTICE_MAX, "{wait:?} after he came: known {:?} later", at - left);
         }
     }
     assert!(departures > 0);
@@ -59,7 +59,7 @@ async fn who_leaves_while_it_is_being_accepted_is_not_taken_for_dead() {
 /// The message, the leave notice and the reply to `Connect` reach the peer together, regardless of which node
 /// dialed.
 #[tokio::test(start_paused = true)]
-async fn what_a_node_says_just_before_it_leaves_arrives() {
+async fn message_sent_just_before_leave_arrives() {
     for first_leaves in [true, false] {
         let network = Network::new(1, Conditions::default(), |_, _| Duration::from_millis(40));
         let (_ann_node, ann) = member(&network, "ann", ANN).await;
@@ -69,7 +69,7 @@ async fn what_a_node_says_just_before_it_leaves_arrives() {
         leaves.wait_online().await.unwrap();
         leaves.channel("c").publish_within(1, "bye").await.unwrap();
         leaves.leave().await;
-        let got = timeout(KNOWN, inbox.next()).await;
+        let got = timeout(LEAVE_NOTICE_MAX, inbox.next()).await;
         assert!(matches!(got, Ok(Some(Incoming::Message(_)))), "the dialed node leaves: {first_leaves}");
     }
 }

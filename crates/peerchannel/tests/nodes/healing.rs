@@ -15,19 +15,19 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::{advance, sleep};
 
 /// Duration of the partition, or of a node's stop.
-const AWAY: Duration = Duration::from_secs(60);
+const OUTAGE: Duration = Duration::from_secs(60);
 
 /// Time to join, and to deliver a message in a healthy mesh.
 const ONLINE: Duration = Duration::from_secs(10);
 
 /// Time until all members report an unreachable neighbor as failed.
-const KNOWN_FAILED: Duration = Duration::from_secs(15);
+const FAILURE_DETECTION_MAX: Duration = Duration::from_secs(15);
 
 /// The step by which the clocks advance together.
 const TICK: Duration = Duration::from_millis(10);
 
 #[test]
-fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
+fn partition_heals_within_thirty_seconds_without_loss() {
     let (all, halves) = (0..12, [0..6, 6..12]);
     let mut world = World::new();
     for index in all.clone() {
@@ -42,16 +42,17 @@ fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
         world.members.iter().all(|member| member.neighbors.len() >= 6)
     });
 
-    world.cut.store(true, Ordering::Relaxed);
-    let mut apart = world
-        .until("two meshes", KNOWN_FAILED, |world| halves.iter().all(|half| world.is_mesh(half.clone())));
+    world.partitioned.store(true, Ordering::Relaxed);
+    let mut apart = world.until("two meshes", FAILURE_DETECTION_MAX, |world| {
+        halves.iter().all(|half| world.is_mesh(half.clone()))
+    });
     all.clone().chain(all.clone()).for_each(|index| world.publish(index));
     apart += world.until("messages within each half", ONLINE, |world| {
         halves.iter().all(|half| world.has_all_messages(half.clone()))
     });
-    world.run(AWAY - apart);
+    world.run(OUTAGE - apart);
 
-    world.cut.store(false, Ordering::Relaxed);
+    world.partitioned.store(false, Ordering::Relaxed);
     let promised = Duration::from_secs(30);
     let merged = world.until("one mesh", promised, |world| world.is_mesh(all.clone()));
     all.clone().for_each(|index| world.publish(index));
@@ -60,7 +61,7 @@ fn two_halves_that_were_cut_apart_are_one_mesh_again_within_thirty_seconds() {
 }
 
 #[test]
-fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
+fn node_stopped_for_a_minute_recovers_in_five_seconds() {
     const SLEEPER: usize = 4;
     let (all, awake) = (0..5, 0..SLEEPER);
     let mut world = World::new();
@@ -75,15 +76,16 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
     world.until("the first messages", ONLINE, |world| world.has_all_messages(all.clone()));
 
     world.stopped = true;
-    let noticed = world.until("the failure is known", KNOWN_FAILED, |world| world.is_mesh(awake.clone()));
+    let noticed =
+        world.until("the failure is known", FAILURE_DETECTION_MAX, |world| world.is_mesh(awake.clone()));
     for _ in 0..20 {
         world.publish(0);
         world.publish(3);
     }
-    world.run(AWAY - noticed);
+    world.run(OUTAGE - noticed);
 
     world.stopped = false;
-    world.stoppable.block_on(advance(AWAY));
+    world.stoppable.block_on(advance(OUTAGE));
     let promised = Duration::from_secs(5);
     let back = world.until("it is a member again", promised, |world| world.is_mesh(all.clone()));
     world.publish(SLEEPER);
@@ -97,11 +99,11 @@ fn a_node_that_was_stopped_for_a_minute_is_back_within_five_seconds() {
 }
 
 #[test]
-fn every_stop_of_three_seconds_is_reported_by_an_idle_node() {
+fn idle_node_reports_every_three_second_pause() {
     let mut world = World::new();
     world.start(0, 0, Clock::Shared);
     world.start(0, 0, Clock::Stoppable);
-    world.run(AWAY);
+    world.run(OUTAGE);
     for phase in 0..10 {
         world.run(ONLINE + TICK * 37 * phase);
         world.members[1].paused = Duration::ZERO;
@@ -122,7 +124,7 @@ enum Clock {
 struct World {
     members: Vec<Member>,
     network: Network,
-    cut: Arc<AtomicBool>,
+    partitioned: Arc<AtomicBool>,
     stopped: bool,
     stoppable: Runtime,
     shared: Runtime,
@@ -133,7 +135,7 @@ impl World {
         let runtime = || Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         let (shared, stoppable) = (runtime(), runtime());
         let network = shared.block_on(async { Network::new(1, Conditions::default(), |_, _| TICK) });
-        Self { members: Vec::new(), network, cut: Arc::default(), stopped: false, stoppable, shared }
+        Self { members: Vec::new(), network, partitioned: Arc::default(), stopped: false, stoppable, shared }
     }
 
     fn runtime(&self, clock: Clock) -> &Runtime {
@@ -147,9 +149,9 @@ impl World {
     fn start(&mut self, side: usize, seed: usize, clock: Clock) {
         let address = SocketAddr::from(([10, self.members.len() as u8, side as u8, 1], 4000));
         let seed = self.members.get(seed).map_or(address, |seed| seed.mesh.local_address());
-        let socket = CuttableSocket {
+        let socket = PartitionSocket {
             socket: self.network.socket(address),
-            cut: self.cut.clone(),
+            partitioned: self.partitioned.clone(),
             network_runtime: self.shared.handle().clone(),
         };
         let member = self.runtime(clock).block_on(async {
@@ -264,13 +266,13 @@ impl Member {
 /// A socket that drops datagrams to the other side during a partition. The third byte of an address is its
 /// side.
 #[derive(Debug)]
-struct CuttableSocket {
+struct PartitionSocket {
     socket: Socket,
-    cut: Arc<AtomicBool>,
+    partitioned: Arc<AtomicBool>,
     network_runtime: Handle,
 }
 
-impl DatagramSocket for CuttableSocket {
+impl DatagramSocket for PartitionSocket {
     fn local_address(&self) -> io::Result<SocketAddr> {
         self.socket.local_address()
     }
@@ -280,7 +282,7 @@ impl DatagramSocket for CuttableSocket {
             SocketAddr::V4(address) => Some(address.ip().octets()[2]),
             SocketAddr::V6(_) => None,
         };
-        if !self.cut.load(Ordering::Relaxed) || side(to) == side(self.local_address().unwrap()) {
+        if !self.partitioned.load(Ordering::Relaxed) || side(to) == side(self.local_address().unwrap()) {
             // The network must timestamp the datagram with its own clock, not the sender's.
             let _entered = self.network_runtime.enter();
             self.socket.send(to, datagram);

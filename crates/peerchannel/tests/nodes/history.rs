@@ -11,12 +11,12 @@ use crate::common::{join, next_message, pair, within};
 
 /// A resolver that returns its node only once `wait` becomes true.
 #[derive(Debug)]
-struct Late {
+struct GatedResolver {
     found: Found,
     wait: watch::Receiver<bool>,
 }
 
-impl Resolver for Late {
+impl Resolver for GatedResolver {
     fn resolve(&self, _: MeshKey, _: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         let mut wait = self.wait.clone();
         Box::pin(async move {
@@ -76,7 +76,7 @@ async fn join_late(join: Join) -> Mesh {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_joiner_gets_the_last_messages_and_then_what_comes() {
+async fn late_joiner_gets_history_then_live_messages() {
     let (network, ann, _bob) = simulated_pair().await;
     publish(&ann, 0..20).await;
     let cid = join_late(simulated(&network, 3)).await;
@@ -93,7 +93,7 @@ async fn a_late_joiner_gets_the_last_messages_and_then_what_comes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_goes_on_from_its_cursor_after_a_restart() {
+async fn subscription_resumes_from_cursor_after_restart() {
     let (ann, bob) = pair("cursor").await;
     let mut inbox = bob.channel("log").subscribe().history(History::Last(0)).await.unwrap();
     publish(&ann, 0..10).await;
@@ -104,7 +104,7 @@ async fn a_program_goes_on_from_its_cursor_after_a_restart() {
     // Buffered messages arrive with the first link, so discovery is delayed until the subscription exists.
     let (subscribed, wait) = watch::channel(false);
     let found = Found { node: Some(ann.node_id()), addresses: vec![ann.local_address()] };
-    let bob = join("cursor").name("bob").custom_resolver(Late { found, wait }).await.unwrap();
+    let bob = join("cursor").name("bob").custom_resolver(GatedResolver { found, wait }).await.unwrap();
     let cursor: Cursor = stored.parse().unwrap();
     let inbox = bob.channel("log").subscribe().history(History::From(cursor.clone()));
     let mut inbox = within(inbox).await.unwrap();
@@ -125,7 +125,7 @@ async fn publish_alone(mesh: &Mesh, numbers: std::ops::Range<u32>) {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_said() {
+async fn unavailable_history_returns_error_or_report() {
     let mesh = join("alone").await.unwrap();
     assert!(mesh.channel("a").subscribe().cursor().is_none(), "it did not begin with history");
     let all = mesh.subscribe_all().history(History::Last(1)).await;
@@ -150,7 +150,7 @@ async fn set_values(mesh: &Mesh, count: u32) {
 
 /// Resuming from a cursor taken mid-listing would skip the remaining values.
 #[tokio::test(flavor = "multi_thread")]
-async fn there_is_no_cursor_in_the_middle_of_the_latest_values() {
+async fn cursor_is_none_while_listing_latest_values() {
     let (ann, bob) = pair("values").await;
     set_values(&ann, 3).await;
     let mut inbox = bob.channel("log").subscribe().history(History::Latest).await.unwrap();
@@ -162,7 +162,7 @@ async fn there_is_no_cursor_in_the_middle_of_the_latest_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn latest_values_may_exceed_the_queue() {
+async fn latest_values_larger_than_queue_are_all_delivered() {
     let (network, ann, _bob) = simulated_pair().await;
     set_values(&ann, 40).await;
     let mut config = Config::default();

@@ -16,11 +16,11 @@ use tokio::time::Instant;
 use crate::common::{at, next_message, pair_with_password, within};
 use crate::world::World;
 
-async fn intrude(mesh: &Mesh) -> (Endpoint, Connection) {
-    intrude_as(&Identity::generate(), mesh).await
+async fn connect_raw(mesh: &Mesh) -> (Endpoint, Connection) {
+    connect_raw_as(&Identity::generate(), mesh).await
 }
 
-async fn intrude_as(me: &Identity, mesh: &Mesh) -> (Endpoint, Connection) {
+async fn connect_raw_as(me: &Identity, mesh: &Mesh) -> (Endpoint, Connection) {
     let mut config = EndpointConfig::default();
     config.listen = "127.0.0.1:0".parse().unwrap();
     let endpoint = Endpoint::bind(me, config).unwrap();
@@ -29,7 +29,7 @@ async fn intrude_as(me: &Identity, mesh: &Mesh) -> (Endpoint, Connection) {
 }
 
 /// Asserts that the mesh still works and has delivered nothing unexpected.
-async fn undisturbed(ann: &Mesh, bob: &Mesh) {
+async fn assert_mesh_works(ann: &Mesh, bob: &Mesh) {
     let mut inbox = bob.subscribe_all();
     ann.channel("c").publish("fine").await.unwrap();
     assert_eq!(next_message(&mut inbox).await.text(), "fine");
@@ -38,10 +38,10 @@ async fn undisturbed(ann: &Mesh, bob: &Mesh) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_skips_admission_and_floods_is_refused_and_delivers_nothing() {
+async fn frames_before_admission_are_refused_and_dropped() {
     let (ann, bob) = pair_with_password("flooded").await;
     let mut inbox = bob.subscribe_all();
-    let (_endpoint, connection) = intrude(&bob).await;
+    let (_endpoint, connection) = connect_raw(&bob).await;
     let mut control = connection.open_control().await.unwrap();
     // Sends link frames without prior admission.
     let flood = async {
@@ -60,7 +60,7 @@ async fn who_skips_admission_and_floods_is_refused_and_delivers_nothing() {
     // The connection is now unused, so it is closed too.
     within(connection.closed()).await;
     assert!(inbox.try_next().is_none());
-    undisturbed(&ann, &bob).await;
+    assert_mesh_works(&ann, &bob).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,7 +68,7 @@ async fn garbage_and_oversized_frames_are_refused() {
     let (ann, bob) = pair_with_password("garbage").await;
     let frames: [&[u8]; 4] = [b"\x05hello", b"\xff\xff\xff\xff\xff\xff", b"\xff\xff\x7f", b"\x00"];
     for frame in frames {
-        let (_endpoint, connection) = intrude(&bob).await;
+        let (_endpoint, connection) = connect_raw(&bob).await;
         let mut control = connection.open_control().await.unwrap();
         control.send(Bytes::copy_from_slice(frame)).await.unwrap();
         let answer = within(control.recv()).await;
@@ -78,11 +78,11 @@ async fn garbage_and_oversized_frames_are_refused() {
             assert!(!matches!(within(control.recv()).await, Ok(Some(_))));
         }
     }
-    undisturbed(&ann, &bob).await;
+    assert_mesh_works(&ann, &bob).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_says_nothing_is_dropped_after_the_deadline() {
+async fn silent_client_is_dropped_at_admission_deadline() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     let socket = Arc::new(world.network.socket("10.9.0.1:4000".parse().unwrap()));
@@ -100,11 +100,11 @@ async fn who_says_nothing_is_dropped_after_the_deadline() {
     assert!((9_900..10_100).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
     drop(control);
     within(connection.closed()).await;
-    undisturbed(&ann, &bob).await;
+    assert_mesh_works(&ann, &bob).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_takes_no_answer_is_dropped_after_the_deadline() {
+async fn non_reading_client_is_dropped_at_deadline() {
     let (ann, bob) = pair_with_password("deaf").await;
     // A receive window of zero blocks the response entirely.
     let (tls, _) = Tls::new(&Identity::generate(), ALPN).unwrap().client(Some(bob.node_id())).unwrap();
@@ -121,7 +121,7 @@ async fn who_takes_no_answer_is_dropped_after_the_deadline() {
     let started = Instant::now();
     within(connection.closed()).await;
     println!("who takes no answer is dropped after {:.1} s", started.elapsed().as_secs_f64());
-    undisturbed(&ann, &bob).await;
+    assert_mesh_works(&ann, &bob).await;
 }
 
 /// Completes admission to an open mesh, which requires only its name, and returns the control stream.
@@ -149,7 +149,7 @@ async fn admitted(connection: &Connection, me: &Identity, mesh: &str) -> Control
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_sends_garbage_after_admission_is_closed_with_a_reason() {
+async fn garbage_after_admission_closes_link_with_reason() {
     let join = || Mesh::join("fair").listen("127.0.0.1:0".parse().unwrap()).open();
     let ann = join().resolver("static:127.0.0.1:9").await.unwrap();
     let bob = join().resolver(at(&ann)).await.unwrap();
@@ -159,7 +159,7 @@ async fn who_sends_garbage_after_admission_is_closed_with_a_reason() {
     let frames: [&[u8]; 3] = [b"\x05hello", b"\x03\xfa\x3e\x00", b"\x00"];
     for frame in frames {
         let me = Identity::generate();
-        let (_endpoint, connection) = intrude_as(&me, &bob).await;
+        let (_endpoint, connection) = connect_raw_as(&me, &bob).await;
         let (link, mut reader) = admitted(&connection, &me, "fair").await.into_link();
         link.push(Lane::Control, EncodedFrame::from(Bytes::copy_from_slice(frame))).unwrap();
         let closed = loop {
@@ -171,12 +171,12 @@ async fn who_sends_garbage_after_admission_is_closed_with_a_reason() {
     }
     // A valid frame that precedes `Connect`.
     let me = Identity::generate();
-    let (_endpoint, connection) = intrude_as(&me, &bob).await;
+    let (_endpoint, connection) = connect_raw_as(&me, &bob).await;
     let (link, mut reader) = admitted(&connection, &me, "fair").await.into_link();
     link.push(Lane::Control, ControlFrame::Ping(1).encode().into()).unwrap();
     let closed = within(reader.recv()).await;
     let violation = LinkLost::ClosedByPeer(CloseReason::ProtocolViolation);
     assert!(matches!(&closed, LinkEvent::Closed(lost) if *lost == violation), "{closed:?}");
     assert!(inbox.try_next().is_none());
-    undisturbed(&ann, &bob).await;
+    assert_mesh_works(&ann, &bob).await;
 }

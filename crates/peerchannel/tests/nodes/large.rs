@@ -57,7 +57,7 @@ async fn next_gap_free(inbox: &mut Subscription) -> Vec<u8> {
 
 /// Runs in virtual time, so that the transfer cannot finish before the crash.
 #[tokio::test(start_paused = true)]
-async fn twenty_mebibytes_reach_five_though_one_of_six_dies_midway() {
+async fn large_message_survives_forwarder_crash_mid_transfer() {
     let mut world = World::new();
     let mut nodes = nodes(6, || world.join("node")).await;
     let mut inboxes: Vec<Subscription> =
@@ -95,7 +95,7 @@ async fn a_small_message_of_another_channel_overtakes_a_large_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_publisher_of_the_background_holds_up_no_other() {
+async fn background_publisher_does_not_block_other_channels() {
     let nodes = nodes(2, || join("background")).await;
     let mut inbox = nodes[1].channel("chat").subscribe();
     let (logs, chat) = (nodes[0].channel("logs"), nodes[0].channel("chat"));

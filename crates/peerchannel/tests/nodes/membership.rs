@@ -13,7 +13,7 @@ use crate::common::{
 use crate::port::ReservedPort;
 
 /// Documented time limit for refusals and for leaving.
-const SOON: Duration = Duration::from_secs(2);
+const REACTION_MAX: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_password_is_refused_on_both_sides() {
@@ -33,7 +33,7 @@ async fn a_wrong_password_is_refused_on_both_sides() {
     let turned_away = event(&mut at_ann, "turning away", |e| matches!(e, MeshEvent::TurnedAway { .. })).await;
     let MeshEvent::TurnedAway { node, reason, .. } = turned_away else { panic!() };
     assert_eq!((node, reason), (intruder.node_id(), Refusal::BadCredential));
-    timing("wrong password: both ends know, its stretching included", SOON, started.elapsed());
+    timing("wrong password: both ends know, its stretching included", REACTION_MAX, started.elapsed());
     // The mesh still works, and the intruder is not a member.
     let mut inbox = bob.channel("c").subscribe();
     ann.channel("c").publish("still here").await.unwrap();
@@ -44,7 +44,7 @@ async fn a_wrong_password_is_refused_on_both_sides() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn open_and_password_meshes_of_one_name_are_two_meshes() {
+async fn open_and_password_meshes_of_one_name_are_separate() {
     let open = |name: &str| Mesh::join(name).listen("127.0.0.1:0".parse().unwrap()).open();
     let ann = join_with_password("twice").await.unwrap();
     let bob = open("twice").resolver(at(&ann)).await.unwrap();
@@ -56,12 +56,12 @@ async fn open_and_password_meshes_of_one_name_are_two_meshes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaving_is_seen_as_leaving() {
+async fn leave_is_reported_as_left_and_closes_handles() {
     let (ann, bob) = pair("leave").await;
     let (mut at_ann, mut own, mut inbox) = (ann.events(), bob.events(), bob.subscribe_all());
     let started = Instant::now();
     within(bob.leave()).await;
-    timing("leaving", SOON, started.elapsed());
+    timing("leaving", REACTION_MAX, started.elapsed());
     let down = event(&mut at_ann, "leaving", |e| matches!(e, MeshEvent::MemberDown { .. })).await;
     let MeshEvent::MemberDown { node, reason, .. } = down else { panic!() };
     assert_eq!((node, reason), (bob.node_id(), MemberLoss::Left));
@@ -73,7 +73,7 @@ async fn leaving_is_seen_as_leaving() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_abrupt_end_is_seen_and_the_same_node_is_back_at_once() {
+async fn dropped_node_is_detected_and_rejoins_immediately() {
     let identity = Identity::generate();
     let ann = join_with_password("crash").await.unwrap();
     let mut events = ann.events();
@@ -107,7 +107,7 @@ async fn an_abrupt_end_is_seen_and_the_same_node_is_back_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_again_in_one_process_gets_a_new_epoch_and_delivers_nothing_twice() {
+async fn rejoin_gets_new_epoch_and_no_duplicates() {
     let directory = tempfile::tempdir().unwrap();
     let key = directory.path().join("bob.key");
     let ann = join("again").await.unwrap();
@@ -191,7 +191,7 @@ async fn dropping_the_last_handle_ends_every_task() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unreachable_resolver_does_not_keep_a_node_from_joining() {
+async fn unreachable_resolver_does_not_prevent_join() {
     let ann = join("offline").resolver("static:127.0.0.1:9").await.unwrap();
     let mut events = ann.events();
     let tried = |e: &MeshEvent| matches!(e, MeshEvent::Unreachable { .. } | MeshEvent::ResolverFailed { .. });
@@ -205,7 +205,7 @@ async fn an_unreachable_resolver_does_not_keep_a_node_from_joining() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ticket_leads_to_the_mesh() {
+async fn valid_ticket_joins_and_invalid_ones_are_rejected() {
     let ann = join_with_password("party").await.unwrap();
     let ticket = ann.invite(Some(Duration::from_secs(60))).await.unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
@@ -261,7 +261,7 @@ async fn bad_options_are_refused_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_know_only_a_directory_find_each_other_and_leaving_takes_them_out() {
+async fn nodes_meet_via_directory_and_unregister_on_leave() {
     let mut config = ServerConfig::default();
     config.listen = "127.0.0.1:0".parse().unwrap();
     let server = Server::start(&Identity::generate(), config, MemoryStore).await.unwrap();
@@ -286,11 +286,11 @@ async fn nodes_that_know_only_a_directory_find_each_other_and_leaving_takes_them
     assert!(alone.status().await.unwrap().resolvers[0].error.is_some());
     let started = Instant::now();
     within(alone.leave()).await;
-    timing("leaving without the directory", SOON, started.elapsed());
+    timing("leaving without the directory", REACTION_MAX, started.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_node_finds_its_neighbors_of_before_without_any_resolver() {
+async fn restarted_node_finds_old_neighbors_without_resolver() {
     let folder = tempfile::tempdir().unwrap();
     let key = folder.path().join("key");
     let (ann, bob) = pair("anchored").await;

@@ -10,7 +10,7 @@ async fn of(mesh: &Mesh, other: &Mesh) -> MemberInfo {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_member_says_of_itself_is_told_to_all_and_to_those_who_come_later() {
+async fn metadata_reaches_current_and_later_members() {
     let (ann, bob) = pair("presence").await;
     let mut at_bob = bob.events();
     ann.set_metadata("at lunch").await.unwrap();
@@ -43,7 +43,7 @@ async fn what_a_member_says_of_itself_is_told_to_all_and_to_those_who_come_later
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_break_is_no_failure_and_what_was_said_meanwhile_is_recovered() {
+async fn suspended_member_stays_alive_and_catches_up() {
     let (ann, bob) = pair("a break").await;
     let mut inbox = bob.channel("c").subscribe();
     let (mut at_ann, mut at_bob) = (ann.events(), bob.events());
@@ -59,8 +59,8 @@ async fn a_break_is_no_failure_and_what_was_said_meanwhile_is_recovered() {
     assert!(bob.status().await.unwrap().suspended);
     let cy = join("a break").name("cy").resolver(at(&ann)).await.unwrap();
     let is_bob = |e: &MeshEvent| matches!(e, MeshEvent::MemberUp { node, .. } if *node == bob.node_id());
-    let told = event(&mut cy.events(), "bob", is_bob).await;
-    assert!(matches!(told, MeshEvent::MemberUp { suspended: true, .. }), "{told:?}");
+    let reported = event(&mut cy.events(), "bob", is_bob).await;
+    assert!(matches!(reported, MeshEvent::MemberUp { suspended: true, .. }), "{reported:?}");
     cy.leave().await;
     ann.channel("c").publish("meanwhile").await.unwrap();
     // The message is buffered until the node has a neighbor.
@@ -76,7 +76,7 @@ async fn a_break_is_no_failure_and_what_was_said_meanwhile_is_recovered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_of_the_first_release_gets_messages_and_is_no_worse_for_what_it_lacks() {
+async fn member_without_optional_features_gets_messages() {
     let ann = join("old and new").name("ann").offer(Features::NONE).await.unwrap();
     let bob = join("old and new").name("bob").resolver(at(&ann)).await.unwrap();
     let mut inbox = ann.channel("c").subscribe();

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use crate::common::{HANG, at, join, pair, within};
 
 /// The default request timeout: long enough for a busy machine, and short enough for a test to let it expire.
-const WITHIN: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers every request in a channel with the requester's name, the responder's name and the payload.
 fn answer_all(mesh: &Mesh, channel: &str) -> JoinHandle<()> {
@@ -27,7 +27,7 @@ fn ask(from: &Mesh, to: &Mesh) -> JoinHandle<Result<Bytes, RequestError>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_answers_and_knows_who_asks() {
+async fn request_identifies_sender_and_gets_reply() {
     let (ann, bob) = pair("answers").await;
     let longest = "n".repeat(127);
     answer_all(&bob, &longest);
@@ -45,7 +45,7 @@ async fn a_member_answers_and_knows_who_asks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_without_a_reply_says_why() {
+async fn failed_request_returns_its_specific_cause() {
     let (ann, bob) = pair("no answers").await;
     let refused = async || within(ask(&ann, &bob)).await.unwrap().unwrap_err();
     assert_eq!(refused().await, RequestError::NotTaken);
@@ -79,7 +79,7 @@ async fn a_request_without_a_reply_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_answers_is_told_that_nobody_waits_any_more() {
+async fn responder_is_notified_of_request_cancellation() {
     let (ann, bob) = pair("cancelled").await;
     let mut requests = bob.channel("c").requests();
     let request = ann.channel("c").request(bob.node_id(), "x");
@@ -89,7 +89,7 @@ async fn who_answers_is_told_that_nobody_waits_any_more() {
         })
     })
     .await;
-    assert_eq!(late, Err(RequestError::TimedOut(WITHIN)));
+    assert_eq!(late, Err(RequestError::TimedOut(DEFAULT_TIMEOUT)));
 
     let asking = ask(&ann, &bob);
     let mut request = within(requests.next()).await.unwrap();
@@ -99,7 +99,7 @@ async fn who_answers_is_told_that_nobody_waits_any_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_requests_at_once_wait_for_their_turn() {
+async fn requests_above_concurrency_limit_are_queued() {
     let (ann, bob) = pair("turns").await;
     let mut requests = bob.channel("c").requests();
     let asking: Vec<_> = (0..40).map(|_| ask(&ann, &bob)).collect();
@@ -125,7 +125,7 @@ async fn many_requests_at_once_wait_for_their_turn() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_than_a_member_takes_at_a_time_is_refused_and_counted() {
+async fn requests_above_memory_budget_are_refused() {
     let (ann, bob) = pair("busy").await;
     let mut requests = bob.channel("c").requests();
     let mut open = Vec::new();
@@ -175,7 +175,7 @@ async fn ring(mesh: &str, names: &[&str]) -> Vec<Mesh> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_member_or_all_of_them_answer_neighbors_or_not() {
+async fn request_any_and_all_reach_non_neighbors() {
     let nodes = ring("any and all", &["ann", "bob", "cem", "dana", "eve"]).await;
     let ann = &nodes[0];
     let question = ann.channel("c");
@@ -205,7 +205,11 @@ async fn any_member_or_all_of_them_answer_neighbors_or_not() {
     let why = |n: usize| &all.failures.iter().find(|(node, _)| *node == nodes[n].node_id()).unwrap().1;
     assert_eq!(
         [why(1), why(2), why(4)],
-        [&RequestError::TimedOut(WITHIN), &RequestError::Failed("no".into()), &RequestError::NotTaken]
+        [
+            &RequestError::TimedOut(DEFAULT_TIMEOUT),
+            &RequestError::Failed("no".into()),
+            &RequestError::NotTaken
+        ]
     );
     let one = within(question.request_all("x").quorum(1).within(HANG).into_future()).await.unwrap();
     assert_eq!(one.replies, all.replies);

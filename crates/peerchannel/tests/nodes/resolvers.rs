@@ -14,9 +14,9 @@ const ONLINE: Duration = Duration::from_secs(10);
 
 /// A resolver that returns fixed records, ignoring the mesh key and the requested maximum.
 #[derive(Debug)]
-struct Liar(Vec<Found>);
+struct FixedResolver(Vec<Found>);
 
-impl Resolver for Liar {
+impl Resolver for FixedResolver {
     fn resolve(&self, _: MeshKey, _: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         Box::pin(std::future::ready(Ok(self.0.clone())))
     }
@@ -31,7 +31,7 @@ fn record(node: NodeId, address: SocketAddr) -> Found {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
+async fn forged_records_neither_block_join_nor_link_outsider() {
     let (ann, bob) = pair_with_password("forged").await;
     // An outsider whose address is advertised under Bob's id. It cannot find the members by itself.
     let stranger = join("elsewhere").await.unwrap();
@@ -48,7 +48,8 @@ async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
     forged.extend((0..1000).map(|_| record(nobody(), silence)));
 
     let started = Instant::now();
-    let cleo = join_with_password("forged").custom_resolver(Liar(forged)).resolver(at(&ann)).await.unwrap();
+    let cleo =
+        join_with_password("forged").custom_resolver(FixedResolver(forged)).resolver(at(&ann)).await.unwrap();
     let mut inbox = cleo.subscribe_all();
     within(cleo.wait_online()).await.unwrap();
     timing("a join beside forged records", ONLINE, started.elapsed());
@@ -63,10 +64,10 @@ async fn forged_records_lead_nobody_to_a_stranger_or_away_from_the_mesh() {
 
 /// Models a node that has a new identity while a resolver still lists the old one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_place_that_is_known_by_an_old_identity_alone_is_found_as_soon_as_its_resolver_knows_better() {
+async fn stale_identity_record_does_not_prevent_later_link() {
     let (ann, _bob) = pair("old").await;
     let old = vec![record(Identity::generate().node_id(), ann.local_address())];
-    let cleo = join("old").custom_resolver(Liar(old)).await.unwrap();
+    let cleo = join("old").custom_resolver(FixedResolver(old)).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!cleo.is_online(), "whoever is named by a key has to have it");
     // A third node that knows both addresses connects Ann and Cleo.

@@ -78,9 +78,9 @@ fn in_own_process(name: &str) -> bool {
 /// The filter for local messages runs on the driver, so it can block the driver during runtime shutdown. The
 /// driver then reliably finds its tasks cancelled, which is otherwise a race.
 #[test]
-fn a_runtime_that_ends_under_a_mesh_is_no_fault() {
+fn runtime_shutdown_while_joined_logs_no_error() {
     // The subscriber and the panic hook are global, and would record other tests' errors.
-    if !in_own_process("shutdown::a_runtime_that_ends_under_a_mesh_is_no_fault") {
+    if !in_own_process("shutdown::runtime_shutdown_while_joined_logs_no_error") {
         return;
     }
     let errors = Errors::default();

@@ -17,7 +17,7 @@ fn at(mesh: &Mesh) -> ResolverUri {
 }
 
 #[tokio::test(start_paused = true)]
-async fn spellings_of_a_mesh_name_meet_in_either_order() {
+async fn equivalent_mesh_names_join_the_same_mesh() {
     for names in
         [[NFC, NFD], [NFD, NFC], ["net.p2p://Kitchen/", "kitchen"], ["kitchen", "net.p2p://kitchen/"]]
     {
@@ -30,7 +30,7 @@ async fn spellings_of_a_mesh_name_meet_in_either_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_look_at_the_same_time_do_not_take_each_other_for_the_mesh() {
+async fn simultaneous_joins_settle_on_normalized_name() {
     let mut world = World::new();
     let [ann, bob] = ["static:10.0.0.2:4000", "static:10.0.0.1:4000"]
         .map(|other| world.join_mesh(NFD, "").open().resolver(other));
@@ -40,7 +40,7 @@ async fn nodes_that_look_at_the_same_time_do_not_take_each_other_for_the_mesh() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mesh_under_the_name_as_written_is_joined_by_that_name_or_a_ticket() {
+async fn literal_name_mesh_is_joined_by_name_or_ticket() {
     let mut world = World::new();
     let old = world.join_mesh(NFD, "old").open().literal_name().await.unwrap();
     let ticket: Ticket = old.invite(None).await.unwrap().parse().unwrap();
@@ -58,7 +58,7 @@ async fn a_mesh_under_the_name_as_written_is_joined_by_that_name_or_a_ticket() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn spellings_of_a_channel_name_share_messages_history_cursors_and_requests() {
+async fn equivalent_channel_names_address_one_channel() {
     let mut world = World::new();
     let ann = world.join(NFD).await.unwrap();
     assert_eq!(ann.name().as_str(), NFC);
@@ -94,7 +94,7 @@ async fn spellings_of_a_channel_name_share_messages_history_cursors_and_requests
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_lookup_takes_no_message_and_a_store_keeps_the_written_name() {
+async fn name_probe_loses_no_message_and_store_pins_name() {
     let (mut world, folder) = (World::new(), tempfile::tempdir().unwrap());
     let old = world.join_mesh(NFD, "old").open().literal_name().await.unwrap();
     old.channel("#k\u{fc}che").publish("held").await.unwrap();

@@ -18,7 +18,7 @@ async fn echo(mut stream: MemberStream) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_carries_megabytes_both_ways_and_says_who_is_there() {
+async fn stream_echoes_megabytes_and_identifies_peer() {
     let (ann, bob) = pair("streams").await;
     let mut at_bob = bob.channel("s").streams();
     let (sent, ann_id) = ((0..3_000_000u32).flat_map(u32::to_le_bytes).collect::<Vec<u8>>(), ann.node_id());
@@ -43,7 +43,7 @@ async fn a_stream_carries_megabytes_both_ways_and_says_who_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_nobody_reads_holds_up_no_message() {
+async fn unread_stream_does_not_block_messages() {
     let (ann, bob) = pair("unread streams").await;
     let (mut at_bob, mut inbox) = (bob.channel("s").streams(), bob.channel("c").subscribe());
     let mut unread = Vec::new();
@@ -61,7 +61,7 @@ async fn a_stream_that_nobody_reads_holds_up_no_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_cannot_be_says_why() {
+async fn failed_stream_open_returns_specific_cause() {
     let (ann, bob) = pair("no streams").await;
     let open = async |to| within(ann.channel("s").open_stream(to)).await.unwrap_err();
     assert_eq!(open(bob.node_id()).await, StreamError::NotTaken);

@@ -72,7 +72,7 @@ impl Homes {
 
 /// Without striping the publisher uploads four copies, and five members get a quarter of the rate of two.
 #[tokio::test(start_paused = true)]
-async fn members_share_the_upload() {
+async fn striping_spreads_upload_across_the_members() {
     let two = Homes::new(2, 0.0).await.stream(1).await.unwrap();
     let homes = Homes::new(5, 0.0).await;
     let five = homes.stream(4).await.unwrap();
@@ -86,7 +86,7 @@ async fn members_share_the_upload() {
 
 /// The stream's receivers assert that nothing is lost, repeated or out of order.
 #[tokio::test(start_paused = true)]
-async fn every_message_arrives_in_order_when_forwarders_fail_on_lossy_lines() {
+async fn striped_stream_survives_loss_and_forwarder_failure() {
     let homes = Homes::new(5, 0.01).await;
     let stream = homes.stream(2);
     homes.until_striped(10).await;

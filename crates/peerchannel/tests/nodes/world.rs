@@ -12,13 +12,13 @@ pub(crate) const HANG: Duration = Duration::from_secs(3600);
 
 pub(crate) struct World {
     pub(crate) network: Network,
-    places: u8,
+    hosts: u8,
 }
 
 impl World {
     pub(crate) fn new() -> Self {
         let delay = |_, _| Duration::from_millis(10);
-        Self { network: Network::new(1, Conditions::default(), delay), places: 0 }
+        Self { network: Network::new(1, Conditions::default(), delay), hosts: 0 }
     }
 
     /// Prepares a node with the next address (10.0.0.1 and up), whose resolver finds no peer.
@@ -28,15 +28,15 @@ impl World {
 
     /// Prepares a node of the given mesh with the next address, without choosing a credential.
     pub(crate) fn join_mesh(&mut self, mesh: impl Into<String>, name: &str) -> Join {
-        self.places += 1;
-        let address = SocketAddr::from(([10, 0, 0, self.places], 4000));
+        self.hosts += 1;
+        let address = SocketAddr::from(([10, 0, 0, self.hosts], 4000));
         let socket = self.network.socket(address);
         Mesh::join(mesh).name(name).socket(socket).resolver("static:10.0.0.255:9")
     }
 
     /// Prepares a node that knows only `known` and uses no referrals.
     pub(crate) fn behind(&mut self, known: Option<&Mesh>, name: &str) -> Join {
-        self.join(name).custom_resolver(Knows(known.map(Mesh::local_address)))
+        self.join(name).custom_resolver(SinglePeerResolver(known.map(Mesh::local_address)))
     }
 
     /// Starts nodes in a line topology, where each knows only its predecessor.
@@ -60,9 +60,9 @@ impl World {
 
 /// A custom resolver that returns at most one node and disables referrals.
 #[derive(Debug)]
-struct Knows(Option<SocketAddr>);
+struct SinglePeerResolver(Option<SocketAddr>);
 
-impl Resolver for Knows {
+impl Resolver for SinglePeerResolver {
     fn resolve(&self, _: MeshKey, _: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         Box::pin(std::future::ready(Ok(self.0.into_iter().map(Found::at).collect())))
     }

@@ -10,15 +10,16 @@ use peerchannel_store::{Changes, Log as _, Rules, Store};
 use peerchannel_wire::{LoggedBatch, Sequence, StreamId, UnsignedBatch};
 use tokio::time::sleep;
 
-use super::{ALL, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use super::{ALL, crash, expect, expect_nothing, history, join_via, kill, on, publish};
 use crate::common::{at, event, join_with_password};
 use crate::world::{World, next_message, within};
 
 #[tokio::test(start_paused = true)]
-async fn history_values_and_cursors_survive_the_loss_of_all_members() {
+async fn archived_state_survives_crash_of_all_members() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let (ann, bob) = (beside(&archive, world.join("ann")).await, beside(&archive, world.join("bob")).await);
+    let (ann, bob) =
+        (join_via(&archive, world.join("ann")).await, join_via(&archive, world.join("bob")).await);
     let mut reading = history(&bob, "c", History::Last(0)).await;
     publish(&ann, "c", 0..100, 1).await;
     expect(&mut reading, 0..40).await;
@@ -49,7 +50,7 @@ async fn history_values_and_cursors_survive_the_loss_of_all_members() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_beyond_all_buffers_streams_from_a_distant_archive_while_the_publisher_goes_on() {
+async fn long_history_streams_from_non_neighbor_archive() {
     let mut world = World::new();
     let mut small = Config::default();
     small.subscription_bytes = 32 << 10;
@@ -82,12 +83,12 @@ async fn history_beyond_all_buffers_streams_from_a_distant_archive_while_the_pub
 }
 
 #[tokio::test(start_paused = true)]
-async fn archives_fill_each_others_holes_and_values() {
+async fn archives_sync_missing_messages_and_values() {
     let (mut world, mut disks) = (World::new(), [SimulatedDisk::default(), SimulatedDisk::default()]);
     // Each archive is down while the other one stores part of the messages.
     for (round, disk) in [0, 1, 0].into_iter().enumerate() {
         let archive = world.join("archive").store_with(on(&disks[disk])).await.unwrap();
-        let (ann, first) = (beside(&archive, world.join("ann")).await, 10 * round as u32);
+        let (ann, first) = (join_via(&archive, world.join("ann")).await, 10 * round as u32);
         publish(&ann, "c", first..first + 10, 1).await;
         within(ann.channel("v").publish_keyed(vec![disk as u8], first.to_string()).await.unwrap().stored(1))
             .await
@@ -96,7 +97,7 @@ async fn archives_fill_each_others_holes_and_values() {
         disks[disk] = crash(&world, archive, &disks[disk]);
     }
     let first = world.join("first").store_with(on(&disks[0])).await.unwrap();
-    let second = beside(&first, world.join("second").store_with(on(&disks[1]))).await;
+    let second = join_via(&first, world.join("second").store_with(on(&disks[1]))).await;
     sleep(Duration::from_secs(5)).await;
     for disk in [crash(&world, first, &disks[0]), crash(&world, second, &disks[1])] {
         let alone = world.join("alone").store_with(on(&disk)).await.unwrap();
@@ -111,7 +112,7 @@ async fn archives_fill_each_others_holes_and_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_that_comes_late_fetches_from_memory_and_a_restarted_one_counts_once() {
+async fn late_archive_backfills_and_restart_counts_once() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let (ann, _bob) = world.pair().await;
     let message = ann.channel("c").publish("early").await.unwrap();
@@ -119,26 +120,26 @@ async fn an_archive_that_comes_late_fetches_from_memory_and_a_restarted_one_coun
     let none = message.stored_within(1, Duration::from_secs(5)).await.unwrap_err();
     assert!(matches!(none, StoredError::TimedOut { stored: 0, archives: 0, .. }), "{none}");
 
-    let archive = beside(&ann, world.join("archive").store_with(on(&disk))).await;
+    let archive = join_via(&ann, world.join("archive").store_with(on(&disk))).await;
     within(message.stored(1)).await.unwrap();
     let disk = crash(&world, archive, &disk);
-    let _restarted = beside(&ann, world.join("archive").store_with(on(&disk))).await;
+    let _restarted = join_via(&ann, world.join("archive").store_with(on(&disk))).await;
     let one = message.stored_within(2, Duration::from_secs(50)).await.unwrap_err();
     assert!(matches!(one, StoredError::TimedOut { stored: 1, .. }), "{one}");
 
     let elsewhere = on(&SimulatedDisk::default()).keep("other/#".parse().unwrap(), Limits::default());
-    let _elsewhere = beside(&ann, world.join("elsewhere").store_with(elsewhere)).await;
+    let _elsewhere = join_via(&ann, world.join("elsewhere").store_with(elsewhere)).await;
     assert!(message.stored_within(2, Duration::from_secs(50)).await.is_err());
-    let _second = beside(&ann, world.join("second").store_with(on(&SimulatedDisk::default()))).await;
+    let _second = join_via(&ann, world.join("second").store_with(on(&SimulatedDisk::default()))).await;
     within(message.stored(2)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn power_failures_of_an_archive_lose_nothing_that_was_confirmed() {
+async fn archive_power_failure_loses_no_confirmed_message() {
     let (mut world, mut disk, mut confirmed) = (World::new(), SimulatedDisk::default(), Vec::new());
     for round in 0..20_u32 {
         let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-        let ann = beside(&archive, world.join("ann")).await;
+        let ann = join_via(&archive, world.join("ann")).await;
         sleep(Duration::from_millis(500)).await;
         disk.fail_after(7 * u64::from(round));
         for number in 1000 * round.. {
@@ -161,11 +162,11 @@ async fn power_failures_of_an_archive_lose_nothing_that_was_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_confirms_nothing_stops_no_live_message_and_is_made_up_for() {
+async fn full_disk_delays_receipts_but_not_live_delivery() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let (mut events, mut live) = (archive.events(), archive.channel("c").subscribe());
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 0..1, 1).await;
     disk.set_full(true);
     let message = ann.channel("c").publish("1").await.unwrap();
@@ -182,11 +183,11 @@ async fn a_full_disk_confirms_nothing_stops_no_live_message_and_is_made_up_for()
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_expired_after_a_cursor_is_a_gap_and_a_dead_archive_is_reported() {
+async fn expired_messages_and_dead_archive_are_reported() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let options = |disk| on(disk).keep("c".parse().unwrap(), Limits::default().bytes(800));
     let archive = world.join("archive").store_with(options(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 0..1, 1).await;
     let mut reading = history(&archive, "c", ALL).await;
     expect(&mut reading, [0]).await;
@@ -199,7 +200,8 @@ async fn what_expired_after_a_cursor_is_a_gap_and_a_dead_archive_is_reported() {
     let disk = crash(&world, archive, &disk);
 
     let archive = world.join("archive").store_with(options(&disk)).await.unwrap();
-    let (bob, cid) = (beside(&archive, world.join("bob")).await, beside(&archive, world.join("cid")).await);
+    let (bob, cid) =
+        (join_via(&archive, world.join("bob")).await, join_via(&archive, world.join("cid")).await);
     let mut missed = history(&bob, "c", History::From(cursor)).await;
     let Some(Incoming::Gap(gap)) = within(missed.next()).await else { panic!("no gap") };
     assert_eq!((gap.first.get(), gap.last.get(), gap.reason), (2, 8, GapReason::Gone));
@@ -213,10 +215,10 @@ async fn what_expired_after_a_cursor_is_a_gap_and_a_dead_archive_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forged_batch_in_an_archive_is_neither_yielded_nor_copied() {
+async fn forged_batch_is_neither_delivered_nor_replicated() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 0..1, 1).await;
     let stream = StreamId {
         origin: ann.node_id(),
@@ -243,7 +245,7 @@ async fn a_forged_batch_in_an_archive_is_neither_yielded_nor_copied() {
 
     let forger = world.join("forger").store_with(on(&disk)).await.unwrap();
     let copy = SimulatedDisk::default();
-    let honest = beside(&forger, world.join("honest").store_with(on(&copy))).await;
+    let honest = join_via(&forger, world.join("honest").store_with(on(&copy))).await;
     let mut all = history(&honest, "c", ALL).await;
     expect(&mut all, [0]).await;
     assert!(matches!(within(all.next()).await, Some(Incoming::Gap(gap)) if gap.count() == 1));
@@ -256,15 +258,15 @@ async fn a_forged_batch_in_an_archive_is_neither_yielded_nor_copied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replay_passes_the_filter_and_the_size_limit_of_its_reader() {
+async fn replay_applies_reader_filter_and_size_limit() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 7..11, 1).await;
     let no_eight = |message: &FilterView<'_>| {
         if message.payload == "8" { Verdict::None } else { Verdict::LocalAndRemote }
     };
-    let bob = beside(&archive, world.join("bob").filter(no_eight)).await;
+    let bob = join_via(&archive, world.join("bob").filter(no_eight)).await;
     let mut all = bob.channel("c").max_message(1).subscribe().history(ALL).await.unwrap();
     expect(&mut all, [7, 9]).await;
     assert!(
@@ -273,14 +275,14 @@ async fn a_replay_passes_the_filter_and_the_size_limit_of_its_reader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_subscriptions_are_replayed_in_whatever_order_they_are_read() {
+async fn concurrent_replays_can_be_read_in_any_order() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     for number in 0..20 {
         publish(&ann, "c", number..number + 1, 1).await;
     }
-    let (bob, mut subscriptions) = (beside(&archive, world.join("bob")).await, Vec::new());
+    let (bob, mut subscriptions) = (join_via(&archive, world.join("bob")).await, Vec::new());
     for _ in 0..40 {
         subscriptions.push(history(&bob, "c", ALL).await);
     }
@@ -310,10 +312,10 @@ async fn a_revoked_ticket_stays_revoked_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cursor_that_is_resumed_without_its_archive_says_so_and_skips_nothing() {
+async fn resume_without_archive_reports_and_skips_nothing() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 0..3, 1).await;
     let mut all = history(&archive, "c", ALL).await;
     expect(&mut all, [0]).await;
@@ -331,16 +333,16 @@ async fn a_cursor_that_is_resumed_without_its_archive_says_so_and_skips_nothing(
     let (bob, _cid) = world.pair().await;
     let mut early = history(&bob, "c", History::From(cursor)).await;
     assert!(matches!(within(early.next()).await, Some(Incoming::Incomplete(_))));
-    let _archive = beside(&bob, world.join("archive").store_with(on(&disk))).await;
+    let _archive = join_via(&bob, world.join("archive").store_with(on(&disk))).await;
     sleep(Duration::from_secs(1)).await;
     expect(&mut history(&bob, "c", History::From(early.cursor().unwrap())).await, 1..3).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves_and_follows_when_it_returns() {
+async fn interrupted_replay_resumes_when_archive_returns() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     for number in 0..300 {
         let message = within(ann.channel("c").publish(format!("{number:30000}"))).await.unwrap();
         within(message.stored(usize::from(number == 299))).await.unwrap();
@@ -348,7 +350,8 @@ async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves_and_follows_when
     kill(&world, ann);
     let disk = crash(&world, archive, &disk);
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let (bob, _cid) = (beside(&archive, world.join("bob")).await, beside(&archive, world.join("cid")).await);
+    let (bob, _cid) =
+        (join_via(&archive, world.join("bob")).await, join_via(&archive, world.join("cid")).await);
     let mut all = history(&bob, "c", ALL).await;
     expect(&mut all, [0]).await;
     archive.leave().await;
@@ -362,6 +365,6 @@ async fn the_rest_of_a_replay_is_reported_if_its_archive_leaves_and_follows_when
     };
     assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
     expect_nothing(&mut all).await;
-    let _archive = beside(&bob, world.join("archive").store_with(on(&disk))).await;
+    let _archive = join_via(&bob, world.join("archive").store_with(on(&disk))).await;
     expect(&mut all, read..300).await;
 }

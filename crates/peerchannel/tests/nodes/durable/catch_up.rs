@@ -8,7 +8,7 @@ use peerchannel::{
 use peerchannel_simnet::{Conditions, Network};
 use tokio::time::sleep;
 
-use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, on, publish};
 use crate::world::{World, within};
 
 /// Number of 1 KB messages that exceeds the retention of [`small`].
@@ -29,8 +29,8 @@ async fn stalled(
     start: Option<History>,
 ) -> ([Mesh; 3], Subscription) {
     let archive = world.join("archive").config(small()).store_with(on(disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann").config(small())).await;
-    let reader = beside(&archive, world.join("reader").config(small())).await;
+    let ann = join_via(&archive, world.join("ann").config(small())).await;
+    let reader = join_via(&archive, world.join("reader").config(small())).await;
     let mut subscription = reader.channel("c").subscribe().lossless();
     if let Some(start) = start {
         subscription = subscription.history(start).await.unwrap();
@@ -58,13 +58,13 @@ async fn read_to_report(subscription: &mut Subscription) -> u32 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_that_were_cut_off_get_what_a_restarted_archive_stored_meanwhile() {
+async fn reconnected_readers_catch_up_from_archive() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 0..1, 1).await;
     sleep(Duration::from_secs(5)).await;
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     let (mut plain, mut all) = (reader.channel("c").subscribe(), history(&reader, "c", ALL).await);
     expect(&mut all, [0]).await;
     world.network.silence(reader.local_address());
@@ -73,7 +73,7 @@ async fn readers_that_were_cut_off_get_what_a_restarted_archive_stored_meanwhile
     kill(&world, ann);
     let disk = crash(&world, archive, &disk);
     world.network.restore(reader.local_address());
-    let _archive = beside(&reader, world.join("archive").store_with(on(&disk))).await;
+    let _archive = join_via(&reader, world.join("archive").store_with(on(&disk))).await;
     for subscription in [&mut plain, &mut all] {
         expect(subscription, 1..4).await;
         expect_nothing(subscription).await;
@@ -81,14 +81,14 @@ async fn readers_that_were_cut_off_get_what_a_restarted_archive_stored_meanwhile
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_that_left_retention_come_from_the_archive_instead_of_a_gap() {
+async fn messages_past_retention_come_from_archive() {
     let ([_archive, ann, _], mut plain) = stalled(&mut World::new(), &SimulatedDisk::default(), None).await;
     tokio::join!(publish(&ann, "c", MANY..MANY + 10, 1), expect(&mut plain, 0..MANY + 10));
     expect_nothing(&mut plain).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_waits_for_an_unreachable_archive_and_its_cursor_stays() {
+async fn stream_and_cursor_wait_for_unreachable_archive() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let ([archive, ann, reader], mut running) = stalled(&mut world, &disk, Some(ALL)).await;
     let disk = crash(&world, archive, &disk);
@@ -97,10 +97,10 @@ async fn a_stream_waits_for_an_unreachable_archive_and_its_cursor_stays() {
     assert_eq!(read_to_report(&mut resumed).await, 0);
     publish(&ann, "c", MANY..MANY + 1, 0).await;
     // Other streams are not blocked.
-    let bob = beside(&ann, world.join("bob").config(small())).await;
+    let bob = join_via(&ann, world.join("bob").config(small())).await;
     publish(&bob, "c", 7..8, 0).await;
     sleep(Duration::from_secs(900)).await;
-    let _archive = beside(&ann, world.join("archive").config(small()).store_with(on(&disk))).await;
+    let _archive = join_via(&ann, world.join("archive").config(small()).store_with(on(&disk))).await;
     for subscription in [&mut running, &mut resumed] {
         expect(subscription, [7].into_iter().chain(read..=MANY)).await;
         expect_nothing(subscription).await;
@@ -108,7 +108,7 @@ async fn a_stream_waits_for_an_unreachable_archive_and_its_cursor_stays() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subscription_without_a_cursor_stops_waiting_for_an_archive() {
+async fn subscription_without_cursor_times_out_on_archive() {
     let mut world = World::new();
     let ([archive, _ann, _], mut plain) = stalled(&mut world, &SimulatedDisk::default(), None).await;
     kill(&world, archive);
@@ -119,7 +119,7 @@ async fn a_subscription_without_a_cursor_stops_waiting_for_an_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn leaving_with_a_backlog_moves_no_cursor_past_archived_messages() {
+async fn leave_with_backlog_does_not_advance_cursor() {
     let ([_archive, ann, reader], mut all) =
         stalled(&mut World::new(), &SimulatedDisk::default(), Some(ALL)).await;
     reader.leave().await;
@@ -130,13 +130,13 @@ async fn leaving_with_a_backlog_moves_no_cursor_past_archived_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_of_many_archives_is_found_by_the_channel_that_it_keeps() {
+async fn each_of_many_archives_is_found_by_channel() {
     let mut world = World::new();
     let (ann, mut archives) = (world.join("ann").await.unwrap(), Vec::new());
     for index in 0..18 {
         let store =
             on(&SimulatedDisk::default()).keep(format!("d/{index}").parse().unwrap(), Limits::default());
-        archives.push(beside(&ann, world.join("archive").store_with(store)).await);
+        archives.push(join_via(&ann, world.join("archive").store_with(store)).await);
     }
     for index in 0..18 {
         let (channel, limit) = (format!("d/{index}"), Duration::from_secs(10));
@@ -163,36 +163,36 @@ async fn history_with_a_large_message_crosses_a_slow_link() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_history_that_began_without_its_archive_is_completed_later() {
+async fn history_completes_when_its_archive_returns() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     publish(&ann, "c", 0..9, 1).await;
     sleep(Duration::from_secs(5)).await;
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     kill(&world, ann);
     let disk = crash(&world, archive, &disk);
     let mut last = history(&reader, "c", History::Last(3)).await;
     assert_eq!(read_to_report(&mut last).await, 0);
-    let _archive = beside(&reader, world.join("archive").store_with(on(&disk))).await;
+    let _archive = join_via(&reader, world.join("archive").store_with(on(&disk))).await;
     expect(&mut last, 6..9).await;
     expect_nothing(&mut last).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_that_left_is_no_loss_to_a_plain_subscription() {
+async fn archive_leaving_reports_no_loss_to_live_reader() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     let mut plain = reader.channel("c").subscribe();
     archive.leave().await;
     expect_nothing(&mut plain).await;
-    let _visitor = beside(&reader, world.join("visitor")).await;
+    let _visitor = join_via(&reader, world.join("visitor")).await;
     expect_nothing(&mut plain).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_messages_that_a_returning_archive_repairs_are_not_delivered_as_new() {
+async fn repaired_old_messages_are_not_delivered_as_new() {
     for absence in [10, 200] {
         let (mut world, time) = (World::new(), Time::new());
         let first = world
@@ -201,7 +201,7 @@ async fn old_messages_that_a_returning_archive_repairs_are_not_delivered_as_new(
             .store_with(on(&SimulatedDisk::default()))
             .await
             .unwrap();
-        let second = beside(
+        let second = join_via(
             &first,
             world.join("second").wall_clock(time.clock(0)).store_with(on(&SimulatedDisk::default())),
         )
@@ -209,7 +209,7 @@ async fn old_messages_that_a_returning_archive_repairs_are_not_delivered_as_new(
         sleep(Duration::from_secs(2)).await;
         world.network.hold(second.local_address());
         for number in 0..3 {
-            let ann = beside(&first, world.join("ann").wall_clock(time.clock(0))).await;
+            let ann = join_via(&first, world.join("ann").wall_clock(time.clock(0))).await;
             publish(&ann, "c", number..number + 1, 1).await;
             ann.leave().await;
         }

@@ -15,7 +15,7 @@ use peerchannel_wire::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{ALL, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use super::{ALL, crash, expect, expect_nothing, history, join_via, kill, on, publish};
 use crate::world::{World, next_message, within};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -75,7 +75,7 @@ async fn settled(mut subscription: Subscription) -> Cursor {
 
 /// Reads all [`MANY`] streams on a new node, and returns the final cursor.
 async fn read_all(world: &mut World, member: &Mesh) -> Cursor {
-    let reader = beside(member, unsigned(world, "reader")).await;
+    let reader = join_via(member, unsigned(world, "reader")).await;
     let mut all = history(&reader, "c", ALL).await;
     expect(&mut all, 0..MANY).await;
     let cursor = settled(all).await;
@@ -85,7 +85,7 @@ async fn read_all(world: &mut World, member: &Mesh) -> Cursor {
 }
 
 async fn resume(world: &mut World, member: &Mesh, cursor: Cursor) -> Subscription {
-    let reader = beside(member, unsigned(world, "reader")).await;
+    let reader = join_via(member, unsigned(world, "reader")).await;
     history(&reader, "c", History::From(cursor)).await
 }
 
@@ -95,10 +95,10 @@ async fn expect_report(subscription: &mut Subscription, reason: IncompleteReason
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backlog_of_many_publishers_is_read_once_across_runs_with_a_small_cursor() {
+async fn large_backlog_is_read_once_with_small_cursor() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive").store_with(on(&filled(0..3000, DAY))).await.unwrap();
-    let (reader, mut start) = (beside(&archive, unsigned(&mut world, "reader")).await, ALL);
+    let (reader, mut start) = (join_via(&archive, unsigned(&mut world, "reader")).await, ALL);
     for numbers in [0..1, 1..1500, 1500..2048, 2048..3000] {
         let mut run = reader.subscribe_matching("#").unwrap().history(start).await.unwrap();
         expect(&mut run, numbers).await;
@@ -110,12 +110,12 @@ async fn a_backlog_of_many_publishers_is_read_once_across_runs_with_a_small_curs
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backlog_whose_runs_follow_dropped_ones_keeps_the_cursor_small() {
+async fn cursor_stays_small_when_runs_follow_pruned_runs() {
     const TOTAL: u32 = 6000;
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     fill_runs(&disk, 0..TOTAL, DAY, |number| number.checked_sub(2100).filter(|earlier| earlier % 300 == 0));
     let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
-    let reader = beside(&archive, unsigned(&mut world, "reader")).await;
+    let reader = join_via(&archive, unsigned(&mut world, "reader")).await;
     let (mut all, mut read) = (history(&reader, "c", ALL).await, BTreeSet::new());
     for count in 0..TOTAL {
         assert!(read.insert(next_message(&mut all).await.text().into_owned()), "a duplicate");
@@ -138,7 +138,7 @@ async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
         fill_runs(&disk, 0..20, DAY, follows);
         let archive = unsigned(&mut world, "archive").store_with(on(&disk)).await.unwrap();
         let reader =
-            if is_alone { archive.clone() } else { beside(&archive, unsigned(&mut world, "reader")).await };
+            if is_alone { archive.clone() } else { join_via(&archive, unsigned(&mut world, "reader")).await };
         let mut unread: BTreeSet<u32> = (0..20).chain(LATER..LATER + count).collect();
         let mut all = history(&reader, "c", ALL).await;
         while !unread.is_empty() {
@@ -151,12 +151,12 @@ async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_history_waits_for_an_earlier_run_in_a_later_page() {
+async fn history_waits_for_predecessor_in_later_page() {
     check_run_order(MANY, |number| (number == LATER).then_some(0)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_history_waits_for_a_chain_of_runs_in_later_pages() {
+async fn history_waits_for_run_chain_in_later_pages() {
     check_run_order(7000, |number| match number {
         1..=3 => Some(number - 1),
         _ => (number == LATER + 1500).then_some(3),
@@ -165,7 +165,7 @@ async fn a_first_history_waits_for_a_chain_of_runs_in_later_pages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_without_its_predecessor_does_not_release_other_runs_early() {
+async fn missing_predecessor_does_not_reorder_other_runs() {
     const NOT_STORED: u32 = 99;
     check_run_order(7000, |number| match number.checked_sub(LATER)? {
         0 => Some(NOT_STORED),
@@ -175,7 +175,7 @@ async fn a_run_without_its_predecessor_does_not_release_other_runs_early() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_messages_of_many_publishers_need_no_position_for_the_others() {
+async fn last_n_of_many_publishers_keeps_cursor_small() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive")
         .store_with(on(&filled(0..MANY, Duration::from_secs(30))))
@@ -189,7 +189,7 @@ async fn the_last_messages_of_many_publishers_need_no_position_for_the_others() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_site_that_was_offline_for_days_is_not_skipped() {
+async fn cursor_does_not_skip_archive_offline_for_days() {
     let mut world = World::new();
     let (early, late) = (filled(0..1, 9 * DAY), filled(MANY..MANY + 3, 7 * DAY));
     fill(&early, 1..MANY, 2 * DAY);
@@ -197,7 +197,7 @@ async fn a_site_that_was_offline_for_days_is_not_skipped() {
     let cursor = read_all(&mut world, &archive).await;
     let mut running = resume(&mut world, &archive, cursor.clone()).await;
     expect_nothing(&mut running).await;
-    let _site = beside(&archive, unsigned(&mut world, "site").store_with(on(&late))).await;
+    let _site = join_via(&archive, unsigned(&mut world, "site").store_with(on(&late))).await;
     expect(&mut running, MANY..MANY + 3).await;
     expect_nothing(&mut running).await;
     let mut resumed = resume(&mut world, &archive, cursor).await;
@@ -209,7 +209,7 @@ async fn a_site_that_was_offline_for_days_is_not_skipped() {
 async fn either_of_two_archives_resumes_a_small_cursor() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let first = unsigned(&mut world, "first").store_with(on(&disk)).await.unwrap();
-    let second = beside(&first, unsigned(&mut world, "second").store_with(on(&filled(0..MANY, DAY)))).await;
+    let second = join_via(&first, unsigned(&mut world, "second").store_with(on(&filled(0..MANY, DAY)))).await;
     let cursor = read_all(&mut world, &first).await;
     kill(&world, first);
     publish(&second, "c", MANY..MANY + 2, 1).await;
@@ -219,18 +219,18 @@ async fn either_of_two_archives_resumes_a_small_cursor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_cursor_waits_for_its_archive_and_repeats_nothing_from_a_new_one() {
+async fn cursor_repeats_nothing_from_a_new_archive() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &old).await;
-    let new = beside(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
+    let new = join_via(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
     sleep(Duration::from_secs(30)).await;
     let disk = crash(&world, old, &disk);
     let mut resumed = resume(&mut world, &new, cursor).await;
     expect_report(&mut resumed, IncompleteReason::HistoryUnanswered).await;
     publish(&new, "c", MANY..MANY + 1, 1).await;
     expect(&mut resumed, [MANY]).await;
-    let _old = beside(&new, unsigned(&mut world, "old").store_with(on(&disk))).await;
+    let _old = join_via(&new, unsigned(&mut world, "old").store_with(on(&disk))).await;
     sleep(Duration::from_secs(60)).await;
     while let Ok(item) = timeout(Duration::from_secs(20), resumed.next()).await {
         assert!(
@@ -241,7 +241,7 @@ async fn a_small_cursor_waits_for_its_archive_and_repeats_nothing_from_a_new_one
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_that_has_copied_the_old_one_replaces_it_even_for_late_messages() {
+async fn replacement_archive_serves_late_messages_to_cursor() {
     let (mut world, disk) = (World::new(), filled(0..MANY, DAY));
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     let cursor = read_all(&mut world, &old).await;
@@ -249,12 +249,12 @@ async fn an_archive_that_has_copied_the_old_one_replaces_it_even_for_late_messag
     let disk = crash(&world, old, &disk);
     let old = unsigned(&mut world, "old").store_with(on(&disk)).await.unwrap();
     publish(&old, "other", 0..1, 1).await;
-    let new = beside(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
+    let new = join_via(&old, unsigned(&mut world, "new").store_with(on(&SimulatedDisk::default()))).await;
     sleep(Duration::from_secs(10)).await;
     let cursor = settled(resume(&mut world, &new, cursor).await).await;
     old.leave().await;
     let site =
-        beside(&new, unsigned(&mut world, "site").store_with(on(&filled(MANY..MANY + 3, 7 * DAY)))).await;
+        join_via(&new, unsigned(&mut world, "site").store_with(on(&filled(MANY..MANY + 3, 7 * DAY)))).await;
     sleep(Duration::from_secs(10)).await;
     site.leave().await;
     let mut resumed = resume(&mut world, &new, cursor).await;
@@ -263,7 +263,7 @@ async fn an_archive_that_has_copied_the_old_one_replaces_it_even_for_late_messag
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restored_archive_is_reported_and_its_new_messages_are_not_skipped() {
+async fn restored_archive_is_reported_and_skips_nothing() {
     let (mut world, disk) = (World::new(), filled(0..MANY - 5, DAY));
     let [backup, disk] = [(); 2].map(|()| disk.crash(|| false));
     fill(&disk, MANY - 5..MANY, DAY);
@@ -281,12 +281,12 @@ async fn a_restored_archive_is_reported_and_its_new_messages_are_not_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_running_cursor_drops_live_streams_and_resumes_them_where_they_were() {
+async fn cursor_prunes_live_streams_and_resumes_them() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let [ann, reader] = [
-        beside(&archive, unsigned(&mut world, "ann")).await,
-        beside(&archive, unsigned(&mut world, "reader")).await,
+        join_via(&archive, unsigned(&mut world, "ann")).await,
+        join_via(&archive, unsigned(&mut world, "reader")).await,
     ];
     let mut running = reader.subscribe_matching("c/#").unwrap().history(ALL).await.unwrap();
     let round = async |offset: u32| {
@@ -318,18 +318,18 @@ async fn a_running_cursor_drops_live_streams_and_resumes_them_where_they_were() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cursor_from_before_the_first_archive_gets_a_watermark() {
+async fn cursor_gains_watermark_when_first_archive_joins() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     let mut running = history(&bob, "c", History::Last(0)).await;
     publish(&ann, "c", 0..2, 0).await;
     expect(&mut running, 0..2).await;
-    let _archive = beside(&ann, world.join("archive").store_with(on(&SimulatedDisk::default()))).await;
+    let _archive = join_via(&ann, world.join("archive").store_with(on(&SimulatedDisk::default()))).await;
     assert_eq!(settled(running).await.coverage().archives.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_an_archive_a_cursor_drops_only_old_streams_that_nobody_has() {
+async fn cursor_without_archive_prunes_only_dead_streams() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     let mut first = history(&bob, "c", ALL).await;
@@ -345,12 +345,12 @@ async fn without_an_archive_a_cursor_drops_only_old_streams_that_nobody_has() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cursor_gets_a_publisher_whose_clock_is_days_behind() {
+async fn cursor_does_not_skip_publisher_with_slow_clock() {
     let mut world = World::new();
     let disk = SimulatedDisk::default();
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let cursor = settled(history(&archive, "c", History::Last(0)).await).await;
-    let slow = beside(&archive, world.join("slow").wall_clock(|| SystemTime::now() - 3 * DAY)).await;
+    let slow = join_via(&archive, world.join("slow").wall_clock(|| SystemTime::now() - 3 * DAY)).await;
     publish(&slow, "c", 0..2, 1).await;
     slow.leave().await;
     let disk = crash(&world, archive, &disk);
@@ -359,11 +359,11 @@ async fn a_cursor_gets_a_publisher_whose_clock_is_days_behind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_run_with_a_fast_clock_and_no_archive_skips_nothing() {
+async fn cursor_created_with_fast_clock_skips_nothing() {
     for later_skew in [3 * DAY, Duration::ZERO] {
         let (mut world, disk) = (World::new(), SimulatedDisk::default());
         let member = world.join("member").await.unwrap();
-        let fast = beside(&member, world.join("reader").wall_clock(|| SystemTime::now() + 3 * DAY)).await;
+        let fast = join_via(&member, world.join("reader").wall_clock(|| SystemTime::now() + 3 * DAY)).await;
         let cursor = settled(history(&fast, "c", History::Last(0)).await).await;
         fast.leave().await;
         member.leave().await;
@@ -372,22 +372,22 @@ async fn a_first_run_with_a_fast_clock_and_no_archive_skips_nothing() {
         let disk = crash(&world, archive, &disk);
         let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
         let reader =
-            beside(&archive, world.join("reader").wall_clock(move || SystemTime::now() + later_skew)).await;
+            join_via(&archive, world.join("reader").wall_clock(move || SystemTime::now() + later_skew)).await;
         expect(&mut history(&reader, "c", History::From(cursor)).await, 0..2).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_corrected_start_also_applies_to_an_archive_with_many_streams() {
+async fn fast_clock_cursor_is_corrected_with_many_streams() {
     let (mut world, fast) = (World::new(), || *NOW + 3 * DAY);
     let member = unsigned(&mut world, "member").await.unwrap();
-    let reader = beside(&member, unsigned(&mut world, "reader").wall_clock(fast)).await;
+    let reader = join_via(&member, unsigned(&mut world, "reader").wall_clock(fast)).await;
     let cursor = settled(history(&reader, "c", History::Last(0)).await).await;
     reader.leave().await;
     member.leave().await;
     let disk = filled(0..MANY, DAY);
     fill(&disk, MANY..MANY + 3, Duration::ZERO);
     let archive = unsigned(&mut world, "archive").wall_clock(|| *NOW).store_with(on(&disk)).await.unwrap();
-    let reader = beside(&archive, unsigned(&mut world, "reader").wall_clock(fast)).await;
+    let reader = join_via(&archive, unsigned(&mut world, "reader").wall_clock(fast)).await;
     expect(&mut history(&reader, "c", History::From(cursor)).await, MANY..MANY + 3).await;
 }

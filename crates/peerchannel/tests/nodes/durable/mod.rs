@@ -40,7 +40,7 @@ fn on(disk: &SimulatedDisk) -> StoreOptions {
 }
 
 /// Joins through `member`, and waits until the member list is known.
-async fn beside(member: &Mesh, join: Join) -> Mesh {
+async fn join_via(member: &Mesh, join: Join) -> Mesh {
     let mesh = join.resolver(at(member)).await.unwrap();
     within(mesh.wait_members()).await.unwrap();
     mesh

@@ -5,7 +5,7 @@ use std::time::Duration;
 use peerchannel::{Config, FilterView, Join, Limits, PublishError, SimulatedDisk, StoreError, Verdict};
 use tokio::time::sleep;
 
-use super::{ALL, beside, crash, expect, expect_nothing, history, on, publish};
+use super::{ALL, crash, expect, expect_nothing, history, join_via, on, publish};
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
@@ -14,7 +14,7 @@ fn sensor(world: &mut World, disk: &SimulatedDisk) -> Join {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_accepted_offline_survives_crashes_and_is_sent_once_and_first() {
+async fn offline_messages_survive_crashes_and_send_once() {
     let (mut world, mut disk) = (World::new(), SimulatedDisk::default());
     for numbers in [0..3, 3..6] {
         let offline = sensor(&mut world, &disk).await.unwrap();
@@ -40,7 +40,7 @@ async fn what_was_accepted_offline_survives_crashes_and_is_sent_once_and_first()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_at_any_moment_of_sending_repeats_and_loses_nothing() {
+async fn crash_while_sending_causes_no_loss_or_duplicate() {
     let mut world = World::new();
     let reader = world.join("reader").await.unwrap();
     let mut live = reader.channel("c").subscribe();
@@ -71,7 +71,7 @@ async fn a_crash_at_any_moment_of_sending_repeats_and_loses_nothing() {
 async fn the_outbox_keeps_a_message_until_the_archive_has_synced_it() {
     let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let online = beside(&archive, sensor(&mut world, &outbox)).await;
+    let online = join_via(&archive, sensor(&mut world, &outbox)).await;
     sleep(Duration::from_secs(1)).await;
     disk.fail_after(0);
     within(online.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
@@ -79,7 +79,7 @@ async fn the_outbox_keeps_a_message_until_the_archive_has_synced_it() {
     let (disk, outbox) = (crash(&world, archive, &disk), crash(&world, online, &outbox));
 
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let online = beside(&archive, sensor(&mut world, &outbox)).await;
+    let online = join_via(&archive, sensor(&mut world, &outbox)).await;
     within(online.flush_outbox()).await.unwrap();
     let mut all = history(&archive, "c", ALL).await;
     expect(&mut all, [0]).await;
@@ -87,13 +87,13 @@ async fn the_outbox_keeps_a_message_until_the_archive_has_synced_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_counts_for_its_own_messages_and_keeps_them() {
+async fn archive_stores_and_confirms_its_own_messages() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let alone = world.join("archive").store_with(on(&disk)).await.unwrap();
     publish(&alone, "c", 0..3, 1).await;
     let disk = crash(&world, alone, &disk);
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let bob = beside(&archive, world.join("bob")).await;
+    let bob = join_via(&archive, world.join("bob")).await;
     publish(&archive, "c", 3..6, 1).await;
     within(archive.flush_outbox()).await.unwrap();
     bob.leave().await;
@@ -105,7 +105,7 @@ async fn an_archive_counts_for_its_own_messages_and_keeps_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn offline_nothing_is_accepted_that_the_outbox_cannot_keep() {
+async fn offline_publish_fails_if_outbox_cannot_store_it() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let offline = world.join("sensor").store_with(on(&disk).outbox_only().outbox_bytes(1000)).await.unwrap();
     let channel = offline.channel("c");
@@ -126,11 +126,11 @@ async fn offline_nothing_is_accepted_that_the_outbox_cannot_keep() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_later_run_neither_repeats_nor_forgets_what_only_memory_has() {
+async fn unarchived_message_stays_in_outbox_without_resend() {
     let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let mut live = archive.channel("c").subscribe();
-    let first = beside(&archive, sensor(&mut world, &outbox)).await;
+    let first = join_via(&archive, sensor(&mut world, &outbox)).await;
     sleep(Duration::from_secs(1)).await;
     disk.set_full(true);
     within(first.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
@@ -138,7 +138,7 @@ async fn a_later_run_neither_repeats_nor_forgets_what_only_memory_has() {
     for (is_full, kept) in [(true, 1), (false, 0)] {
         disk.set_full(is_full);
         sleep(Duration::from_secs(100)).await;
-        let later = beside(&archive, sensor(&mut world, &outbox)).await;
+        let later = join_via(&archive, sensor(&mut world, &outbox)).await;
         let flushed = tokio::time::timeout(Duration::from_secs(30), later.flush_outbox()).await;
         assert_eq!(flushed.is_ok(), kept == 0);
         assert_eq!(later.store_usage().await.unwrap().unwrap().outbox_messages, kept);
@@ -149,7 +149,7 @@ async fn a_later_run_neither_repeats_nor_forgets_what_only_memory_has() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_that_cannot_be_read_holds_up_no_live_message() {
+async fn unreadable_outbox_does_not_block_live_messages() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let offline = sensor(&mut world, &disk).await.unwrap();
     publish(&offline, "c", 0..1, 0).await;
@@ -168,16 +168,16 @@ async fn an_outbox_that_cannot_be_read_holds_up_no_live_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_that_has_seen_an_archive_waits_for_one() {
+async fn outbox_waits_for_previously_seen_archive() {
     let (mut world, disk, outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let first = beside(&archive, sensor(&mut world, &outbox)).await;
+    let first = join_via(&archive, sensor(&mut world, &outbox)).await;
     publish(&first, "c", 0..1, 1).await;
     first.leave().await;
     archive.leave().await;
     for number in 1..3 {
         let unrelated = world.join("unrelated").await.unwrap();
-        let run = beside(&unrelated, sensor(&mut world, &outbox)).await;
+        let run = join_via(&unrelated, sensor(&mut world, &outbox)).await;
         publish(&run, "c", number..number + 1, 0).await;
         assert!(tokio::time::timeout(Duration::from_secs(20), run.flush_outbox()).await.is_err());
         run.leave().await;
@@ -186,21 +186,21 @@ async fn an_outbox_that_has_seen_an_archive_waits_for_one() {
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let mut all = history(&archive, "c", ALL).await;
     expect(&mut all, [0]).await;
-    within(beside(&archive, sensor(&mut world, &outbox)).await.flush_outbox()).await.unwrap();
+    within(join_via(&archive, sensor(&mut world, &outbox)).await.flush_outbox()).await.unwrap();
     expect(&mut all, 1..3).await;
     expect_nothing(&mut all).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_that_were_cut_off_get_the_runs_of_an_outbox_in_order() {
+async fn reconnected_readers_get_outbox_runs_in_order() {
     let (mut world, outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     let mut subscriptions = [reader.channel("c").subscribe(), history(&reader, "c", ALL).await];
     sleep(Duration::from_secs(1)).await;
     world.network.silence(reader.local_address());
     for number in 0..8 {
-        let run = beside(&archive, sensor(&mut world, &outbox)).await;
+        let run = join_via(&archive, sensor(&mut world, &outbox)).await;
         // Each run's clock is behind that of the previous run.
         sleep(Duration::from_secs(u64::from(8 - number))).await;
         publish(&run, "c", number..number + 1, 1).await;
@@ -224,11 +224,11 @@ async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: 
         outbox = crash(&world, offline, &outbox);
     }
     let archive = configure(world.join("archive")).store_with(on(&disk)).await.unwrap();
-    let reader = beside(&archive, configure(world.join("reader"))).await;
+    let reader = join_via(&archive, configure(world.join("reader"))).await;
     let mut live = reader.channel("c").subscribe();
     sleep(Duration::from_secs(1)).await;
     disk.fail_after(0);
-    let first = beside(&archive, configure(sensor(&mut world, &outbox))).await;
+    let first = join_via(&archive, configure(sensor(&mut world, &outbox))).await;
     if !is_queued {
         first.channel("c").publish(payload).await.unwrap();
     }
@@ -238,7 +238,7 @@ async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: 
     let (disk, outbox) = (crash(&world, archive, &disk), crash(&world, first, &outbox));
 
     let archive = configure(world.join("archive")).store_with(on(&disk)).await.unwrap();
-    let second = beside(&archive, configure(sensor(&mut world, &outbox))).await;
+    let second = join_via(&archive, configure(sensor(&mut world, &outbox))).await;
     publish(&second, "c", 1..2, 1).await;
     within(second.flush_outbox()).await.unwrap();
     second.leave().await;
@@ -254,18 +254,18 @@ async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_only_an_absent_reader_has_is_not_sent_under_a_new_number() {
+async fn resent_message_keeps_its_sequence_number() {
     check_sent_once(|join| join, false, 0).await;
     check_sent_once(|join| join, true, 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_message_keeps_its_number() {
+async fn resent_large_message_keeps_its_sequence_number() {
     check_sent_once(|join| join, true, 900_000).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unsigned_message_keeps_its_number() {
+async fn resent_unsigned_message_keeps_sequence_number() {
     let unsigned = |join: Join| {
         let mut config = Config::default();
         config.mesh.origin_auth = false;
@@ -275,7 +275,7 @@ async fn an_unsigned_message_keeps_its_number() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_at_any_moment_stores_nothing_twice_in_archives_that_never_met() {
+async fn crash_creates_no_duplicates_in_disjoint_archives() {
     for round in 0..20 {
         let (mut world, outbox) = (World::new(), SimulatedDisk::default());
         let offline = sensor(&mut world, &outbox).await.unwrap();
@@ -291,9 +291,9 @@ async fn a_crash_at_any_moment_stores_nothing_twice_in_archives_that_never_met()
         let disk = crash(&world, first, &disk);
 
         let second = world.join("second").store_with(on(&SimulatedDisk::default())).await.unwrap();
-        let last = beside(&second, sensor(&mut world, &outbox)).await;
+        let last = join_via(&second, sensor(&mut world, &outbox)).await;
         publish(&last, "c", 3..4, 1).await;
-        let first = beside(&second, world.join("first").store_with(on(&disk))).await;
+        let first = join_via(&second, world.join("first").store_with(on(&disk))).await;
         let mut all = history(&first, "c", ALL).await;
         expect(&mut all, 0..4).await;
         expect_nothing(&mut all).await;
@@ -305,7 +305,7 @@ async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, Simula
     let (disk, outbox) = (SimulatedDisk::default(), SimulatedDisk::default());
     let only_c = on(&disk).keep("c".parse().unwrap(), Limits::default());
     let archive = world.join("archive").store_with(only_c).await.unwrap();
-    let first = beside(&archive, sensor(world, &outbox)).await;
+    let first = join_via(&archive, sensor(world, &outbox)).await;
     sleep(Duration::from_secs(1)).await;
     disk.fail_after(0);
     within(first.channel("c").publish("0").await.unwrap().committed()).await.unwrap();
@@ -318,18 +318,18 @@ async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, Simula
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_archive_holds_up_only_its_own_channels() {
+async fn missing_archive_blocks_only_its_own_channels() {
     let mut world = World::new();
     let (disk, outbox) = outbox_without_its_archive(&mut world).await;
     let reader = world.join("reader").await.unwrap();
     let [mut c, mut d] = ["c", "d"].map(|name| reader.channel(name).subscribe());
-    let run = beside(&reader, sensor(&mut world, &outbox)).await;
+    let run = join_via(&reader, sensor(&mut world, &outbox)).await;
     publish(&run, "c", 2..3, 0).await;
     publish(&run, "d", 1..3, 0).await;
     expect(&mut d, 0..3).await;
     expect_nothing(&mut c).await;
 
-    let _archive = beside(&reader, world.join("archive").store_with(on(&disk))).await;
+    let _archive = join_via(&reader, world.join("archive").store_with(on(&disk))).await;
     expect(&mut c, 0..3).await;
     within(run.flush_outbox()).await.unwrap();
     expect_nothing(&mut c).await;
@@ -337,12 +337,12 @@ async fn a_missing_archive_holds_up_only_its_own_channels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_forgets_a_retired_archive_for_good() {
+async fn forget_archive_persists_across_outbox_runs() {
     let mut world = World::new();
     let (_, outbox) = outbox_without_its_archive(&mut world).await;
     let reader = world.join("reader").await.unwrap();
     let mut live = reader.channel("c").subscribe();
-    let waiting = beside(&reader, sensor(&mut world, &outbox)).await;
+    let waiting = join_via(&reader, sensor(&mut world, &outbox)).await;
     expect_nothing(&mut live).await;
     let [retired] = waiting.awaited_archives()[..] else { panic!("it waits for one archive") };
     waiting.leave().await;
@@ -350,7 +350,7 @@ async fn an_outbox_forgets_a_retired_archive_for_good() {
     let options = on(&outbox).outbox_only();
     let forgetting = options.clone().forget_archive(retired.to_string().parse().unwrap());
     for (number, options) in [(2, forgetting), (3, options)] {
-        let run = beside(&reader, world.join("sensor").store_with(options)).await;
+        let run = join_via(&reader, world.join("sensor").store_with(options)).await;
         publish(&run, "c", number..number + 1, 0).await;
         within(run.flush_outbox()).await.unwrap();
         assert_eq!(run.awaited_archives(), []);
@@ -361,37 +361,38 @@ async fn an_outbox_forgets_a_retired_archive_for_good() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_than_retention_reaches_an_archive_that_returns() {
+async fn outbox_beyond_retention_reaches_returning_archive() {
     let mut config = Config::default();
     config.mesh.max_message = 64 << 10;
     config.mesh = config.mesh.within(4 << 20);
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").config(config.clone()).store_with(on(&disk)).await.unwrap();
-    let reader = beside(&archive, world.join("reader").config(config.clone())).await;
+    let reader = join_via(&archive, world.join("reader").config(config.clone())).await;
     let _live = reader.channel("c").subscribe();
-    let online = beside(&archive, sensor(&mut world, &SimulatedDisk::default()).config(config.clone())).await;
+    let online =
+        join_via(&archive, sensor(&mut world, &SimulatedDisk::default()).config(config.clone())).await;
     publish(&online, "c", 0..1, 1).await;
     let disk = crash(&world, archive, &disk);
     for number in 1..100 {
         let published = online.channel("c").publish(format!("{number:60000}")).await.unwrap();
         within(published.committed()).await.unwrap();
     }
-    let archive = beside(&reader, world.join("archive").config(config).store_with(on(&disk))).await;
+    let archive = join_via(&reader, world.join("archive").config(config).store_with(on(&disk))).await;
     within(online.flush_outbox()).await.unwrap();
     assert_eq!(online.store_usage().await.unwrap().unwrap().outbox_messages, 0);
     expect(&mut history(&archive, "c", ALL).await, 0..100).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn runs_that_are_minutes_apart_reach_a_reader_while_the_archive_is_down() {
+async fn later_runs_reach_reader_while_archive_is_down() {
     let (mut world, mut outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     // Without another neighbor, the reader would go offline and report the archive as unresponsive.
-    let _bystander = beside(&reader, world.join("bystander")).await;
+    let _bystander = join_via(&reader, world.join("bystander")).await;
     let (mut live, mut archive) = (reader.channel("c").subscribe(), Some(archive));
     for number in 0..3 {
-        let run = beside(&reader, sensor(&mut world, &outbox)).await;
+        let run = join_via(&reader, sensor(&mut world, &outbox)).await;
         publish(&run, "c", number..number + 1, usize::from(number == 0)).await;
         expect(&mut live, [number]).await;
         sleep(Duration::from_secs(1)).await;
@@ -402,19 +403,19 @@ async fn runs_that_are_minutes_apart_reach_a_reader_while_the_archive_is_down() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_forgotten_archive_stays_so_while_members_still_list_it() {
+async fn forgotten_archive_is_not_relearned_from_members() {
     let (mut world, outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     let _live = reader.channel("c").subscribe();
     archive.leave().await;
-    let waiting = beside(&reader, sensor(&mut world, &outbox)).await;
+    let waiting = join_via(&reader, sensor(&mut world, &outbox)).await;
     publish(&waiting, "c", 0..1, 0).await;
     sleep(Duration::from_secs(2)).await;
     let [retired] = waiting.awaited_archives()[..] else { panic!("it waits for one archive") };
     waiting.leave().await;
     for options in [on(&outbox).forget_archive(retired), on(&outbox)] {
-        let run = beside(&reader, world.join("sensor").store_with(options.outbox_only())).await;
+        let run = join_via(&reader, world.join("sensor").store_with(options.outbox_only())).await;
         publish(&run, "c", 1..2, 0).await;
         tokio::time::timeout(Duration::from_secs(20), run.flush_outbox()).await.unwrap().unwrap();
         run.leave().await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use peerchannel::{History, HistoryError, Incoming, Limits, Mesh, SimulatedDisk, Subscription};
 
-use super::{ALL, beside, crash, expect, expect_nothing, kill, on, publish};
+use super::{ALL, crash, expect, expect_nothing, join_via, kill, on, publish};
 use crate::world::{World, next_message, within};
 
 async fn matching(mesh: &Mesh, pattern: &str, history: History) -> Subscription {
@@ -12,7 +12,7 @@ async fn matching(mesh: &Mesh, pattern: &str, history: History) -> Subscription 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pattern_matches_levels_and_a_literal_name_stays_literal() {
+async fn patterns_match_wildcards_but_channel_names_do_not() {
     let (ann, bob) = World::new().pair().await;
     let (mut level, mut rest) =
         (bob.subscribe_matching("s/+/t").unwrap(), bob.subscribe_matching("s/#").unwrap());
@@ -28,7 +28,7 @@ async fn a_pattern_matches_levels_and_a_literal_name_stays_literal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_values_and_cursors_of_a_pattern_come_from_memory_without_an_archive() {
+async fn pattern_history_works_without_an_archive() {
     let mut world = World::new();
     let (ann, _bob) = world.pair().await;
     let set = async |channel: &str, number: u32| {
@@ -39,7 +39,7 @@ async fn history_values_and_cursors_of_a_pattern_come_from_memory_without_an_arc
     for (number, channel) in (0..).zip(["s/a", "s/b", "other", "s/a"]) {
         set(channel, number).await;
     }
-    let late = beside(&ann, world.join("late")).await;
+    let late = join_via(&ann, world.join("late")).await;
     expect(&mut matching(&late, "s/+", History::Last(2)).await, [1, 3]).await;
     expect(&mut matching(&late, "s/+", History::Latest).await, [3, 1]).await;
     let mut all = matching(&late, "s/+", ALL).await;
@@ -58,7 +58,7 @@ async fn history_values_and_cursors_of_a_pattern_come_from_memory_without_an_arc
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_arrives_with_the_first_neighbor_is_not_taken_for_history() {
+async fn messages_from_first_neighbor_are_delivered_live() {
     let mut world = World::new();
     let reader = world.join("reader").await.unwrap();
     let mut live = matching(&reader, "s/#", History::Last(0)).await;
@@ -68,13 +68,13 @@ async fn what_arrives_with_the_first_neighbor_is_not_taken_for_history() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_archive_of_other_channels_does_not_answer_for_one_that_is_down() {
+async fn unrelated_archive_does_not_mask_missing_archive() {
     let mut world = World::new();
     let keeping =
         |pattern: &str| on(&SimulatedDisk::default()).keep(pattern.parse().unwrap(), Limits::default());
     let orders = world.join("orders").store_with(keeping("orders")).await.unwrap();
-    let sensors = beside(&orders, world.join("sensors").store_with(keeping("s/#"))).await;
-    let reader = beside(&orders, world.join("reader")).await;
+    let sensors = join_via(&orders, world.join("sensors").store_with(keeping("s/#"))).await;
+    let reader = join_via(&orders, world.join("reader")).await;
     kill(&world, sensors);
     assert!(matches!(
         within(matching(&reader, "s/+", ALL).await.next()).await,
@@ -91,7 +91,7 @@ mod full {
         let (mut world, disk) = (World::new(), SimulatedDisk::default());
         let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
         let (ann, mut live) =
-            (beside(&archive, world.join("ann")).await, archive.subscribe_matching("s/#").unwrap());
+            (join_via(&archive, world.join("ann")).await, archive.subscribe_matching("s/#").unwrap());
         let mut published = Vec::new();
         for number in 0..CHANNELS {
             published
@@ -112,7 +112,7 @@ mod full {
         let disk = crash(&world, archive, &disk);
 
         let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-        let (bob, mut seen) = (beside(&archive, world.join("bob")).await, BTreeSet::new());
+        let (bob, mut seen) = (join_via(&archive, world.join("bob")).await, BTreeSet::new());
         let mut all = matching(&bob, "s/+", ALL).await;
         read(&mut all, 6000, &mut seen).await;
         let cursor = all.cursor().unwrap().to_string().parse().unwrap();

@@ -9,7 +9,7 @@ use peerchannel::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{ALL, Time, beside, crash, expect, expect_nothing, history, kill, on, publish};
+use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, on, publish};
 use crate::common::event;
 use crate::world::{World, within};
 
@@ -29,8 +29,8 @@ fn flip(disk: &SimulatedDisk, number: u32, before: usize) {
 async fn two_copies(world: &mut World) -> [SimulatedDisk; 2] {
     let disks = [(); 2].map(|()| SimulatedDisk::default());
     let first = world.join("first").store_with(on(&disks[0])).await.unwrap();
-    let second = beside(&first, world.join("second").store_with(on(&disks[1]))).await;
-    let ann = beside(&first, world.join("ann")).await;
+    let second = join_via(&first, world.join("second").store_with(on(&disks[1]))).await;
+    let ann = join_via(&first, world.join("ann")).await;
     for number in FIRST..FIRST + 3 {
         publish(&ann, "c", number..number + 1, 2).await;
     }
@@ -43,10 +43,10 @@ fn syncs(archive: &Mesh) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unrequested_syncs_are_a_second_apart_and_requested_ones_do_not_wait() {
+async fn syncs_are_batched_unless_a_receipt_is_awaited() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     // A new archive first copies what its neighbors retain.
     sleep(Duration::from_secs(60)).await;
     let before = syncs(&archive);
@@ -66,14 +66,14 @@ async fn unrequested_syncs_are_a_second_apart_and_requested_ones_do_not_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_survive_a_clock_step_and_once_expired_are_not_served_from_memory() {
+async fn expiry_ignores_clock_steps_and_applies_to_memory() {
     let (mut world, time, days_ahead) = (World::new(), Time::new(), Arc::new(AtomicU64::new(0)));
     let (now, days) = (time.clock(0), days_ahead.clone());
     let clock = move || now() + Duration::from_hours(24 * days.load(Ordering::Relaxed));
     let store = on(&SimulatedDisk::default())
         .keep("c".parse().unwrap(), Limits::default().age(Duration::from_secs(30)));
     let archive = world.join("archive").wall_clock(clock).store_with(store).await.unwrap();
-    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(0))).await;
+    let ann = join_via(&archive, world.join("ann").wall_clock(time.clock(0))).await;
     publish(&ann, "c", 0..3, 1).await;
     for days in [40, 0] {
         days_ahead.store(days, Ordering::Relaxed);
@@ -82,16 +82,16 @@ async fn messages_survive_a_clock_step_and_once_expired_are_not_served_from_memo
     }
     sleep(Duration::from_secs(30)).await;
     publish(&ann, "c", 3..4, 1).await;
-    let reader = beside(&archive, world.join("reader").wall_clock(time.clock(0))).await;
+    let reader = join_via(&archive, world.join("reader").wall_clock(time.clock(0))).await;
     expect(&mut history(&reader, "c", ALL).await, [3]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_batch_is_a_gap_that_says_so_until_another_archive_replaces_it() {
+async fn damaged_batch_is_a_gap_until_repaired() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     let archive = world.join("archive").store_with(on(&damaged)).await.unwrap();
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     sleep(Duration::from_secs(10)).await;
     flip(&damaged, FIRST + 1, 0);
     let mut all = history(&reader, "c", ALL).await;
@@ -102,7 +102,7 @@ async fn a_damaged_batch_is_a_gap_that_says_so_until_another_archive_replaces_it
         |event: &MeshEvent| matches!(event, MeshEvent::StoreDamaged { damage, .. } if damage.messages == 1);
     event(&mut archive.events(), "damage", is_damage).await;
 
-    let _other = beside(&archive, world.join("other").store_with(on(&intact))).await;
+    let _other = join_via(&archive, world.join("other").store_with(on(&intact))).await;
     sleep(Duration::from_secs(5)).await;
     // This batch is damaged after the archives have synchronized.
     flip(&damaged, FIRST + 2, 0);
@@ -123,56 +123,56 @@ async fn expect_damage(reader: &Mesh, damaged: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_do_not_wait_for_an_absent_archive_that_is_known_to_lack_a_damaged_batch() {
+async fn readers_skip_absent_archive_known_to_lack_batch() {
     for (damaged, stopped) in (FIRST..FIRST + 3).flat_map(|number| [(number, 0), (number, 1)]) {
         let mut world = World::new();
         let [disk, _] = two_copies(&mut world).await;
         let original = world.join("original").store_with(on(&disk)).await.unwrap();
         flip(&disk, damaged, 0);
-        let copy = beside(&original, world.join("copy").store_with(on(&SimulatedDisk::default()))).await;
+        let copy = join_via(&original, world.join("copy").store_with(on(&SimulatedDisk::default()))).await;
         sleep(Duration::from_secs(20)).await;
         let mut archives = vec![original, copy];
         archives.remove(stopped).leave().await;
-        expect_damage(&beside(&archives[0], world.join("reader")).await, damaged).await;
+        expect_damage(&join_via(&archives[0], world.join("reader")).await, damaged).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copied_loss_outlives_its_source_until_an_intact_archive_repairs_it() {
+async fn replicated_loss_persists_until_it_is_repaired() {
     let (mut world, copied) = (World::new(), SimulatedDisk::default());
     let [damaged, intact] = two_copies(&mut world).await;
     let original = world.join("original").store_with(on(&damaged)).await.unwrap();
     flip(&damaged, FIRST + 1, 0);
-    let copy = beside(&original, world.join("copy").store_with(on(&copied))).await;
+    let copy = join_via(&original, world.join("copy").store_with(on(&copied))).await;
     sleep(Duration::from_secs(20)).await;
     kill(&world, original);
     let copied = crash(&world, copy, &copied);
 
     let copy = world.join("copy").store_with(on(&copied)).await.unwrap();
-    expect_damage(&beside(&copy, world.join("reader")).await, FIRST + 1).await;
+    expect_damage(&join_via(&copy, world.join("reader")).await, FIRST + 1).await;
     assert_eq!(copy.store_status().unwrap().health.damaged_messages, 1);
-    let _intact = beside(&copy, world.join("intact").store_with(on(&intact))).await;
+    let _intact = join_via(&copy, world.join("intact").store_with(on(&intact))).await;
     sleep(Duration::from_secs(5)).await;
     let health = copy.store_status().unwrap().health;
     assert_eq!((health.messages, health.damaged_messages), (3, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_wait_for_an_absent_archive_that_may_have_a_damaged_batch() {
+async fn readers_await_absent_archive_that_may_have_batch() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     let original = world.join("original").store_with(on(&damaged)).await.unwrap();
-    beside(&original, world.join("intact").store_with(on(&intact))).await.leave().await;
+    join_via(&original, world.join("intact").store_with(on(&intact))).await.leave().await;
     flip(&damaged, FIRST + 1, 0);
-    let copy = beside(&original, world.join("copy").store_with(on(&SimulatedDisk::default()))).await;
+    let copy = join_via(&original, world.join("copy").store_with(on(&SimulatedDisk::default()))).await;
     sleep(Duration::from_secs(20)).await;
     original.leave().await;
 
-    let mut all = history(&beside(&copy, world.join("reader")).await, "c", ALL).await;
+    let mut all = history(&join_via(&copy, world.join("reader")).await, "c", ALL).await;
     expect(&mut all, [FIRST]).await;
     let Some(Incoming::Incomplete(report)) = within(all.next()).await else { panic!("no report") };
     assert_eq!(report.reason, IncompleteReason::HistoryUnanswered);
-    let _intact = beside(&copy, world.join("intact").store_with(on(&intact))).await;
+    let _intact = join_via(&copy, world.join("intact").store_with(on(&intact))).await;
     expect(&mut all, FIRST + 1..FIRST + 3).await;
 }
 
@@ -182,9 +182,9 @@ async fn an_unidentified_loss_is_reported_and_fetched_again() {
     let [damaged, intact] = two_copies(&mut world).await;
     flip(&damaged, FIRST + 1, 150);
     let archive = world.join("archive").store_with(on(&damaged)).await.unwrap();
-    let reader = beside(&archive, world.join("reader")).await;
+    let reader = join_via(&archive, world.join("reader")).await;
     expect_truncation(&mut history(&reader, "c", ALL).await).await;
-    let _other = beside(&archive, world.join("other").store_with(on(&intact))).await;
+    let _other = join_via(&archive, world.join("other").store_with(on(&intact))).await;
     sleep(Duration::from_secs(5)).await;
     let health = archive.store_status().unwrap().health;
     assert_eq!((health.messages, health.has_unidentified_loss), (3, true), "only the operator can tell");
@@ -193,7 +193,7 @@ async fn an_unidentified_loss_is_reported_and_fetched_again() {
 /// Lets a new archive copy `original`, stops both, and returns the restarted copy.
 async fn replace(world: &mut World, original: Mesh) -> Mesh {
     let disk = SimulatedDisk::default();
-    let copy = beside(&original, world.join("copy").store_with(on(&disk))).await;
+    let copy = join_via(&original, world.join("copy").store_with(on(&disk))).await;
     sleep(Duration::from_secs(20)).await;
     kill(world, original);
     let disk = crash(world, copy, &disk);
@@ -207,27 +207,27 @@ async fn expect_truncation(subscription: &mut Subscription) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_archive_inherits_an_unidentified_loss_and_an_older_one_does_not() {
+async fn only_new_archive_inherits_unidentified_loss() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     flip(&damaged, FIRST + 1, 150);
     let original = world.join("original").store_with(on(&damaged)).await.unwrap();
     let copy = replace(&mut world, original).await;
-    expect_truncation(&mut history(&beside(&copy, world.join("reader")).await, "c", ALL).await).await;
-    let older = beside(&copy, world.join("older").store_with(on(&intact))).await;
+    expect_truncation(&mut history(&join_via(&copy, world.join("reader")).await, "c", ALL).await).await;
+    let older = join_via(&copy, world.join("older").store_with(on(&intact))).await;
     sleep(Duration::from_secs(20)).await;
     assert!(!older.store_status().unwrap().health.has_unidentified_loss);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_archive_does_not_revive_the_predecessor_of_a_damaged_value() {
+async fn new_archive_does_not_roll_back_damaged_value() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let original = world.join("original").store_with(on(&disk)).await.unwrap();
     let set = async |mesh: &Mesh, number: u32| {
         let published = mesh.channel("c").publish_keyed("k", number.to_string()).await.unwrap();
         within(published.stored(1)).await.unwrap();
     };
-    let ann = beside(&original, world.join("ann")).await;
+    let ann = join_via(&original, world.join("ann")).await;
     set(&ann, FIRST).await;
     set(&ann, FIRST + 1).await;
     kill(&world, ann);
@@ -237,7 +237,7 @@ async fn a_new_archive_does_not_revive_the_predecessor_of_a_damaged_value() {
     (0..2).for_each(|_| flip(&disk, FIRST + 1, 0));
 
     let copy = replace(&mut world, original).await;
-    let reader = beside(&copy, world.join("reader")).await;
+    let reader = join_via(&copy, world.join("reader")).await;
     let mut latest = history(&reader, "c", History::Latest).await;
     expect_truncation(&mut latest).await;
     expect_nothing(&mut latest).await;

@@ -10,7 +10,7 @@ use peerchannel::{
 };
 use tokio::time::sleep;
 
-use super::{Time, beside, crash, expect, expect_nothing, history, kill, on};
+use super::{Time, crash, expect, expect_nothing, history, join_via, kill, on};
 use crate::common::at;
 use crate::world::{World, next_message, within};
 
@@ -21,10 +21,10 @@ async fn write(mesh: &Mesh, value: &'static str) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_later_write_supersedes_one_from_a_clock_that_is_ahead() {
+async fn later_write_supersedes_value_from_fast_clock() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ahead = beside(&archive, world.join("ahead")).await;
+    let ahead = join_via(&archive, world.join("ahead")).await;
     sleep(Duration::from_secs(600)).await;
     write(&ahead, "1").await;
     kill(&world, ahead);
@@ -35,13 +35,13 @@ async fn a_later_write_supersedes_one_from_a_clock_that_is_ahead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_value_from_an_outbox_does_not_revive_a_deleted_key() {
+async fn stale_outbox_value_does_not_revive_deleted_key() {
     let (mut world, outbox) = (World::new(), SimulatedDisk::default());
     let offline = world.join("sensor").store_with(on(&outbox).outbox_only()).await.unwrap();
     offline.channel("v").publish_keyed("key", "1").await.unwrap();
     let outbox = crash(&world, offline, &outbox);
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     sleep(Duration::from_secs(10)).await;
     write(&ann, "").await;
     let mut running = history(&ann, "v", History::Latest).await;
@@ -70,23 +70,23 @@ async fn default_memory_holds_12500_small_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_listed_value_does_not_rewind_the_cursor() {
+async fn listing_latest_values_does_not_rewind_cursor() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann")).await;
+    let ann = join_via(&archive, world.join("ann")).await;
     ann.channel("v").publish_keyed("z", "1").await.unwrap();
     write(&ann, "2").await;
     kill(&world, ann);
     let disk = crash(&world, archive, &disk);
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
-    let bob = beside(&archive, world.join("bob")).await;
+    let bob = join_via(&archive, world.join("bob")).await;
     let mut values = history(&bob, "v", History::Latest).await;
     expect(&mut values, [2, 1]).await;
     expect_nothing(&mut history(&bob, "v", History::From(values.cursor().unwrap())).await).await;
 }
 
 /// Joins a mesh and immediately disconnects the node from the network.
-async fn cut_off(world: &World, join: Join) -> Mesh {
+async fn join_disconnected(world: &World, join: Join) -> Mesh {
     let mesh = join.await.unwrap();
     world.network.silence(mesh.local_address());
     mesh
@@ -96,7 +96,7 @@ async fn cut_off(world: &World, join: Join) -> Mesh {
 async fn archive_and_writer(world: &mut World, time: Time, ahead: i64) -> (Mesh, Mesh) {
     let disk = SimulatedDisk::default();
     let archive = world.join("archive").wall_clock(time.clock(0)).store_with(on(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(ahead))).await;
+    let ann = join_via(&archive, world.join("ann").wall_clock(time.clock(ahead))).await;
     (archive, ann)
 }
 
@@ -110,14 +110,14 @@ async fn expect_values(meshes: &[&Mesh], values: &[u32]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_identity_that_restarts_offline_behind_its_own_value_still_supersedes_it() {
+async fn write_after_clock_rollback_supersedes_own_value() {
     for has_outbox in [false, true] {
         let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
         let identity = folder.path().join("id");
         let (archive, ann) = archive_and_writer(&mut world, time, 0).await;
         let mut running = history(&ann, "v", History::Latest).await;
         let first = world.join("sensor").identity(&identity).wall_clock(time.clock(YEAR));
-        let first = beside(&archive, first).await;
+        let first = join_via(&archive, first).await;
         write(&first, "1").await;
         first.leave().await;
         drop(first);
@@ -128,7 +128,7 @@ async fn an_identity_that_restarts_offline_behind_its_own_value_still_supersedes
             if has_outbox { join.store_with(on(outbox).outbox_only()) } else { join }.resolver(at(&archive))
         };
         let join = run(&mut world, &outbox);
-        let mut sensor = cut_off(&world, join).await;
+        let mut sensor = join_disconnected(&world, join).await;
         sensor.channel("v").publish_keyed("key", "2").await.unwrap();
         if has_outbox {
             outbox = crash(&world, sensor, &outbox);
@@ -142,7 +142,7 @@ async fn an_identity_that_restarts_offline_behind_its_own_value_still_supersedes
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_old_value_from_an_outbox_does_not_revive_a_key_that_its_identity_deleted() {
+async fn stale_outbox_value_does_not_undo_own_deletion() {
     let (mut world, time, folder) = (World::new(), Time::new(), tempfile::tempdir().unwrap());
     let identity = folder.path().join("id");
     let (archive, _ann) = archive_and_writer(&mut world, time, 0).await;
@@ -152,22 +152,22 @@ async fn an_old_value_from_an_outbox_does_not_revive_a_key_that_its_identity_del
     offline.channel("v").publish_keyed("key", "1").await.unwrap();
     let outbox = crash(&world, offline, &outbox);
     sleep(Duration::from_secs(10)).await;
-    let online = beside(&archive, second).await;
+    let online = join_via(&archive, second).await;
     write(&online, "").await;
     online.leave().await;
-    let flushing = beside(&archive, third.store_with(on(&outbox).outbox_only())).await;
+    let flushing = join_via(&archive, third.store_with(on(&outbox).outbox_only())).await;
     within(flushing.flush_outbox()).await.unwrap();
     expect_values(&[&archive], &[]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_value_clock_is_fetched_again_until_the_archive_answers() {
+async fn value_clock_fetch_retries_until_archive_answers() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
     ann.leave().await;
     sleep(Duration::from_secs(10)).await;
-    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
     sleep(Duration::from_secs(5)).await;
     world.network.silence(archive.local_address());
     bob.channel("v").publish_keyed("a", "0").await.unwrap();
@@ -181,20 +181,20 @@ async fn the_value_clock_is_fetched_again_until_the_archive_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn publish_now_supersedes_a_value_from_a_clock_that_is_ahead() {
+async fn publish_now_supersedes_value_from_fast_clock() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
     ann.leave().await;
     sleep(Duration::from_secs(10)).await;
-    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
     bob.channel("v").publish_now(&"key".into(), &"2".into()).unwrap().unwrap();
     sleep(Duration::from_secs(5)).await;
     expect_values(&[&archive, &bob], &[2]).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_confirmed_write_of_a_node_that_was_cut_off_supersedes_an_earlier_one() {
+async fn confirmed_offline_write_supersedes_earlier_write() {
     // The outage is longer than some of the skews.
     for (ann_ahead, bob_ahead) in [(YEAR, 0), (0, -YEAR), (30, 0), (0, -30)] {
         for has_outbox in [false, true] {
@@ -205,7 +205,7 @@ async fn a_confirmed_write_of_a_node_that_was_cut_off_supersedes_an_earlier_one(
             if has_outbox {
                 join = join.store_with(on(&SimulatedDisk::default()).outbox_only());
             }
-            let bob = cut_off(&world, join).await;
+            let bob = join_disconnected(&world, join).await;
             let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
             sleep(Duration::from_secs(60)).await;
             world.network.restore(bob.local_address());
@@ -217,10 +217,10 @@ async fn a_confirmed_write_of_a_node_that_was_cut_off_supersedes_an_earlier_one(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_confirmed_write_supersedes_one_that_its_node_missed_unawares() {
+async fn confirmed_write_supersedes_unseen_earlier_write() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
-    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
     write(&bob, "0").await;
     world.network.silence(bob.local_address());
     write(&ann, "1").await;
@@ -232,13 +232,13 @@ async fn a_confirmed_write_supersedes_one_that_its_node_missed_unawares() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_committed_write_supersedes_an_earlier_one_without_an_archive() {
+async fn committed_write_wins_without_an_archive() {
     let (mut world, time) = (World::new(), Time::new());
     let keeper = world.join("keeper").wall_clock(time.clock(0)).await.unwrap();
-    let ann = beside(&keeper, world.join("ann").wall_clock(time.clock(YEAR))).await;
+    let ann = join_via(&keeper, world.join("ann").wall_clock(time.clock(YEAR))).await;
     within(ann.channel("v").publish_keyed("key", "1").await.unwrap().committed()).await.unwrap();
     let join = world.join("bob").wall_clock(time.clock(0)).resolver(at(&keeper));
-    let bob = cut_off(&world, join).await;
+    let bob = join_disconnected(&world, join).await;
     let published = bob.channel("v").publish_keyed("key", "2").await.unwrap();
     world.network.restore(bob.local_address());
     within(published.committed()).await.unwrap();
@@ -247,12 +247,13 @@ async fn a_committed_write_supersedes_an_earlier_one_without_an_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn confirming_a_value_from_an_outbox_does_not_undo_a_later_deletion() {
+async fn confirmed_outbox_value_does_not_undo_later_deletion() {
     for (ann_ahead, bob_ahead) in [(0, 0), (YEAR, 0), (0, -YEAR)] {
         let (mut world, time) = (World::new(), Time::new());
         let (archive, ann) = archive_and_writer(&mut world, time, ann_ahead).await;
         let join = world.join("bob").wall_clock(time.clock(bob_ahead)).resolver(at(&archive));
-        let bob = cut_off(&world, join.store_with(on(&SimulatedDisk::default()).outbox_only())).await;
+        let bob =
+            join_disconnected(&world, join.store_with(on(&SimulatedDisk::default()).outbox_only())).await;
         let published = bob.channel("v").publish_keyed("key", "1").await.unwrap();
         sleep(Duration::from_secs(10)).await;
         write(&ann, "").await;
@@ -266,7 +267,7 @@ async fn confirming_a_value_from_an_outbox_does_not_undo_a_later_deletion() {
 async fn a_late_confirmation_does_not_undo_a_later_write() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
-    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
     let published = bob.channel("v").publish_keyed("key", "1").await.unwrap();
     sleep(Duration::from_secs(10)).await;
     write(&ann, "2").await;
@@ -276,13 +277,13 @@ async fn a_late_confirmation_does_not_undo_a_later_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_supersedes_a_future_value_that_its_node_filters() {
+async fn write_supersedes_filtered_future_dated_value() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
     ann.leave().await;
     sleep(Duration::from_secs(10)).await;
-    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
     let filter = |view: &FilterView<'_>| {
         if &view.payload[..] == b"1" { Verdict::None } else { Verdict::LocalAndRemote }
     };
@@ -292,7 +293,7 @@ async fn a_write_supersedes_a_future_value_that_its_node_filters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resumed_reader_gets_only_the_latest_value_of_each_changed_key() {
+async fn resume_yields_only_latest_value_of_changed_keys() {
     for has_archive in [false, true] {
         let (mut world, time) = (World::new(), Time::new());
         let mut join = world.join("keeper").wall_clock(time.clock(0));
@@ -300,8 +301,8 @@ async fn a_resumed_reader_gets_only_the_latest_value_of_each_changed_key() {
             join = join.store_with(on(&SimulatedDisk::default()));
         }
         let keeper = join.await.unwrap();
-        let ann = beside(&keeper, world.join("ann").wall_clock(time.clock(0))).await;
-        let bob = beside(&keeper, world.join("bob").wall_clock(time.clock(0))).await;
+        let ann = join_via(&keeper, world.join("ann").wall_clock(time.clock(0))).await;
+        let bob = join_via(&keeper, world.join("bob").wall_clock(time.clock(0))).await;
         let set = async |mesh: &Mesh, key: &'static str, value: &'static str| {
             within(mesh.channel("v").publish_keyed(key, value).await.unwrap().committed()).await.unwrap();
             sleep(Duration::from_secs(1)).await;
@@ -329,11 +330,11 @@ async fn a_resumed_reader_gets_only_the_latest_value_of_each_changed_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resumed_reader_gets_a_value_whose_message_has_expired() {
+async fn resume_yields_value_whose_message_expired() {
     let (mut world, time, disk) = (World::new(), Time::new(), SimulatedDisk::default());
     let store = |disk| on(disk).keep("v".parse().unwrap(), Limits::default().age(Duration::from_secs(60)));
     let archive = world.join("archive").wall_clock(time.clock(0)).store_with(store(&disk)).await.unwrap();
-    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(0))).await;
+    let ann = join_via(&archive, world.join("ann").wall_clock(time.clock(0))).await;
     write(&ann, "1").await;
     let mut reader = history(&ann, "v", History::Latest).await;
     expect(&mut reader, [1]).await;
@@ -344,7 +345,7 @@ async fn a_resumed_reader_gets_a_value_whose_message_has_expired() {
     sleep(Duration::from_secs(200)).await;
     let disk = crash(&world, archive, &disk);
     let archive = world.join("archive").wall_clock(time.clock(0)).store_with(store(&disk)).await.unwrap();
-    let bob = beside(&archive, world.join("bob").wall_clock(time.clock(0))).await;
+    let bob = join_via(&archive, world.join("bob").wall_clock(time.clock(0))).await;
     let mut reader = bob.channel("v").subscribe().resume_latest(cursor).await.unwrap();
     assert!(matches!(within(reader.next()).await, Some(Incoming::Gap(_))));
     expect(&mut reader, [2]).await;
@@ -352,7 +353,7 @@ async fn a_resumed_reader_gets_a_value_whose_message_has_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_prompt_deletion_from_a_fast_clock_is_not_undone() {
+async fn immediate_deletion_from_fast_clock_is_not_undone() {
     let (mut world, time) = (World::new(), Time::new());
     let archive = world
         .join("archive")
@@ -360,8 +361,8 @@ async fn a_prompt_deletion_from_a_fast_clock_is_not_undone() {
         .store_with(on(&SimulatedDisk::default()))
         .await
         .unwrap();
-    let ann = beside(&archive, world.join("ann").wall_clock(time.clock(0))).await;
-    let worker = beside(&archive, world.join("worker").wall_clock(time.clock(5))).await;
+    let ann = join_via(&archive, world.join("ann").wall_clock(time.clock(0))).await;
+    let worker = join_via(&archive, world.join("worker").wall_clock(time.clock(5))).await;
     write(&worker, "0").await;
     sleep(Duration::from_secs(10)).await;
     let job = ann.channel("v").publish_keyed("key", "1").await.unwrap();
@@ -372,7 +373,7 @@ async fn a_prompt_deletion_from_a_fast_clock_is_not_undone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_value_is_committed_although_its_only_custodian_has_left() {
+async fn value_commits_after_its_only_custodian_crashes() {
     let mut world = World::new();
     let ann = world.join("ann").await.unwrap();
     let published = ann.channel("v").publish_keyed("key", "1").await.unwrap();
@@ -384,11 +385,11 @@ async fn a_value_is_committed_although_its_only_custodian_has_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resumed_reader_gets_a_value_whose_message_the_first_run_skipped() {
+async fn resume_yields_value_skipped_by_first_run() {
     let (mut world, time) = (World::new(), Time::new());
     let mut join = |name| world.join(name).wall_clock(time.clock(0));
     let archive = join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
-    let (ann, bob) = (beside(&archive, join("ann")).await, beside(&archive, join("bob")).await);
+    let (ann, bob) = (join_via(&archive, join("ann")).await, join_via(&archive, join("bob")).await);
     let mut reader = history(&bob, "v", History::Latest).await;
     expect_nothing(&mut reader).await;
     let mut cursor = reader.cursor().unwrap();
@@ -404,15 +405,15 @@ async fn a_resumed_reader_gets_a_value_whose_message_the_first_run_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resumed_reader_does_not_go_back_to_the_value_of_an_outdated_archive() {
+async fn resume_ignores_older_value_of_stale_archive() {
     // With 600 newer keys, the cursor no longer holds the timestamp of the first key.
     for other_keys in [0, 600] {
         let (mut world, time) = (World::new(), Time::new());
         let mut join = |name| world.join(name).wall_clock(time.clock(0));
         let outdated = join("outdated").store_with(on(&SimulatedDisk::default())).await.unwrap();
         let current = join("current").store_with(on(&SimulatedDisk::default())).await.unwrap();
-        let (ann, bob) = (beside(&outdated, join("ann")).await, beside(&current, join("bob")).await);
-        let mut reader = history(&beside(&current, join("reader")).await, "v", History::Latest).await;
+        let (ann, bob) = (join_via(&outdated, join("ann")).await, join_via(&current, join("bob")).await);
+        let mut reader = history(&join_via(&current, join("reader")).await, "v", History::Latest).await;
         expect_nothing(&mut reader).await;
         write(&ann, "1").await;
         write(&bob, "2").await;
@@ -420,7 +421,7 @@ async fn a_resumed_reader_does_not_go_back_to_the_value_of_an_outdated_archive()
             bob.channel("v").publish_keyed(key.to_string(), "3").await.unwrap();
         }
         expect(&mut reader, [2].into_iter().chain(vec![3; other_keys])).await;
-        let later = beside(&outdated, join("reader")).await;
+        let later = join_via(&outdated, join("reader")).await;
         let mut reader =
             later.channel("v").subscribe().resume_latest(reader.cursor().unwrap()).await.unwrap();
         if other_keys > 0 {

@@ -23,12 +23,12 @@ pub(crate) struct Directory {
 #[derive(Debug)]
 struct State {
     nodes: BTreeMap<NodeId, Registration>,
-    chance: ChaCha8Rng,
+    rng: ChaCha8Rng,
 }
 
 impl Directory {
-    pub(crate) fn new(chance: ChaCha8Rng) -> Self {
-        Self { state: Arc::new(Mutex::new(State { nodes: BTreeMap::new(), chance })) }
+    pub(crate) fn new(rng: ChaCha8Rng) -> Self {
+        Self { state: Arc::new(Mutex::new(State { nodes: BTreeMap::new(), rng })) }
     }
 }
 
@@ -37,8 +37,8 @@ impl Resolver for Directory {
         Box::pin(async move {
             tokio::time::sleep(DELAY).await;
             let mut state = self.state.lock().unwrap();
-            let State { nodes, chance } = &mut *state;
-            let chosen = nodes.values().sample(chance, max.min(ANSWERS));
+            let State { nodes, rng } = &mut *state;
+            let chosen = nodes.values().sample(rng, max.min(ANSWERS));
             let found = |r: &Registration| Found { node: Some(r.node), addresses: r.addresses.clone() };
             Ok(chosen.into_iter().map(found).collect())
         })

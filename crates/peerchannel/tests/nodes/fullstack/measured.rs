@@ -58,21 +58,21 @@ impl Measured {
 
     /// Returns every metric with its name.
     pub(crate) fn rows(&self) -> [Row; 12] {
-        let chance = |name, value| Row { name, value, must_agree: false };
-        let promise = |name, value| Row { name, value, must_agree: true };
+        let informational = |name, value| Row { name, value, must_agree: false };
+        let required = |name, value| Row { name, value, must_agree: true };
         [
-            promise("all online, s", self.all_online_s),
-            chance("joining p50, s", self.joining_p50_s),
-            promise("degree", self.degree),
-            promise("latency p50, ms", self.latency_p50_ms),
-            promise("latency p99, ms", self.latency_p99_ms),
-            chance("last arrival p50, ms", self.last_p50_ms),
-            promise("copies per delivery", self.copies),
-            promise("idle, B/s per node", self.idle_bytes_s),
-            promise("idle, B/s per link end", self.idle_bytes_s_link),
-            promise("crash seen by a neighbor p50, s", self.neighbor_notice_p50_s),
-            promise("crash seen by a neighbor max, s", self.neighbor_notice_max_s),
-            promise("crash seen by the last member, s", self.last_notice_s),
+            required("all online, s", self.all_online_s),
+            informational("joining p50, s", self.joining_p50_s),
+            required("degree", self.degree),
+            required("latency p50, ms", self.latency_p50_ms),
+            required("latency p99, ms", self.latency_p99_ms),
+            informational("last arrival p50, ms", self.last_p50_ms),
+            required("copies per delivery", self.copies),
+            required("idle, B/s per node", self.idle_bytes_s),
+            required("idle, B/s per link end", self.idle_bytes_s_link),
+            required("crash seen by a neighbor p50, s", self.neighbor_notice_p50_s),
+            required("crash seen by a neighbor max, s", self.neighbor_notice_max_s),
+            required("crash seen by the last member, s", self.last_notice_s),
         ]
     }
 }

@@ -20,14 +20,14 @@ use rig::Rig;
 use schedule::{CRASHES, IDLE, JOINING, PAYLOAD, PUBLISHERS, RATE, SETTLED, TRAFFIC};
 
 /// Maximum relative difference between the model and the full stack.
-const AGREEMENT: f64 = 0.15;
+const MODEL_TOLERANCE: f64 = 0.15;
 
 /// Maximum bytes per second that an idle node with eight neighbors may send, including IP and UDP headers.
 const IDLE_BYTES_MAX: f64 = 450.0;
 
 /// Relative allowance for random variation in idle traffic. Dials cause a quarter of that traffic, and
 /// sixty-four nodes make only about three hundred in ten minutes.
-const CHANCE: f64 = 0.05;
+const IDLE_TOLERANCE: f64 = 0.05;
 
 /// Returns the seed from `PEERCHANNEL_SEED`, or 1 by default.
 fn seed() -> u64 {
@@ -38,7 +38,7 @@ fn seed() -> u64 {
 }
 
 /// Runs the full stack through the schedule.
-async fn whole_stack(seed: u64) -> Measured {
+async fn run_full_stack(seed: u64) -> Measured {
     let mut rig = Rig::start(seed).await;
     rig.until(SETTLED).await;
     let degree = mean(rig.degrees().await.into_iter().map(|degree| degree as f64));
@@ -71,9 +71,13 @@ async fn whole_stack(seed: u64) -> Measured {
         let by_dead = |down: &&(usize, _, Instant)| down.2 >= counted && rig.members[down.0].is_none();
         let posthumous: Vec<_> = seen.members_down.iter().filter(by_dead).collect();
         assert!(posthumous.is_empty(), "seed {seed}: crashed nodes report failures: {posthumous:?}");
-        let told: Vec<f64> = seen.members_down.iter().filter_map(since).collect();
-        assert_eq!(told.len(), rig.members.iter().flatten().count(), "seed {seed}: each member is told once");
-        by_last.push(percentile(told, 1.0));
+        let reported: Vec<f64> = seen.members_down.iter().filter_map(since).collect();
+        assert_eq!(
+            reported.len(),
+            rig.members.iter().flatten().count(),
+            "seed {seed}: each member is told once"
+        );
+        by_last.push(percentile(reported, 1.0));
         by_neighbors.extend(noticed);
     }
     let published = rig.published();
@@ -120,12 +124,12 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_mesh_of_whole_nodes_keeps_its_promises_and_the_model_agrees() {
+    async fn full_stack_meets_limits_and_matches_model() {
         let (seed, wall) = (seed(), std::time::Instant::now());
         println!(
             "seed {seed}: PEERCHANNEL_SEED={seed} cargo test --workspace --test nodes fullstack:: -- --nocapture"
         );
-        let stack = whole_stack(seed).await;
+        let stack = run_full_stack(seed).await;
         let (wall, begun) = (wall.elapsed(), std::time::Instant::now());
         let model = model::model(seed);
         println!("seed {seed}: the whole stack took {wall:.1?}, the model {:.1?}", begun.elapsed());
@@ -133,7 +137,7 @@ mod full {
         for (row, models) in stack.rows().into_iter().zip(model.rows()) {
             let difference = models.value / row.value - 1.0;
             println!("{:34}{:10.2}{:10.2}{:+8.1} %", row.name, row.value, models.value, difference * 100.0);
-            if row.must_agree && difference.abs() > AGREEMENT {
+            if row.must_agree && difference.abs() > MODEL_TOLERANCE {
                 apart.push(row.name);
             }
         }
@@ -142,7 +146,7 @@ mod full {
         assert!(stack.last_notice_s <= 15.0, "seed {seed}: {stack:?}");
         let idle = stack.idle_bytes_s_link * 8.0;
         println!("idle, at most {IDLE_BYTES_MAX} B/s with eight neighbors: {idle:.1} B/s");
-        let limit = IDLE_BYTES_MAX * (1.0 + CHANCE);
+        let limit = IDLE_BYTES_MAX * (1.0 + IDLE_TOLERANCE);
         assert!(idle <= limit, "seed {seed}: {idle:.0} B/s with eight neighbors: {stack:?}");
         assert_eq!(apart, Vec::<&str>::new(), "seed {seed}: the model and the whole stack differ");
     }

@@ -19,23 +19,23 @@ const REGIONS: [(f64, f64); 8] = [
 ];
 
 #[derive(Debug, Clone, Copy)]
-struct Place {
+struct Position {
     x: f64,
     y: f64,
     last_mile: f64,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Places(Vec<Place>);
+pub(crate) struct Positions(Vec<Position>);
 
-impl Places {
-    pub(crate) fn new(nodes: usize, chance: &mut ChaCha8Rng) -> Self {
+impl Positions {
+    pub(crate) fn new(nodes: usize, rng: &mut ChaCha8Rng) -> Self {
         let place = |index: usize| {
             let (x, y) = REGIONS[index % REGIONS.len()];
-            let angle = chance.random_range(0.0..std::f64::consts::TAU);
-            let distance = 2.0 * chance.random::<f64>().sqrt();
-            let last_mile = chance.random_range(0.25..5.0);
-            Place { x: x + distance * angle.cos(), y: y + distance * angle.sin(), last_mile }
+            let angle = rng.random_range(0.0..std::f64::consts::TAU);
+            let distance = 2.0 * rng.random::<f64>().sqrt();
+            let last_mile = rng.random_range(0.25..5.0);
+            Position { x: x + distance * angle.cos(), y: y + distance * angle.sin(), last_mile }
         };
         Self((0..nodes).map(place).collect())
     }

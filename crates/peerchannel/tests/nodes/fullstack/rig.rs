@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::directory::Directory;
-use super::places::Places;
+use super::places::Positions;
 use super::schedule::{JITTER, JOINING, NODES, TREES, UPLINK};
 
 /// Upper bound on the time that a packet is in flight.
@@ -24,8 +24,8 @@ pub(crate) struct Rig {
     pub(crate) network: Network,
     pub(crate) begin: Instant,
     pub(crate) members: Vec<Option<Member>>,
-    pub(crate) seen: Arc<Mutex<Seen>>,
-    pub(crate) chance: ChaCha8Rng,
+    pub(crate) seen: Arc<Mutex<Observations>>,
+    pub(crate) rng: ChaCha8Rng,
 }
 
 pub(crate) struct Member {
@@ -38,7 +38,7 @@ pub(crate) struct Member {
 
 /// Events recorded from all nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
     /// Time from each node's start to its first neighbor.
     pub(crate) joining: Vec<Duration>,
     /// Time until every node had a neighbor.
@@ -57,13 +57,13 @@ pub(crate) struct Seen {
 impl Rig {
     /// Starts the nodes and waits until each has a neighbor.
     pub(crate) async fn start(seed: u64) -> Self {
-        let mut chance = ChaCha8Rng::seed_from_u64(seed);
-        let places = Places::new(NODES, &mut chance);
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let places = Positions::new(NODES, &mut rng);
         let conditions = Conditions { jitter: JITTER, uplink: Some(UPLINK), ..Conditions::default() };
         let network = Network::new(seed, conditions, move |a, b| places.delay(a, b));
-        let directory = Directory::new(ChaCha8Rng::seed_from_u64(chance.random()));
+        let directory = Directory::new(ChaCha8Rng::seed_from_u64(rng.random()));
         let begin = Instant::now();
-        let mut rig = Self { network, begin, members: Vec::new(), seen: Arc::default(), chance };
+        let mut rig = Self { network, begin, members: Vec::new(), seen: Arc::default(), rng };
         for index in 0..NODES {
             sleep_until(begin + JOINING.mul_f64(index as f64 / NODES as f64)).await;
             let member = rig.join(index, &directory).await;
@@ -78,8 +78,8 @@ impl Rig {
 
     async fn join(&mut self, index: usize, directory: &Directory) -> Member {
         let started = Instant::now();
-        let socket = self.network.socket(Places::address(index));
-        let identity = Identity::from_seed(&self.chance.random());
+        let socket = self.network.socket(Positions::address(index));
+        let identity = Identity::from_seed(&self.rng.random());
         let node = Node::options().identity_key(identity).socket(socket).start().await.unwrap();
         let name = format!("n{index}");
         let mut config = Config::default();
@@ -124,7 +124,7 @@ impl Rig {
         Member { mesh, id, _node: node, _observers: observers }
     }
 
-    pub(crate) fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
+    pub(crate) fn seen(&self) -> std::sync::MutexGuard<'_, Observations> {
         self.seen.lock().unwrap()
     }
 
@@ -135,7 +135,7 @@ impl Rig {
 
     /// Returns the traffic that each node has sent so far.
     pub(crate) fn sent(&self) -> Vec<Traffic> {
-        (0..self.members.len()).map(|index| self.network.sent(Places::address(index))).collect()
+        (0..self.members.len()).map(|index| self.network.sent(Positions::address(index))).collect()
     }
 
     /// Returns the number of neighbors of each running node.
@@ -160,17 +160,17 @@ impl Rig {
 
     /// Publishes for `seconds` as a Poisson process, choosing each sender from `publishers` random nodes.
     pub(crate) async fn publish(&mut self, per_second: f64, publishers: usize, bytes: usize, seconds: u64) {
-        let publishers = (0..self.members.len()).sample(&mut self.chance, publishers);
+        let publishers = (0..self.members.len()).sample(&mut self.rng, publishers);
         let (begin, until) = (Instant::now(), Duration::from_secs(seconds));
         let mut at = Duration::ZERO;
         loop {
-            let even: f64 = self.chance.random_range(f64::MIN_POSITIVE..1.0);
+            let even: f64 = self.rng.random_range(f64::MIN_POSITIVE..1.0);
             at += Duration::from_secs_f64(-even.ln() / per_second);
             if at > until {
                 return sleep_until(begin + until).await;
             }
             sleep_until(begin + at).await;
-            let publisher = publishers.iter().copied().choose(&mut self.chance).unwrap();
+            let publisher = publishers.iter().copied().choose(&mut self.rng).unwrap();
             let number = {
                 let mut seen = self.seen();
                 seen.published.push(Instant::now());
@@ -191,9 +191,9 @@ impl Rig {
     /// counted.
     pub(crate) async fn kill_one(&mut self) -> (NodeId, usize, Instant) {
         let up = (0..NODES).filter(|index| self.members[*index].is_some());
-        let index = up.choose(&mut self.chance).unwrap();
+        let index = up.choose(&mut self.rng).unwrap();
         let member = self.members[index].take().unwrap();
-        self.network.silence(Places::address(index));
+        self.network.silence(Positions::address(index));
         // Lets packets in flight arrive, since one may close a link. No node detects the crash this early.
         sleep(SETTLING).await;
         let mut neighbors = 0;

@@ -58,7 +58,7 @@ async fn a_slow_reader_paces_the_publisher_and_loses_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stalled_reader_delays_the_publisher_once_and_loses_only_what_left_retention() {
+async fn stalled_reader_loses_only_messages_past_retention() {
     let (publisher, _subscriber, mut subscription) = pair().await;
     let took = publish(&publisher, MANY).await;
     assert!((ms(10_000)..ms(14_000)).contains(&took), "{took:?}");

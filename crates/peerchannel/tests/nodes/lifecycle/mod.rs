@@ -13,9 +13,8 @@ mod world;
 use self::seeds::Runs;
 
 #[test]
-fn successful_publishes_reach_every_earlier_subscription_or_are_gaps() {
-    Runs::new("successful_publishes_reach_every_earlier_subscription_or_are_gaps", schedule::run)
-        .check(0..16);
+fn successful_publishes_are_delivered_or_reported_as_gaps() {
+    Runs::new("successful_publishes_are_delivered_or_reported_as_gaps", schedule::run).check(0..16);
 }
 
 #[test]
@@ -24,8 +23,8 @@ fn stored_messages_reach_every_reader_once_and_values_converge() {
 }
 
 #[test]
-fn one_seed_replays_one_run() {
-    Runs::new("one_seed_replays_one_run", durable::run).check_replay(1);
+fn same_seed_produces_an_identical_run() {
+    Runs::new("same_seed_produces_an_identical_run", durable::run).check_replay(1);
 }
 
 mod full {

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use super::world::{World, ms};
 
 #[tokio::test(start_paused = true)]
-async fn publishers_with_default_options_do_not_commit_each_other() {
+async fn publisher_only_peers_do_not_commit_each_other() {
     let world = World::new(0, 0.0, ms(0));
     let (ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
     let published = ann.channel("c").publish("x").await.unwrap();
@@ -17,7 +17,7 @@ async fn publishers_with_default_options_do_not_commit_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_custodian_reports_what_it_could_not_hand_off() {
+async fn last_custodian_reports_failed_handoff_on_leave() {
     let world = World::new(0, 0.0, ms(0));
     let (ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
     ann.channel("c").publish("x").await.unwrap();
@@ -26,14 +26,14 @@ async fn the_last_custodian_reports_what_it_could_not_hand_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reaching_nobody_is_not_reaching_everybody() {
+async fn is_everybody_is_false_without_other_members() {
     let mesh = World::new(0, 0.0, ms(0)).join(0).await.unwrap();
     let reached = mesh.channel("c").publish("x").await.unwrap().delivered().await.unwrap();
     assert_eq!((reached.members, reached.of, reached.is_everybody()), (0, 0, false));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subscription_to_an_invalid_name_yields_the_cause() {
+async fn subscription_to_invalid_channel_reports_the_cause() {
     let mesh = World::new(0, 0.0, ms(0)).join(0).await.unwrap();
     let mut subscription = mesh.channel("").subscribe();
     let Some(Incoming::Incomplete(report)) = subscription.next().await else { panic!("not told") };

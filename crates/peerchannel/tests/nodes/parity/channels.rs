@@ -21,7 +21,7 @@ async fn channels_share_the_links_and_do_not_mix() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_half_of_a_channel_speaks_and_the_other_listens() {
+async fn publisher_half_delivers_to_subscriber_half() {
     let (ann, bob) = World::new().pair().await;
     // The compiler ensures that neither half has the other's methods.
     let (prices, mut inbox) = (ann.channel("prices").publisher(), bob.channel("prices").subscribe());
@@ -34,7 +34,7 @@ async fn one_half_of_a_channel_speaks_and_the_other_listens() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_channel_neither_sends_nor_takes_more_than_it_was_told() {
+async fn channel_size_limit_applies_to_send_and_receive() {
     let (ann, bob) = World::new().pair().await;
     let small = bob.channel("c").max_message(10);
     let (mut inbox, mut whole) = (small.subscribe(), bob.channel("c").subscribe());
@@ -56,7 +56,7 @@ async fn a_channel_neither_sends_nor_takes_more_than_it_was_told() {
 
 /// In a line of three nodes, the middle node's filters decide what reaches the last one.
 #[tokio::test(start_paused = true)]
-async fn the_filters_of_a_mesh_and_of_a_channel_both_have_their_say() {
+async fn mesh_and_channel_filters_both_apply() {
     let line = World::new().line(&["ann", "bob", "cy"]).await;
     let [ann, bob, cy] = line.as_slice() else { panic!() };
     let seen = Arc::new(Mutex::new(Vec::new()));

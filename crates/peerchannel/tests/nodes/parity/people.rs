@@ -5,7 +5,7 @@ use peerchannel::{Contacts, ContactsError};
 use crate::world::{World, next_message};
 
 #[tokio::test(start_paused = true)]
-async fn a_contact_is_known_by_its_key_whatever_it_calls_itself() {
+async fn contact_is_identified_by_key_not_name() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("contacts.txt");
     let mut world = World::new();
@@ -25,7 +25,7 @@ async fn a_contact_is_known_by_its_key_whatever_it_calls_itself() {
 }
 
 #[test]
-fn contacts_are_checked_and_a_damaged_file_is_named() {
+fn invalid_contact_names_and_files_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("contacts.txt");
     let node = peerchannel::Identity::generate().node_id();

@@ -16,7 +16,7 @@ async fn neighbors(mesh: &Mesh) -> Vec<NodeId> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resolver_of_ones_own_gives_the_mesh_its_shape() {
+async fn custom_resolver_determines_the_mesh_topology() {
     let line = World::new().line(&["1", "2", "3", "4", "5"]).await;
     let mut inbox = line[4].channel("c").subscribe();
     tokio::time::sleep(SETTLED).await;
@@ -32,7 +32,7 @@ async fn a_resolver_of_ones_own_gives_the_mesh_its_shape() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_referrals_a_node_links_to_whom_its_resolvers_name() {
+async fn node_without_referrals_links_only_to_resolved_peers() {
     let mut world = World::new();
     let mut config = Config::default();
     config.mesh.referrals = false;
@@ -50,7 +50,7 @@ async fn without_referrals_a_node_links_to_whom_its_resolvers_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn neighbors_are_listed_and_their_coming_and_going_is_told() {
+async fn neighbors_appear_in_status_and_events() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     let mut events = ann.events();
@@ -68,7 +68,7 @@ async fn neighbors_are_listed_and_their_coming_and_going_is_told() {
 
 /// Both nodes resolve and dial each other at the same moment.
 #[tokio::test(start_paused = true)]
-async fn two_that_dial_each_other_keep_one_link() {
+async fn simultaneous_dials_result_in_one_link() {
     let mut world = World::new();
     let ann = world.join("ann").resolver("static:10.0.0.2:4000").await.unwrap();
     let bob = world.join("bob").resolver("static:10.0.0.1:4000").await.unwrap();
@@ -81,7 +81,7 @@ mod full {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_numbers_of_neighbors_are_settings() {
+    async fn neighbor_counts_respect_the_configured_limits() {
         let mut world = World::new();
         let mut meshes: Vec<Mesh> = Vec::new();
         for number in 0..16 {

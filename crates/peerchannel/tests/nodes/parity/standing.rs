@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::world::{World, within};
 
 #[tokio::test(start_paused = true)]
-async fn online_is_a_property_an_event_and_something_to_wait_for() {
+async fn online_state_can_be_queried_observed_and_awaited() {
     let mut world = World::new();
     let ann = world.join("ann").await.unwrap();
     let mut events = ann.events();
@@ -34,12 +34,12 @@ async fn online_is_a_property_an_event_and_something_to_wait_for() {
 
 /// A resolver backed by a shared address list, which counts its queries.
 #[derive(Debug, Clone, Default)]
-struct Book {
+struct CountingResolver {
     nodes: Arc<Mutex<Vec<SocketAddr>>>,
     read: Arc<AtomicUsize>,
 }
 
-impl Resolver for Book {
+impl Resolver for CountingResolver {
     fn resolve(&self, _: MeshKey, _: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         self.read.fetch_add(1, Ordering::Relaxed);
         let nodes = self.nodes.lock().unwrap().clone();
@@ -54,7 +54,7 @@ impl Resolver for Book {
 #[tokio::test(start_paused = true)]
 async fn refresh_asks_the_resolvers_at_once() {
     let mut world = World::new();
-    let book = Book::default();
+    let book = CountingResolver::default();
     let ann = world.join("ann").custom_resolver(book.clone()).await.unwrap();
     let bob = world.join("bob").await.unwrap();
     // By now the node queries its resolver twice a minute.
@@ -70,9 +70,9 @@ async fn refresh_asks_the_resolvers_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_intervals_are_settings() {
+async fn resolve_interval_sets_the_query_rate() {
     let mut world = World::new();
-    let (often, rarely) = (Book::default(), Book::default());
+    let (often, rarely) = (CountingResolver::default(), CountingResolver::default());
     let mut config = Config::default();
     config.mesh.resolve_interval = Duration::from_secs(20);
     let ann = world.join("ann").custom_resolver(often.clone()).config(config).await.unwrap();
@@ -86,7 +86,7 @@ async fn the_intervals_are_settings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handle_says_which_node_it_is_and_where() {
+async fn mesh_handle_exposes_identity_and_address() {
     let mut world = World::new();
     let ann = world.join("ann").await.unwrap();
     let status = ann.status().await.unwrap();
@@ -97,7 +97,7 @@ async fn a_handle_says_which_node_it_is_and_where() {
 }
 
 #[test]
-fn a_join_that_is_given_up_leaves_nothing_behind() {
+fn cancelled_join_leaves_no_running_tasks() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime
         .enable_all()
@@ -129,7 +129,7 @@ async fn cancel_a_join() {
 
 /// Uses real sockets, so the OS assigns and checks addresses and ports.
 #[tokio::test]
-async fn a_node_listens_where_it_is_told_and_says_its_port() {
+async fn node_binds_listen_address_and_reports_port() {
     let join = |address: &str| {
         Mesh::join("m").open().resolver("static:127.0.0.1:9").listen(address.parse().unwrap())
     };

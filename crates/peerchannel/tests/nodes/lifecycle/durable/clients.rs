@@ -7,7 +7,7 @@ use super::oracle::Reader;
 use super::{OUTBOXES, READERS, Site, ms};
 
 /// Starts readers that run until the end of the schedule, on one shared node or on one node each.
-pub(super) async fn stay(site: &Site, readers: Vec<(Reader, Option<History>)>) {
+pub(super) async fn start_readers(site: &Site, readers: Vec<(Reader, Option<History>)>) {
     let mut mesh = site.join(READERS).await.unwrap();
     for (index, (reader, history)) in readers.into_iter().enumerate() {
         if index > 0 && !site.readers_share_nodes {
@@ -38,7 +38,7 @@ pub(super) async fn latecomer(site: &Site) {
     site.pause(25_000).await;
     let old = site.oracle.arrived_so_far();
     sleep(ms(5000)).await;
-    stay(site, vec![(Reader::LatePlain, None)]).await;
+    start_readers(site, vec![(Reader::LatePlain, None)]).await;
     site.oracle.late_reader_started(old);
 }
 

@@ -81,7 +81,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     let (all, latest) = (Some(History::Last(u32::MAX)), Some(History::Latest));
     let readers =
         vec![(Reader::Plain, None), (Reader::History, all.clone()), (Reader::Latest, latest.clone())];
-    clients::stay(&site, readers).await;
+    clients::start_readers(&site, readers).await;
     let (value_outbox, outbox, resumed, ..) = tokio::join!(
         values::outbox_runs(&site),
         clients::outbox_runs(&site),
@@ -99,7 +99,7 @@ pub(crate) async fn run(seed: u64) -> Verdict {
     let _flushing_values = clients::with_outbox(&site, &value_outbox).await;
     let readers =
         vec![(Reader::Cursor, Some(resumed)), (Reader::ValueLog, all), (Reader::LateLatest, latest)];
-    clients::stay(&site, readers).await;
+    clients::start_readers(&site, readers).await;
     let mut quiet = 0;
     for _ in 0..SETTLE_MAX {
         quiet = if site.oracle.verdict().violations.is_empty() { quiet + 1 } else { 0 };
