@@ -29,7 +29,7 @@ pub(super) struct Inspection {
 
 /// The records that must be appended before a segment can be deleted.
 pub(super) struct Salvage {
-    /// The intact live records, and placeholders for the damaged ones.
+    /// The intact live records, and stand-ins for the damaged ones.
     pub(super) records: Vec<(Record, Bytes)>,
     pub(super) losses: Vec<Loss>,
     pub(super) damaged_bytes: u64,
@@ -79,7 +79,7 @@ impl Inspection {
         if self.live_bytes != Some(intact_bytes) {
             let is_lost =
                 |location: Location| location.segment == self.segment && !intact.contains(&location.offset);
-            for record in placeholders(view, is_lost)? {
+            for record in stand_ins(view, is_lost)? {
                 salvage.losses.extend(loss_of(&record)?);
                 salvage.records.push((record, Bytes::new()));
             }
@@ -105,9 +105,9 @@ impl Salvage {
     }
 }
 
-/// Returns placeholder records, without bodies, for the rows whose frames are lost. This scans the whole
+/// Returns stand-in records, without bodies, for the rows whose frames are lost. This scans the whole
 /// index, but damage is rare.
-fn placeholders(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
+fn stand_ins(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
     let mut records = Vec::new();
     for row in view.range(BATCHES, ..) {
         let (row_key, row) = row?;
@@ -182,7 +182,7 @@ pub(super) fn expiry_record(view: View<'_>, stream: Vec<u8>, row: &StreamRow) ->
     }))
 }
 
-/// Returns the loss that a placeholder record represents, or `None` for other records.
+/// Returns the loss that a stand-in record represents, or `None` for other records.
 pub(super) fn loss_of(record: &Record) -> Result<Option<Loss>, Fault> {
     Ok(match record {
         Record::Batch(batch) if batch.is_damaged => {

@@ -46,7 +46,7 @@ pub(crate) enum Record {
     #[prost(message, tag = "11")]
     Catalog(Catalog),
     #[prost(message, tag = "12")]
-    RemovePlaceholder(PlaceholderKey),
+    RemoveStandIn(StandInKey),
 }
 
 #[derive(Message)]
@@ -86,21 +86,21 @@ pub(crate) struct BatchRecord {
     /// Bytes charged for the publisher's record, if this batch added it.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
-    /// Whether this is a placeholder for a damaged batch. The body is then a [`LackingStores`].
+    /// Whether this is a stand-in, the placeholder for a damaged batch. Its body is a [`LackingStores`].
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
     /// Whether the batch was migrated. It is then charged as in format 1, so that the migration evicts
     /// nothing.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
-    /// Whether this placeholder is based on another archive's unsigned report, so that its messages may not
+    /// Whether this stand-in is based on another archive's unsigned report, so that its messages may not
     /// exist.
     #[prost(bool, tag = "12")]
     pub(crate) is_unverified: bool,
 }
 
 #[derive(Clone, Message)]
-pub(crate) struct PlaceholderKey {
+pub(crate) struct StandInKey {
     /// A [`stream_key`].
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) stream: Vec<u8>,

@@ -19,8 +19,8 @@ use super::schema::{
 };
 use crate::engine::log::Location;
 use crate::engine::record::{
-    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, PlaceholderKey, Property,
-    PropertyRecord, Record, ValueRecord, ValueState, sequence,
+    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, Property, PropertyRecord, Record,
+    StandInKey, ValueRecord, ValueState, sequence,
 };
 use crate::error::Fault;
 use crate::rules::{Pool, Rules};
@@ -85,7 +85,7 @@ impl<'a> Update<'a> {
                 self.property(Change::Insert, &key, &PropertyRow { location, value })
             }
             Record::RemoveStream(name) => self.remove_stream(&name),
-            Record::RemovePlaceholder(row_key) => self.remove_placeholder(&row_key),
+            Record::RemoveStandIn(row_key) => self.remove_stand_in(&row_key),
             Record::RemoveValue(name) => self.remove_value(&name),
             Record::RemoveOutbox(id) => self.remove_outbox(id),
             Record::RemoveProperty(name) => self.remove_property(&name),
@@ -173,7 +173,7 @@ impl<'a> Update<'a> {
             self.dead.frames.push(location);
             return Ok(());
         }
-        // Only a placeholder can have different bounds, if the archive that reported it was wrong.
+        // Only a stand-in can have different bounds, if the archive that reported it was wrong.
         let mut has_other_bounds = false;
         for (last, replaced) in self.view().batches_within(&stream, (record.first, record.last))? {
             has_other_bounds |= (replaced.first, last) != (record.first, record.last);
@@ -277,10 +277,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    fn remove_placeholder(
-        &mut self,
-        PlaceholderKey { stream: name, last }: &PlaceholderKey,
-    ) -> Result<(), Fault> {
+    fn remove_stand_in(&mut self, StandInKey { stream: name, last }: &StandInKey) -> Result<(), Fault> {
         let Some(old) = self.view().get(STREAMS, name)? else { return Ok(()) };
         let row = self.view().get(BATCHES, &key([old.number, *last]))?;
         let Some(row) = row.filter(|row| row.is_unverified) else { return Ok(()) };
@@ -290,7 +287,7 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// Removes a batch. An unverified placeholder's arrivals are removed too, so that no watermark covers the
+    /// Removes a batch. An unverified stand-in's arrivals are removed too, so that no watermark covers the
     /// messages that it claimed.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
         for offset in row.offsets().filter(|_| row.is_unverified) {
@@ -492,7 +489,7 @@ fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fa
     Ok(())
 }
 
-/// Trims a stream's ranges to its first and last batch. A removed placeholder between them stays doubtful,
+/// Trims a stream's ranges to its first and last batch. A removed stand-in between them stays doubtful,
 /// like a coalesced hole, so the number of ranges never grows.
 fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     let (first, last, end) =

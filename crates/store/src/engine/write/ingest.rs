@@ -54,7 +54,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 continue;
             }
             if *is_live {
-                self.remove_placeholders_after(&logged.stream, logged.batch.last().get())?;
+                self.remove_stand_ins_after(&logged.stream, logged.batch.last().get())?;
             }
             self.add_batch(logged, times, if *is_live { logged.batch.first().get() } else { 0 })?;
             self.add_values(logged, times)?;
@@ -65,7 +65,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             }
         }
         for damaged in changes.damaged.iter().filter(|damaged| is_kept(damaged.range.stream())) {
-            self.add_placeholder(damaged, storage)?;
+            self.add_stand_in(damaged, storage)?;
         }
         for damaged in changes.damaged_values.iter().filter(|damaged| is_kept(&damaged.stream)) {
             self.add_damaged_value(damaged)?;
@@ -96,8 +96,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         if !replaced.iter().all(is_replaceable) {
             return Ok(());
         }
-        // Cursors whose watermark covers a placeholder have read or reported the batch, unless the
-        // placeholder's bounds were false.
+        // Cursors whose watermark covers a stand-in have read or reported the batch, unless the
+        // stand-in's bounds were false.
         let is_same = |(old_last, old): &&(u64, BatchRow)| {
             !old.is_unverified || (old.first, *old_last) == (first, last)
         };
@@ -127,9 +127,9 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
     }
 
-    /// Stores a placeholder for another archive's damaged batch, or extends an existing placeholder's list of
+    /// Stores a stand-in for another archive's damaged batch, or extends an existing stand-in's list of
     /// stores.
-    fn add_placeholder(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
+    fn add_stand_in(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
             (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
         let (name, dates) = (record::stream_key(stream), Dates::from(damaged));
@@ -140,7 +140,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         let view = self.transaction.view();
         let old = match view.batches_within(&row, (first, last))?[..] {
             [] => None,
-            // A placeholder from the current commit cannot be read yet. The next archive sync extends it.
+            // A stand-in from the current commit cannot be read yet. The next archive sync extends it.
             [(old_last, old)]
                 if old.is_damaged
                     && (old.first, old_last) == (first, last)
@@ -166,7 +166,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 self.after_previous(&row, first, self.copy_times(Dates { published_ms, ..dates }))?
             }
         };
-        // A placeholder does not share its arrival with batches, because both may be removed together.
+        // A stand-in does not share its arrival with batches, because both may be removed together.
         let mut arrivals = self.inherited_arrival(&row, old.as_ref())?;
         let arrival =
             Arrival { end: row.verified_end.max(last), arrived_ms: self.now.wall_ms, ..self.new_arrival()? };
@@ -187,9 +187,9 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
     }
 
-    /// Removes the unverified placeholders at the end of a stream that lie beyond `newest`, which was just
+    /// Removes the unverified stand-ins at the end of a stream that lie beyond `newest`, which was just
     /// published.
-    fn remove_placeholders_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
+    fn remove_stand_ins_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
         let name = record::stream_key(stream);
         loop {
             let row = self.stream(&name)?;
@@ -198,7 +198,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             }
             match self.transaction.view().batch_from(&row, row.end())? {
                 Some((last, batch)) if batch.is_unverified && batch.first > newest => {
-                    eviction::remove_placeholder(self.transaction, &name, last)?;
+                    eviction::remove_stand_in(self.transaction, &name, last)?;
                 }
                 _ => return Ok(()),
             }
@@ -341,18 +341,16 @@ impl<'a, 'b> Ingest<'a, 'b> {
     /// expire intact batches.
     fn expire(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) -> Result<bool, Fault> {
         let (name, last) = (record::stream_key(stream), batch.last().get());
-        let mut placeholders = Vec::new();
+        let mut stand_ins = Vec::new();
         for stored in self.transaction.view().batches_from(&self.stream(&name)?, 0) {
             match with_last(stored?) {
                 (_, stored) if stored.first > last => break,
-                (end, stored) if stored.is_unverified => placeholders.push(end),
+                (end, stored) if stored.is_unverified => stand_ins.push(end),
                 (end, stored) if stored.is_damaged && end <= last => {}
                 _ => return Ok(false),
             }
         }
-        placeholders
-            .into_iter()
-            .try_for_each(|end| eviction::remove_placeholder(self.transaction, &name, end))?;
+        stand_ins.into_iter().try_for_each(|end| eviction::remove_stand_in(self.transaction, &name, end))?;
         let mut row = self.stream(&name)?;
         if last > row.expired {
             row.times.published_ms = row.times.published_ms.max(batch.published_ms());
