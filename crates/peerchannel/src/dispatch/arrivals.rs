@@ -1,4 +1,4 @@
-//! What has been delivered since a subscription began, while it is still busy with its history.
+//! Records live deliveries while a subscription is still replaying its history.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use peerchannel_wire::{Sequence, StreamId};
 
 use crate::types::{Incoming, Incomplete};
 
-/// Reports that are kept: one of each reason for a few channels (a guess).
+/// Maximum number of buffered loss reports: one per reason for a few channels (a guess).
 const REPORTS_MAX: usize = 64;
 
 /// Where live delivery began in each stream, and the reports of loss. The messages themselves may be
@@ -41,7 +41,7 @@ impl Arrivals {
         }
     }
 
-    /// The message before the first one that was delivered, by stream.
+    /// Returns, per stream, the sequence just before the first delivered message.
     pub(crate) fn beginnings(&self) -> HashMap<StreamId, Sequence> {
         self.lock().before.clone()
     }

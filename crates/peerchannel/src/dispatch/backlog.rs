@@ -1,7 +1,7 @@
-//! What a lossless subscription has not taken yet because its queue is full.
+//! The items that are waiting for space in a lossless subscription's queue.
 //!
-//! Reliable messages are kept as sequence ranges and read back from retention when there is room, so
-//! their payloads are not stored twice. Everything leaves in the order in which it was delivered.
+//! Reliable messages are stored as sequence ranges and read back from retention when the queue has space, so
+//! their payloads are not stored twice. Items leave in delivery order.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -11,10 +11,11 @@ use peerchannel_wire::{MemberName, Sequence, StreamId, StreamRange};
 use super::queue::Queued as _;
 use crate::types::{Gap, Incoming, Lane, Message};
 
-/// Most entries, about 18 MiB. A range is at least one batch, and default retention holds fewer.
+/// Maximum number of entries, about 18 MiB. A range is at least one batch, and default retention holds fewer
+/// batches than this.
 const ENTRIES_MAX: usize = 1 << 18;
 
-/// Most bytes of items that retention does not hold: gaps and best-effort messages (a guess).
+/// Maximum bytes of items that are not in retention: gaps and best-effort messages (a guess).
 const INLINE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
@@ -37,7 +38,7 @@ pub(crate) struct Backlog {
     entries: VecDeque<Entry>,
     streams: HashMap<StreamId, Pending>,
     inline_bytes: usize,
-    /// Dropped at a limit since the reader was last told.
+    /// Number of messages dropped at a limit and not yet reported to the reader.
     missed: u64,
 }
 
@@ -78,7 +79,8 @@ impl Backlog {
         self.missed = self.missed.saturating_add(item.stands_for());
     }
 
-    /// The next items. `replay` returns the start of a range, or nothing if it has to wait.
+    /// Removes and returns the next items. `replay` returns the first items of a range, or none if they are
+    /// not available yet.
     pub(crate) fn pop(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
         match std::mem::take(&mut self.missed) {
             0 => self.pop_entry(replay),
@@ -122,13 +124,13 @@ impl Backlog {
         self.entries.is_empty() && self.missed == 0
     }
 
-    /// The streams in which the reader is behind, and the last message of each that it was given.
+    /// Returns the streams with a backlog, each with the last sequence passed to the reader.
     pub(crate) fn positions(&self) -> impl ExactSizeIterator<Item = (&StreamId, Sequence)> {
         self.streams.iter().map(|(stream, pending)| (stream, pending.consumed))
     }
 }
 
-/// The replay of a range that can no longer be read back.
+/// Returns a `Gone` gap that covers a range which can no longer be read back.
 pub(crate) fn all_gone(range: &StreamRange) -> Vec<PastItem> {
     let (stream, first, last) = (range.stream().clone(), range.first(), range.last());
     vec![PastItem::Gap { stream, first, last, reason: GapReason::Gone, hearsay: false }]

@@ -1,29 +1,30 @@
-//! Changes of a subscription's cursor that take effect once everything before them was read.
+//! Cursor updates that take effect once all preceding items have been read.
 
 use std::collections::{HashMap, HashSet};
 
 use peerchannel_mesh::Reader;
 use peerchannel_wire::{Coverage, Epoch, NodeId, Sequence};
 
-/// What names a stream in a cursor.
+/// The key of a stream in a cursor.
 pub(crate) type CursorKey = (NodeId, Epoch);
 
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoint {
-    /// With the cursor's time.
+    /// The new coverage and the cursor's new timestamp in ms.
     pub(crate) coverage: Option<(Coverage, u64)>,
-    /// Positions that the cursor must name, because live delivery may repeat their messages.
+    /// Positions that the cursor must list explicitly, because live delivery may repeat their messages.
     pub(crate) named: Vec<(CursorKey, Sequence)>,
-    /// Streams that the coverage accounts for, unless they were read further.
+    /// Streams that the coverage accounts for. They leave the cursor unless they were read past this
+    /// position.
     pub(crate) covered: HashMap<CursorKey, Sequence>,
     pub(crate) purge: Option<Purge>,
 }
 
-/// Drops the old streams that no source has any more.
+/// A request to remove old streams that no source has any more from the cursor.
 #[derive(Debug)]
 pub(crate) struct Purge {
     pub(crate) available: HashSet<CursorKey>,
-    /// Streams with a later epoch stay.
+    /// Only streams with an epoch before this time are removed.
     pub(crate) before_ms: u64,
 }
 

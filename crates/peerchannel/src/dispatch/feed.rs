@@ -12,9 +12,9 @@ use super::items::Messages;
 use super::queue::{Load, QueueSender, Queued};
 use crate::types::Incoming;
 
-/// What the registry delivers into.
+/// A destination for the registry's deliveries.
 pub(crate) trait Sink<T> {
-    /// Returns whether anyone still reads.
+    /// Delivers items, and returns whether the receiver is still open.
     fn send(&mut self, items: Vec<T>) -> bool;
 
     fn is_open(&self) -> bool;
@@ -34,7 +34,7 @@ impl<T: Queued> Sink<T> for QueueSender<T> {
 pub(crate) struct Feed {
     inlet: Arc<Inlet>,
     backlog: Backlog,
-    // Keeps the feed open for as long as somebody holds it, also after the queue has ended.
+    // Keeps the feed open while a strong reference exists, even after the queue has closed.
     arrivals: Weak<Arrivals>,
 }
 
@@ -55,7 +55,7 @@ impl Feed {
         self.inlet.offer_run(messages).map_or_else(|messages| self.send(messages.collect()), |()| true)
     }
 
-    /// Moves the backlog into the queue while there is room.
+    /// Moves items from the backlog into the queue until the queue is full.
     pub(crate) fn catch_up(&mut self, replay: impl Fn(&StreamRange) -> Vec<PastItem>) {
         if self.backlog.is_empty() {
             return;
@@ -108,7 +108,7 @@ impl Sink<Incoming> for Feed {
 }
 
 impl Drop for Feed {
-    /// Retention ends with the mesh: the reader is told what it did not get to.
+    /// Reports the remaining backlog to the reader as gaps, because retention ends with the mesh.
     fn drop(&mut self) {
         while !self.backlog.is_empty() && self.inlet.push(self.backlog.pop(all_gone)) {}
         self.inlet.queue().close();

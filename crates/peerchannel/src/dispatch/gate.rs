@@ -8,8 +8,8 @@
 //!     └──── catch-up has found the position, and supplied or reported the hole
 //! ```
 //!
-//! Live items are in order, and catch-up continues from a position that it read here. So whichever of the two
-//! brings a message first passes, and the other copy is dropped.
+//! Live items arrive in order, and catch-up resumes from a position taken from the gate. The first copy of a
+//! message passes, whichever path delivers it, and the second is dropped.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -20,13 +20,14 @@ use super::queue::Queued as _;
 use crate::platform::WallClock;
 use crate::types::Incoming;
 
-/// Most streams with a position, about 10 MiB. Beyond it the older half is dropped.
+/// Maximum number of tracked streams, about 10 MiB. Above it, the least recently active half is evicted.
 const STREAMS_MAX: usize = 1 << 16;
 
-/// Most parked streams, as many as the core follows by default. Further gaps are reported at once.
+/// Maximum number of parked streams, equal to the core's default stream limit. Further gaps are reported
+/// immediately.
 const PARKED_MAX: usize = 1 << 14;
 
-/// More streams than a backlog holds.
+/// Size at which `deferred` is pruned. It exceeds the number of streams that a backlog can hold.
 const DEFERRED_MAX: usize = 1 << 19;
 
 /// The position of one subscription in each stream.
@@ -34,18 +35,18 @@ const DEFERRED_MAX: usize = 1 << 19;
 pub(super) struct Gate {
     streams: HashMap<StreamId, Track>,
     parked: BTreeMap<StreamId, Parked>,
-    /// The last item of each stream that went into the subscription's backlog, and arrives here later.
+    /// Per stream, the last sequence that went into the subscription's backlog and will reach the gate later.
     deferred: HashMap<StreamId, Sequence>,
-    /// Bytes that may still be held.
+    /// Remaining budget for held items, in bytes.
     room: usize,
-    /// Whether an archive may fill gaps.
+    /// Whether a gap parks its stream, because an archive may fill it.
     parks: bool,
-    /// Whether the subscription has a past, which a stream's first live item may not connect to. These
-    /// streams are being replayed: up to the given message, or else up to their first live item.
+    /// The streams being replayed, each up to the given sequence or else up to its first live item. `Some` if
+    /// the subscription has a history, which a stream's first live item may not be contiguous with.
     replayed: Option<HashMap<StreamId, Option<Sequence>>>,
     /// Streams from before this time may have been read, although they have no position here.
     horizon_ms: u64,
-    /// The streams whose position catch-up has yet to be told.
+    /// The streams whose position has changed since catch-up last collected the positions.
     changed: HashSet<StreamId>,
     forgotten_ms: u64,
     clock: WallClock,
@@ -55,12 +56,12 @@ pub(super) struct Gate {
 struct Track {
     /// The end of the last message or gap that passed.
     passed: Sequence,
-    /// The last message that passed. One that arrives after it was reported lost is still news.
+    /// The last message that passed. A message that arrives after it was reported lost is still delivered.
     delivered: Sequence,
-    /// A live item has come, so the core has delivered or filtered everything up to its own position. Before, it
-    /// may have skipped messages as history.
+    /// Whether a live item has arrived. From then on, the core has delivered or filtered everything up to its
+    /// own position; before, it may have skipped messages as history.
     is_live: bool,
-    /// When something last passed, in ms since 1970.
+    /// When an item last passed, in ms since 1970.
     active_ms: u64,
 }
 
@@ -69,14 +70,14 @@ struct Parked {
     /// The end of the hole.
     through: Sequence,
     held: Vec<Incoming>,
-    /// While its position is unknown: the message before its first live item.
+    /// The sequence before the first live item, while the stream's read position is unknown.
     unplaced: Option<Sequence>,
 }
 
-/// What catch-up starts from.
+/// A snapshot of the gate, from which a catch-up round starts.
 #[derive(Debug, Default)]
 pub(crate) struct Standing {
-    /// The positions that may have changed since the last time.
+    /// The read positions that may have changed since the previous snapshot.
     pub(crate) read: HashMap<StreamId, Sequence>,
     /// The end of the hole in each parked stream.
     pub(crate) holes: HashMap<StreamId, Sequence>,
@@ -89,7 +90,7 @@ pub(crate) struct Standing {
 }
 
 impl Gate {
-    /// Holds at most `room` bytes.
+    /// Creates a gate that buffers at most `room` bytes for parked streams.
     pub(super) fn new(room: usize, clock: WallClock) -> Self {
         let (streams, parked, deferred, changed) = Default::default();
         Self {
@@ -106,20 +107,22 @@ impl Gate {
         }
     }
 
-    /// The subscription has a history, which reaches up to the live items of these streams.
+    /// Records that the subscription has a history, which replays these streams up to their first live item.
     pub(super) fn follow_history(&mut self, replayed: HashSet<StreamId>, horizon_ms: u64) {
         self.replayed = Some(replayed.into_iter().map(|stream| (stream, None)).collect());
         self.horizon_ms = horizon_ms;
     }
 
-    /// The history ends at these positions. The core may yet skip what follows, if that predates its join.
+    /// Sets the positions at which the history ends. The core may still skip later messages that predate its
+    /// join.
     pub(super) fn end_history_at(&mut self, cut: &HashMap<StreamId, Sequence>) {
         for (stream, end) in self.replayed.iter_mut().flatten() {
             *end = cut.get(stream).copied();
         }
     }
 
-    /// Catch-up is about to drop these positions, so only this gate keeps their messages from passing again.
+    /// Adopts positions that catch-up is about to drop. From then on, only the gate deduplicates their
+    /// messages.
     pub(super) fn take_over(&mut self, positions: Vec<(StreamId, Sequence)>, horizon_ms: u64) {
         self.horizon_ms = horizon_ms;
         positions.into_iter().for_each(|(stream, position)| self.place(&stream, position));
@@ -129,7 +132,7 @@ impl Gate {
         self.parks = parks;
     }
 
-    /// Returns what the subscription gets of a live item now.
+    /// Admits a live item, and returns the part of it that can be delivered now.
     pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
         let published_ms = if let Incoming::Message(message) = &item { message.published_ms() } else { 0 };
@@ -145,7 +148,7 @@ impl Gate {
                 self.room -= item.size();
                 parked.held.push(item);
             } else {
-                // Catch-up fetches all of them again.
+                // Drop the held items: catch-up fetches them again.
                 self.room += parked.held.drain(..).map(|item| item.size()).sum::<usize>();
                 parked.through = parked.through.max(last);
             }
@@ -160,7 +163,7 @@ impl Gate {
         self.pass(item)
     }
 
-    /// Admits consecutive live messages at once. `false` if they have to be admitted one by one.
+    /// Admits consecutive live messages in one step. Returns `false` if they must be admitted one by one.
     pub(super) fn admit_run(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> bool {
         if self.parked.contains_key(stream)
             || self.needs_placing(stream, first, 0)
@@ -177,7 +180,7 @@ impl Gate {
         is_new
     }
 
-    /// Returns what is new of an item that is next in its stream.
+    /// Advances a stream past its next item, and returns the part of the item that is not a duplicate.
     pub(super) fn pass(&mut self, mut item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
         let track = self.track(&stream);
@@ -190,14 +193,14 @@ impl Gate {
         Some(item)
     }
 
-    /// A live item went into the backlog.
+    /// Records that a live item went into the backlog.
     pub(super) fn defer(&mut self, item: &Incoming) {
         let Some((stream, first, last)) = item.span() else { return };
         if self.deferred.len() > DEFERRED_MAX {
             self.deferred
                 .retain(|stream, last| self.streams.get(stream).is_some_and(|track| track.passed < *last));
         }
-        // Otherwise it is parked when it leaves the backlog.
+        // A stream whose position is unknown is parked when the item leaves the backlog.
         if !self.streams.contains_key(&stream)
             && !self.needs_placing(&stream, first, 0)
             && !self.is_unplaced(&stream)
@@ -207,7 +210,7 @@ impl Gate {
         self.deferred.insert(stream, last);
     }
 
-    /// The backlog is empty.
+    /// Clears the deferred positions once the backlog is empty.
     pub(super) fn clear_deferred(&mut self) {
         self.deferred = HashMap::new();
     }
@@ -230,7 +233,7 @@ impl Gate {
         }
     }
 
-    /// Parks a stream that was read up to a hole. `false` if something later has passed already.
+    /// Parks a stream that was read up to a hole. Returns `false` if a later item has already passed.
     pub(super) fn park(&mut self, stream: &StreamId, read: Sequence, through: Sequence) -> bool {
         let track = self.track(stream);
         if track.passed > read {
@@ -244,7 +247,7 @@ impl Gate {
         true
     }
 
-    /// Releases the streams whose hole catch-up has read. Returns the items that they held.
+    /// Unparks the streams whose hole catch-up has filled, and returns their held items.
     pub(super) fn release(&mut self, read: impl Fn(&StreamId) -> Option<Sequence>) -> Vec<Incoming> {
         let filled = self.parked.extract_if(.., |stream, parked| read(stream) >= Some(parked.through));
         let mut held = Vec::new();
@@ -258,8 +261,8 @@ impl Gate {
         held.into_iter().filter_map(|item| self.pass(item)).collect()
     }
 
-    /// `delivered` is where the core stood a moment ago. What lies between that and the last item of a flowing
-    /// stream was filtered.
+    /// Takes a snapshot for catch-up. `delivered` holds the core's recent positions. Messages between a
+    /// flowing stream's last item and that position were filtered, and count as read.
     pub(super) fn standing(&mut self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
         let changed = std::mem::take(&mut self.changed);
         let read = |stream: &StreamId| {
@@ -289,12 +292,12 @@ impl Gate {
         self.parked.len()
     }
 
-    /// How many streams have moved since the last [`standing`](Self::standing).
+    /// Returns the number of streams that have advanced since the last [`standing`](Self::standing).
     pub(super) fn changed(&self) -> usize {
         self.changed.len()
     }
 
-    /// Whether only catch-up can tell if a stream's first live item is the next one to read.
+    /// Returns whether catch-up must determine if a stream's first live item is the next one to read.
     fn needs_placing(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
         if self.streams.contains_key(stream)
             || self.parked.contains_key(stream)
@@ -309,7 +312,8 @@ impl Gate {
         may_repeat || (self.parks && self.replayed.is_some() && first.get() > 1)
     }
 
-    /// The position that catch-up has reached, if a stream's first live item does not connect to it.
+    /// Returns the position that catch-up has reached, if the stream's first live item leaves a hole after
+    /// it.
     fn skips_from(&self, stream: &StreamId, first: Sequence) -> Option<Sequence> {
         let track = self.streams.get(stream).filter(|track| !track.is_live && first > track.passed.next())?;
         (self.parks && !self.parked.contains_key(stream) && self.parked.len() < PARKED_MAX)
@@ -320,7 +324,7 @@ impl Gate {
         self.parked.get(stream).is_some_and(|parked| parked.unplaced.is_some())
     }
 
-    /// Catch-up knows that a stream was read up to here.
+    /// Sets a stream's read position as determined by catch-up.
     fn place(&mut self, stream: &StreamId, position: Sequence) {
         let was_changed = self.changed.contains(stream);
         let track = self.track(stream);
@@ -390,7 +394,7 @@ mod tests {
         Incoming::Gap(Gap::new(stream(1), MemberName::default(), seq(first), seq(last), GapReason::Gone))
     }
 
-    /// A gate with room for two messages, and a hole from 2 to 3.
+    /// Returns a gate that can hold two messages and has a hole from 2 to 3.
     fn parked() -> Gate {
         let mut gate = Gate::new(
             2 * message(1).size(),

@@ -1,4 +1,4 @@
-//! The entrance of a subscription's queue, shared by live delivery and catch-up.
+//! The input side of a subscription's queue, shared by live delivery and catch-up.
 
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
@@ -17,10 +17,10 @@ use super::queue::QueueSender;
 use crate::platform::{SleepClock, WallClock};
 use crate::types::{Incoming, Incomplete};
 
-/// Catch-up is woken when so many streams have moved, so that it keeps the cursor small.
+/// Number of advanced streams at which catch-up is woken to compact the cursor.
 const CHANGED_MAX: usize = 512;
 
-/// A queue behind a [`Gate`]. The gate's lock is held while its items enter the queue, which keeps their order.
+/// A queue behind a [`Gate`]. The gate stays locked while items enter the queue, which preserves their order.
 #[derive(Debug)]
 pub(crate) struct Inlet {
     gate: Mutex<Gate>,
@@ -34,7 +34,7 @@ pub(crate) struct Inlet {
 
 impl Inlet {
     pub(super) fn new(queue: QueueSender<Incoming>, channels: Channels, clock: WallClock) -> Self {
-        // Catch-up fills half of the queue, and held items follow at once.
+        // Catch-up fills up to half of the queue, and the held items must fit in right behind it.
         let limits = queue.limits();
         let room = limits.bytes.min(limits.entries.saturating_mul(ITEM_OVERHEAD)) / 4;
         Self {
@@ -63,12 +63,12 @@ impl Inlet {
         self.with_gate(|gate| self.queue.offer_run_if(messages, || gate.admit_run(&stream, first, last)))
     }
 
-    /// Appends live items, whether or not there is room. Returns whether anyone still reads.
+    /// Appends live items, even if the queue is full. Returns whether the queue is still open.
     pub(super) fn push(&self, items: impl IntoIterator<Item = Incoming>) -> bool {
         self.with_gate(|gate| self.queue.push(items.into_iter().filter_map(|item| gate.admit(item))))
     }
 
-    /// Everything that was refused has been pushed.
+    /// Records that all previously refused items have been pushed.
     pub(super) fn caught_up(&self) {
         self.lock().clear_deferred();
         self.queue.caught_up();
@@ -79,7 +79,7 @@ impl Inlet {
         self.with_gate(|gate| gate.pass(item).is_some_and(|item| self.queue.push_paced(item)))
     }
 
-    /// Appends a latest value, which moves no position.
+    /// Appends a latest value without advancing any stream position.
     pub(crate) fn refresh(&self, value: Incoming) {
         if matches!(&value, Incoming::Message(message) if message.payload.len() <= self.queue.limits().largest)
         {
@@ -87,7 +87,7 @@ impl Inlet {
         }
     }
 
-    /// Sets whether gaps park their stream, which needs a task that waits for [`due`](Self::due).
+    /// Sets whether a gap parks its stream. Parking requires a task that waits on [`due`](Self::due).
     pub(crate) fn set_parks(&self, parks: bool) {
         self.lock().set_parks(parks);
     }
@@ -134,17 +134,17 @@ impl Inlet {
         self.lock().standing(delivered)
     }
 
-    /// Waits until another stream is parked, or many have moved. Cancel safe.
+    /// Waits until a stream is parked or `CHANGED_MAX` streams have advanced. Cancel safe.
     pub(crate) async fn due(&self) {
         self.due.notified().await;
     }
 
-    /// Waits until the reader has room for catch-up. Cancel safe.
+    /// Waits until the queue has capacity for catch-up items. Cancel safe.
     pub(crate) async fn room(&self) {
         poll_fn(|context| self.queue.poll_room(context)).await;
     }
 
-    /// Waits until the reader takes no new items. Cancel safe.
+    /// Waits until the queue is closed or draining. Cancel safe.
     pub(crate) async fn closed(&self) {
         poll_fn(|context| self.queue.poll_closed(context)).await;
     }
@@ -157,12 +157,12 @@ impl Inlet {
         &self.channels
     }
 
-    /// Includes whole seconds of suspend: less is noise.
+    /// Returns the time since creation, including system suspend in whole seconds (less is clock noise).
     pub(crate) fn age(&self) -> Duration {
         self.began.elapsed() + Duration::from_secs(self.sleep.peek().as_secs())
     }
 
-    /// When it was created, in ms since 1970.
+    /// Returns the creation time in ms since 1970.
     pub(crate) const fn began_ms(&self) -> u64 {
         self.began_ms
     }

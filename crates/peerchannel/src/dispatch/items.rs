@@ -7,7 +7,7 @@ use super::queue::Queued;
 use super::runs::Run;
 use crate::types::{Gap, Incoming, IncomingDirect, Lane, MeshEvent, Message};
 
-/// What a queued item costs beside its payload: the struct, its queue slot, shared names.
+/// Bytes charged per queued item on top of its payload: the struct, its queue slot and shared names.
 pub(super) const ITEM_OVERHEAD: usize = 256;
 
 /// The messages of one batch, with the name of their publisher.
@@ -80,7 +80,7 @@ impl Queued for Incoming {
 
     fn within(self, largest: usize) -> Option<Self> {
         match self {
-            // Those of the other lanes are numbered apart, and promised to nobody.
+            // Only reliable messages get a gap: other lanes are numbered separately and are best-effort.
             Self::Message(message) if message.payload.len() > largest => {
                 (message.lane == Lane::Reliable).then(|| Self::Gap(Gap::of(message, GapReason::TooLarge)))
             }
@@ -92,7 +92,7 @@ impl Queued for Incoming {
         match self {
             Self::Message(message) if message.listed => true,
             Self::Message(message) if message.lane == Lane::Reliable && message.sequence > Sequence::ZERO => {
-                // What a subscription begins with comes once, whatever else counts as read.
+                // History items are yielded exactly once, even if the cursor already counts them as read.
                 let author = reader.cursor().author(message.from, &message.channel);
                 reader.read(author, message.epoch, message.sequence, message.published_ms())
                     || message.history

@@ -5,9 +5,9 @@
 //!
 //! # Invariants
 //! * Delivery never waits for the application, and no lock is held across an await.
-//! * Every queue and backlog is bounded. A reader is told how many items were dropped.
-//! * Items leave a subscription in the order in which they were delivered to it, except that a stream with a
-//!   hole waits for catch-up while the others go on.
+//! * Every queue and backlog is bounded. The number of dropped items is reported to the reader.
+//! * A subscription yields items in delivery order, except that a stream with a hole waits for catch-up while
+//!   the other streams continue.
 
 mod arrivals;
 mod backlog;

@@ -1,4 +1,4 @@
-//! What a subscription yields before its live queue: history that is streamed under flow control.
+//! The prelude of a subscription: history that is streamed with backpressure before the live queue.
 
 use std::task::{Context, Poll, ready};
 
@@ -8,23 +8,23 @@ use tokio::sync::mpsc;
 use super::checkpoint::Checkpoint;
 use super::queue::{QueueReceiver, Queued};
 
-/// Steps that wait for the reader. Each is at most one batch, so a few keep it busy.
+/// Maximum number of buffered steps. Each is at most one batch, so a few keep the reader busy.
 const STEPS_MAX: usize = 4;
 
 /// One step of a prelude.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
-    /// Where the subscription stands before the following steps, and the last of the latest values: there is a
-    /// cursor as soon as that is read, and not before.
+    /// The subscription's starting position, with the last of the latest values. The cursor becomes available
+    /// only when this step is read.
     Start(Reader, Vec<T>),
     Items(Vec<T>),
     Checkpoint(Checkpoint),
-    /// The end: everything else is in this queue, which may repeat some of the items.
+    /// The final step: all further items come from this queue, which may repeat some earlier ones.
     Live(QueueReceiver<T>),
 }
 
-/// The two ends of a prelude. If the sender is dropped before [`Step::Live`], the subscription goes on
-/// with the queue that it has.
+/// Creates both ends of a prelude. If the sender is dropped before [`Step::Live`], the subscription continues
+/// with its current queue.
 pub(crate) fn prelude<T>(largest: usize) -> (PreludeSender<T>, Prelude<T>) {
     let (steps, receiver) = mpsc::channel(STEPS_MAX);
     (PreludeSender { steps, largest }, Prelude { steps: receiver, items: Vec::new().into_iter() })
@@ -37,7 +37,7 @@ pub(crate) struct PreludeSender<T> {
 }
 
 impl<T: Queued> PreludeSender<T> {
-    /// Waits for room. Without effect if nobody reads.
+    /// Sends a step, waiting for capacity. Does nothing if the receiver is closed.
     pub(crate) async fn send(&self, step: Step<T>) {
         let within = |items: Vec<T>| items.into_iter().filter_map(|item| item.within(self.largest)).collect();
         let step = match step {
@@ -53,7 +53,7 @@ impl<T: Queued> PreludeSender<T> {
         let _ = self.steps.reserve().await;
     }
 
-    /// Waits until nobody reads. Cancel safe.
+    /// Waits until the receiver is closed. Cancel safe.
     pub(crate) async fn closed(&self) {
         self.steps.closed().await;
     }
@@ -69,7 +69,7 @@ pub(crate) struct Prelude<T> {
     items: std::vec::IntoIter<T>,
 }
 
-/// What the reader of a prelude gets.
+/// The result of polling a prelude.
 pub(crate) enum Next<T> {
     Item(T),
     Start(Box<Reader>),
@@ -79,7 +79,7 @@ pub(crate) enum Next<T> {
 }
 
 impl<T> Prelude<T> {
-    /// Without a context, no task is woken later.
+    /// Polls for the next item or step. Without a context, no waker is registered.
     pub(crate) fn poll_next(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Next<T>> {
         loop {
             if let Some(item) = self.items.next() {
@@ -108,7 +108,7 @@ impl<T> Prelude<T> {
         }
     }
 
-    /// Takes no further steps. Those that wait are still read.
+    /// Closes the channel to new steps. Buffered steps can still be read.
     pub(crate) fn close(&mut self) {
         self.steps.close();
     }

@@ -1,10 +1,11 @@
-//! The queue between the driver and one subscription: bounded in entries and in bytes.
+//! The queue between the driver and one subscription, bounded in entries and in bytes.
 //!
-//! The driver never waits for an application, so a full queue drops its oldest items and says
-//! how many ([`Queued::lagged`]): loss is visible, never silent. One producer side (the driver
-//! holds it), one consumer side (the subscription). Dropping either end ends the other.
+//! The driver never waits for the application, so a full queue drops its oldest items and reports their
+//! number ([`Queued::lagged`]). The driver holds the only sender and the subscription the only receiver.
+//! Dropping either end closes the queue.
 //!
-//! A lossless queue drops nothing. It refuses what does not fit, and wakes the driver when it has room.
+//! A lossless queue drops nothing. It refuses items that do not fit, and wakes the driver when it has
+//! capacity.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,20 +18,21 @@ use super::checkpoint::Checkpoint;
 use super::runs::{Items, Run};
 use crate::types::Config;
 
-/// What can wait in a subscription's queue.
+/// An item of a subscription's queue.
 pub(crate) trait Queued: Send + 'static {
-    /// The item that tells the reader how many were dropped.
+    /// Creates the item that reports `missed` dropped items to the reader.
     fn lagged(missed: u64) -> Self;
 
-    /// Bytes of memory the item holds, roughly: payload and fixed costs.
+    /// Returns the item's approximate memory use in bytes: payload plus fixed overhead.
     fn size(&self) -> usize;
 
-    /// How many a reader misses that does not get this item.
+    /// Returns how much dropping this item adds to the reader's lag count.
     fn stands_for(&self) -> u64 {
         1
     }
 
-    /// What is left of the item for a reader that takes no message of more than this many bytes.
+    /// Applies the reader's message size limit, in bytes. Returns the item, a replacement such as a gap, or
+    /// `None`.
     fn within(self, _largest: usize) -> Option<Self>
     where
         Self: Sized,
@@ -38,18 +40,18 @@ pub(crate) trait Queued: Send + 'static {
         Some(self)
     }
 
-    /// Notes that the application takes the item. `false`: it had it before.
+    /// Records in the cursor that the application has read the item. Returns `false` for a duplicate.
     fn read(&self, _reader: &mut Reader) -> bool {
         true
     }
 }
 
-/// How much may wait in one queue.
+/// The capacity of one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct QueueLimits {
     pub(crate) entries: usize,
     pub(crate) bytes: usize,
-    /// Bytes of the largest message that the reader takes.
+    /// Size in bytes of the largest message that the reader accepts.
     pub(crate) largest: usize,
 }
 
@@ -58,21 +60,21 @@ impl QueueLimits {
         Self { entries: config.subscription_items, bytes: config.subscription_bytes, largest: usize::MAX }
     }
 
-    /// What an item of this size counts: one larger than the whole queue takes half of it, so that
-    /// others can wait with it. A limit must not make a message undeliverable.
+    /// Returns the bytes charged for an item. One larger than the whole queue is charged half of it, so that
+    /// it stays deliverable and leaves space for other items.
     const fn cost(self, size: usize) -> usize {
         if size > self.bytes { self.bytes.div_ceil(2) } else { size }
     }
 }
 
-/// How far readers are behind.
+/// The backlog of one or more queues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Load {
-    /// Bytes that wait.
+    /// Queued bytes.
     pub(crate) bytes: usize,
     /// Items dropped so far.
     pub(crate) dropped: u64,
-    /// A queue is more than half full.
+    /// Whether any queue is more than half full.
     pub(crate) half_full: bool,
 }
 
@@ -86,7 +88,7 @@ impl Load {
     }
 }
 
-/// A queue's two ends.
+/// Creates both ends of a queue.
 pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueReceiver<T>) {
     let state = State {
         items: Items::default(),
@@ -117,26 +119,26 @@ pub(crate) fn queue<T: Queued>(limits: QueueLimits) -> (QueueSender<T>, QueueRec
 #[derive(Debug)]
 struct State<T> {
     items: Items<T>,
-    // Each with the number of items that must have left before it.
+    // Each checkpoint is due once the given number of items has been popped.
     checkpoints: VecDeque<(u64, Checkpoint)>,
-    // Invariant: the sum of their costs.
+    // Invariant: the sum of the costs of `items`.
     bytes: usize,
-    // Dropped since the reader was last told.
+    // Items dropped and not yet reported to the reader.
     missed: u64,
-    // Dropped in all.
+    // Items dropped in total.
     dropped: u64,
-    // Something comes before what is in it: nothing is read until then.
+    // Whether reads are blocked until the initial items have been prepended.
     held: bool,
-    // How many of the first items are those that it began with.
+    // Number of initial items that are still queued.
     beginning: usize,
-    // One of the ends is gone.
+    // Whether either end was closed or dropped.
     closed: bool,
     reader: Option<Waker>,
     // Set on a lossless queue: wakes the driver to catch up.
     lossless: Option<Arc<Notify>>,
-    // Items were refused, and come before any that are offered now.
+    // Whether items were refused. They must be pushed before any new offer is accepted.
     behind: bool,
-    // The reader wants no new items, only those from before.
+    // Whether the reader accepts only items that were offered before it began draining.
     draining: bool,
     // Yielded if the queue ends while it is held.
     fallback: Option<T>,
@@ -158,14 +160,14 @@ pub(crate) struct QueueSender<T: Queued> {
 impl<T: Queued> QueueSender<T> {
     /// Appends items and, unless the queue is lossless, drops the oldest while the limits are exceeded.
     ///
-    /// Returns whether anyone still reads.
+    /// Returns whether the queue is still open.
     pub(crate) fn push(&self, items: impl IntoIterator<Item = T>) -> bool {
         self.update(|state| items.into_iter().for_each(|item| state.append(item, self.limits))).is_some()
     }
 
-    /// Appends new items, and returns those that a lossless queue has no room for. From then on it
-    /// refuses all until [`caught_up`](Self::caught_up). `None` if nobody reads. `admit` filters those that
-    /// are not refused.
+    /// Appends new items, and returns those that do not fit in a lossless queue, or `None` if the queue is
+    /// closed. After one refusal, all offers are refused until [`caught_up`](Self::caught_up). `admit`
+    /// filters the items that are not refused.
     pub(crate) fn offer_with(
         &self,
         items: Vec<T>,
@@ -185,7 +187,7 @@ impl<T: Queued> QueueSender<T> {
         })
     }
 
-    /// Appends a run as one entry if all of it fits and is admitted. Otherwise gives it back, to be offered
+    /// Appends a run as one entry if all of it fits and is admitted. Otherwise returns the run, to be offered
     /// item by item.
     pub(crate) fn offer_run_if<R: Run<T> + 'static>(
         &self,
@@ -206,7 +208,8 @@ impl<T: Queued> QueueSender<T> {
         Ok(())
     }
 
-    /// Appends an item of a producer that waits for [room](Self::poll_room). Returns whether anyone still reads.
+    /// Appends an item from a producer that waits for [capacity](Self::poll_room). Returns whether the queue
+    /// is still open.
     pub(crate) fn push_paced(&self, item: T) -> bool {
         let append = |state: &mut State<T>| {
             state.unpaid += self.limits.cost(item.size());
@@ -215,7 +218,8 @@ impl<T: Queued> QueueSender<T> {
         self.update(append).is_some()
     }
 
-    /// Appends a checkpoint. Its producer waits for [room](Self::poll_room), which bounds their number.
+    /// Appends a checkpoint. The producer waits for [capacity](Self::poll_room), which bounds the number of
+    /// checkpoints.
     pub(crate) fn push_checkpoint(&self, checkpoint: Checkpoint) {
         self.update(|state| {
             let place = state.items.popped() + state.items.len() as u64;
@@ -233,7 +237,7 @@ impl<T: Queued> QueueSender<T> {
         Poll::Pending
     }
 
-    /// Ready once the reader takes no new items.
+    /// Returns `Ready` once the queue is closed or draining.
     pub(crate) fn poll_closed(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = lock(&self.shared);
         if state.closed || state.draining {
@@ -243,12 +247,12 @@ impl<T: Queued> QueueSender<T> {
         Poll::Pending
     }
 
-    /// Sets what the reader gets after all other items if the queue ends.
+    /// Sets the final item, which the reader receives after all others when the queue ends.
     pub(crate) fn set_last(&self, item: Option<T>) {
         self.update(|state| state.last = item);
     }
 
-    /// Ends the queue after the items that it has.
+    /// Closes the queue. Queued items can still be read.
     pub(crate) fn close(&self) {
         self.update(|state| {
             state.closed = true;
@@ -256,7 +260,7 @@ impl<T: Queued> QueueSender<T> {
         });
     }
 
-    /// Whether the reader wants only what was offered before.
+    /// Returns whether the reader has stopped accepting new items.
     pub(crate) fn is_draining(&self) -> bool {
         lock(&self.shared).draining
     }
@@ -265,7 +269,7 @@ impl<T: Queued> QueueSender<T> {
         self.limits
     }
 
-    /// Everything that was refused has been pushed.
+    /// Records that all previously refused items have been pushed.
     pub(crate) fn caught_up(&self) {
         self.update(|state| state.behind = false);
     }
@@ -288,7 +292,7 @@ impl<T: Queued> QueueSender<T> {
         Load { bytes: state.bytes, dropped: state.dropped, half_full }
     }
 
-    /// Changes an open queue and wakes its reader.
+    /// Applies `change` if the queue is open, and wakes the reader.
     fn update<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> Option<R> {
         Self::change(lock(&self.shared), change)
     }
@@ -303,12 +307,12 @@ impl<T: Queued> QueueSender<T> {
         result
     }
 
-    /// Whether anyone still reads.
+    /// Returns whether neither end has closed the queue.
     pub(crate) fn is_open(&self) -> bool {
         !lock(&self.shared).closed
     }
 
-    /// Holds back what is pushed until it is known what comes before it.
+    /// Blocks reads until the returned handle supplies the queue's initial items.
     pub(crate) fn hold(&self) -> Beginning<T> {
         lock(&self.shared).held = true;
         Beginning { shared: self.shared.clone(), limits: self.limits }
@@ -316,8 +320,8 @@ impl<T: Queued> QueueSender<T> {
 }
 
 impl<T> State<T> {
-    /// Half of the queue is left to live items. A lossless one may be kept full by its backlog, so there a paced
-    /// item also takes the place of one that was read.
+    /// Returns whether a paced producer may push. Half of the queue is reserved for live items. A backlog can
+    /// keep a lossless queue full, so there a paced item may also replace one that was read.
     fn has_paced_room(&self, limits: QueueLimits) -> bool {
         (self.items.len() <= limits.entries / 2 && self.bytes <= limits.bytes / 2)
             || (self.lossless.is_some() && self.unpaid == 0)
@@ -351,7 +355,7 @@ impl<T: Queued> State<T> {
             if let Some(oldest) = self.items.pop() {
                 self.bytes -= limits.cost(oldest.size());
                 self.beginning = self.beginning.saturating_sub(1);
-                // A gap is as long as others say.
+                // Saturating, because remote peers determine the length of a gap.
                 self.missed = self.missed.saturating_add(oldest.stands_for());
                 self.dropped = self.dropped.saturating_add(oldest.stands_for());
             }
@@ -359,7 +363,7 @@ impl<T: Queued> State<T> {
     }
 }
 
-/// What a queue waits for.
+/// A handle that supplies the initial items of a held queue.
 #[derive(Debug)]
 pub(crate) struct Beginning<T: Queued> {
     shared: Arc<Mutex<State<T>>>,
@@ -367,12 +371,12 @@ pub(crate) struct Beginning<T: Queued> {
 }
 
 impl<T: Queued> Beginning<T> {
-    /// Sets what the reader gets instead if the queue ends before it begins.
+    /// Sets the item that the reader receives if the queue closes while it is still held.
     pub(crate) fn set_fallback(&self, item: T) {
         lock(&self.shared).fallback = Some(item);
     }
 
-    /// Ends the queue with its fallback, because another one takes its place.
+    /// Closes the queue, leaving only its fallback item, because another queue replaces it.
     pub(crate) fn abandon(&self) {
         let mut state = lock(&self.shared);
         (state.closed, state.items, state.bytes) = (true, Items::default(), 0);
@@ -383,7 +387,7 @@ impl<T: Queued> Beginning<T> {
         lock(&self.shared).lossless.is_some()
     }
 
-    /// The queue begins with these, and goes on with what was held back.
+    /// Prepends `first` to the held items, and unblocks reads.
     pub(crate) fn begin_with(self, first: impl IntoIterator<Item = T>) {
         let waker = {
             let mut state = lock(&self.shared);
@@ -424,7 +428,7 @@ pub(crate) struct QueueReceiver<T> {
 }
 
 impl<T> QueueReceiver<T> {
-    /// The next item; `Ready(None)` when the sender is gone and everything was read.
+    /// Polls for the next item. Returns `Ready(None)` once the sender is gone and the queue is empty.
     pub(crate) fn poll_next(&self, context: &mut Context<'_>) -> Poll<Option<T>> {
         let mut state = lock(&self.shared);
         match self.take(&mut state) {
@@ -437,12 +441,12 @@ impl<T> QueueReceiver<T> {
         }
     }
 
-    /// The next item if one is there.
+    /// Returns the next item without waiting.
     pub(crate) fn try_next(&self) -> Option<T> {
         self.take(&mut lock(&self.shared))
     }
 
-    /// Bytes of the largest message that the reader takes.
+    /// Returns the size in bytes of the largest message that the reader accepts.
     pub(crate) const fn largest(&self) -> usize {
         self.limits.largest
     }
@@ -456,19 +460,19 @@ impl<T> QueueReceiver<T> {
         lock(&self.shared).lossless.is_some()
     }
 
-    /// Takes over what the reader has asked of a queue that this one replaces.
+    /// Copies the lossless and draining settings from the queue that this one replaces.
     pub(crate) fn inherit(&self, former: &Self) {
         let (former, mut state) = (lock(&former.shared), lock(&self.shared));
         state.lossless.clone_from(&former.lossless);
         state.draining = former.draining;
     }
 
-    /// Whether items were dropped that the reader was not told of yet.
+    /// Returns whether items were dropped and not yet reported to the reader.
     pub(crate) fn has_lagged(&self) -> bool {
         lock(&self.shared).missed > 0
     }
 
-    /// Ends the queue after what was offered so far.
+    /// Stops accepting new items. The queue ends after those already offered.
     pub(crate) fn drain(&self) {
         let mut state = lock(&self.shared);
         state.draining = true;
@@ -476,13 +480,13 @@ impl<T> QueueReceiver<T> {
         state.note_closed();
     }
 
-    /// Whether something of what the queue begins with is still to be read.
+    /// Returns whether any initial items are still to be read.
     pub(crate) fn is_in_beginning(&self) -> bool {
         let state = lock(&self.shared);
         state.held || state.beginning > 0
     }
 
-    /// The next checkpoint, if the reader has had all items before it, or was told that it missed them.
+    /// Removes the next checkpoint if all items before it were read or reported as dropped.
     pub(crate) fn take_checkpoint(&self) -> Option<Checkpoint> {
         let state = &mut *lock(&self.shared);
         let is_due = |(place, _): &mut (u64, Checkpoint)| *place <= state.items.popped() && state.missed == 0;
@@ -495,7 +499,7 @@ impl<T> QueueReceiver<T> {
     }
 
     fn take(&self, state: &mut State<T>) -> Option<T> {
-        // Also after the end: what was held back would follow a hole that no gap and no cursor knows of.
+        // Even after closing: the held items would follow a hole that no gap or cursor records.
         if state.held {
             return state.fallback.take_if(|_| state.closed);
         }
@@ -528,8 +532,7 @@ impl<T> Drop for QueueReceiver<T> {
     }
 }
 
-/// A panic elsewhere while the lock was held cannot leave a queue half changed in a way that
-/// matters more than losing it.
+/// Locks the state, ignoring poison: continuing with a partial update is better than losing the queue.
 fn lock<T>(state: &Mutex<State<T>>) -> MutexGuard<'_, State<T>> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -669,7 +672,7 @@ mod tests {
         beginning.begin_with([Item::Bytes(1), Item::Bytes(2)]);
         sender.push([Item::Bytes(4)]);
         assert_eq!(read(&receiver), [1, 2, 3, 4].map(Item::Bytes));
-        // More than fits: the oldest are dropped, as ever.
+        // On overflow, the oldest items are dropped as usual.
         let beginning = sender.hold();
         (5..8).for_each(|n| assert!(sender.push([Item::Bytes(n)])));
         beginning.begin_with((1..4).map(Item::Bytes));
@@ -677,7 +680,7 @@ mod tests {
             read(&receiver),
             [Item::Lagged(2), Item::Bytes(3), Item::Bytes(5), Item::Bytes(6), Item::Bytes(7)]
         );
-        // The mesh is left meanwhile.
+        // The node leaves the mesh while the queue is held.
         let _beginning = sender.hold();
         sender.push([Item::Bytes(9)]);
         drop(sender);

@@ -1,4 +1,5 @@
-//! Keeps superseded values from a subscription to latest values, whatever order their streams arrive in.
+//! Filters superseded values out of a latest-value subscription, regardless of the order in which streams
+//! arrive.
 
 use std::collections::HashMap;
 
@@ -10,16 +11,17 @@ use peerchannel_wire::Sequence;
 use super::yielded::Yielded;
 use crate::types::{Baseline, Incoming, Incomplete, Lane, Message};
 
-/// Most keys, about 200 MiB. An archive with default limits keeps about as many small values.
+/// Maximum number of keys, about 200 MiB. An archive with default limits stores a similar number of small
+/// values.
 const KEYS_MAX: usize = 1 << 20;
 
 /// A last-writer-wins register for each key that a subscription has seen.
 #[derive(Debug, Default)]
 pub(crate) struct Registers {
     keys: HashMap<ValueKey, Register>,
-    /// A key did not fit.
+    /// Whether a key was left untracked because of `KEYS_MAX`.
     overflowed: bool,
-    /// The application has values from earlier runs.
+    /// Whether the application has values from earlier runs.
     is_resumed: bool,
     yielded: Yielded,
 }
@@ -36,7 +38,7 @@ impl Register {
     fn admits(&self, stamp: &ValueStamp, message: &Message) -> bool {
         let is_due = match self.baseline {
             Some(Baseline::Unread) => true,
-            // The cursor decides about what comes in the order of its stream.
+            // The cursor deduplicates values that arrive in stream order.
             Some(Baseline::Read) => !message.listed,
             None => false,
         };
@@ -57,7 +59,7 @@ impl Registers {
         &self.yielded
     }
 
-    /// Whether the application gets an item, and a report that follows it.
+    /// Returns whether to yield an item, and an optional loss report to yield after it.
     pub(crate) fn screen(&mut self, item: &Incoming) -> (bool, Option<Incoming>) {
         let Incoming::Message(message) = item else { return (true, None) };
         let (had_room, is_news) = (!self.overflowed, self.admit(message));

@@ -1,7 +1,7 @@
-//! Who in this process wants to hear what: the subscriptions of one mesh.
+//! The subscriptions of one mesh in this process.
 //!
-//! Subscribing takes effect at once, without asking the driver; the driver delivers through
-//! here. The lock is held for pushes into bounded queues only, never across an await.
+//! Subscribing takes effect immediately, without a round trip to the driver, which delivers through the
+//! registry. The lock is held only for pushes into bounded queues, never across an await.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -24,18 +24,19 @@ use super::queue::{Beginning, Load, QueueLimits, QueueReceiver, QueueSender, Que
 use crate::platform::WallClock;
 use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 
-/// Events of the first subscription that may wait: those of a program that never asks for
-/// events must not cost much memory (a guess).
+/// Maximum number of events buffered for the first event subscription. It bounds the memory of a program that
+/// never reads events (a guess).
 const EARLY_EVENTS_MAX: usize = 4096;
 
-/// What comes this soon after a join waits for its first subscription.
+/// How long after the join messages are buffered for their first subscription.
 const EARLY_FOR: Duration = Duration::from_secs(1);
 
-/// Bytes of messages kept for them (a guess: more than a neighbor sends in that time to a node
-/// that has just come).
+/// Maximum bytes of messages buffered after the join (a guess: more than a neighbor sends to a new node
+/// within `EARLY_FOR`).
 const EARLY_BYTES_MAX: usize = 4 << 20;
 
-/// How often a peer that was not admitted is reported: strangers must not drown other events.
+/// Minimum interval between reports of rejected peers, so that unauthenticated peers cannot flood the event
+/// queue.
 const TURNED_AWAY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The subscriptions of one mesh.
@@ -44,11 +45,11 @@ pub(crate) struct Registry {
     limits: QueueLimits,
     clock: WallClock,
     subscribed: Mutex<Subscribers>,
-    // Whose messages are taken may have changed: set until the driver looks.
+    // Set when the subscribed channels may have changed, and cleared by the driver.
     interest_changed: AtomicBool,
-    // Wakes the driver then.
+    // Wakes the driver when `interest_changed` is set.
     interest: Notify,
-    // Wakes the driver when a lossless subscription fell behind or has room again.
+    // Wakes the driver when a lossless subscription falls behind or has capacity again.
     catch_up: Arc<Notify>,
     recovered: AtomicU64,
     admissions_refused: AtomicU64,
@@ -56,18 +57,18 @@ pub(crate) struct Registry {
 
 #[derive(Debug, Default)]
 struct Subscribers {
-    // The mesh was left: later subscriptions end at once.
+    // Whether the node has left the mesh. New subscriptions then end immediately.
     closed: bool,
     channels: HashMap<ChannelName, Vec<Feed>>,
-    // Few, so a message is matched against each.
+    // Patterns are few, so each message is matched against all of them.
     patterns: Vec<(ChannelPattern, Vec<Feed>)>,
     all: Vec<Feed>,
     unfollowed: Vec<Weak<Inlet>>,
     events: Vec<QueueSender<MeshEvent>>,
     directs: Vec<QueueSender<IncomingDirect>>,
-    // What happened since the join, for the first who asks.
+    // The events since the join, for the first event subscription.
     early_events: Option<QueueReceiver<MeshEvent>>,
-    // What came soon after the join and nobody was there to hear.
+    // Messages that arrived soon after the join and had no subscriber.
     early: Option<Early>,
     turned_away: u64,
     turned_away_at: Option<Instant>,
@@ -96,7 +97,7 @@ impl Registry {
         }
     }
 
-    /// Messages of some channels, of at most `largest` bytes each.
+    /// Subscribes to the messages of `channels` that have at most `largest` bytes.
     pub(crate) fn messages(&self, channels: &Channels, largest: usize) -> QueueReceiver<Incoming> {
         let (inlet, receiver) = self.inlet(channels, largest);
         let mut subscribed = self.lock();
@@ -108,23 +109,23 @@ impl Registry {
         receiver
     }
 
-    /// A queue that gets nothing until it is [attached](Self::attach).
+    /// Creates a queue that receives nothing until it is [attached](Self::attach).
     pub(crate) fn inlet(&self, channels: &Channels, largest: usize) -> (Arc<Inlet>, QueueReceiver<Incoming>) {
         let (sender, receiver) = queue(QueueLimits { largest, ..self.limits });
         (Arc::new(Inlet::new(sender, channels.clone(), self.clock.clone())), receiver)
     }
 
-    /// Delivers to a queue from now on. The caller catches it up.
+    /// Starts live delivery to a queue. The caller is responsible for its catch-up.
     pub(crate) fn attach(&self, inlet: &Arc<Inlet>) {
         self.add_feed(&mut self.lock(), inlet.channels(), Feed::new(inlet.clone(), Weak::new()));
     }
 
-    /// The subscriptions that nobody catches up yet.
+    /// Takes all subscriptions that have no catch-up task yet.
     pub(crate) fn take_unfollowed(&self) -> Vec<Arc<Inlet>> {
         self.lock().unfollowed.drain(..).filter_map(|inlet| inlet.upgrade()).collect()
     }
 
-    /// Takes one subscription from those that nobody catches up yet. `false` if somebody does.
+    /// Claims a subscription for a catch-up task. Returns `false` if it already has one.
     pub(crate) fn claim(&self, inlet: &Arc<Inlet>) -> bool {
         self.lock().unfollowed.extract_if(.., |other| other.as_ptr() == Arc::as_ptr(inlet)).count() > 0
     }
@@ -137,7 +138,7 @@ impl Registry {
         self.recovered.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Messages that running subscriptions got by catching up.
+    /// Returns the number of messages that running subscriptions recovered through catch-up.
     pub(crate) fn recovered(&self) -> u64 {
         self.recovered.load(Ordering::Relaxed)
     }
@@ -149,12 +150,14 @@ impl Registry {
         }
     }
 
-    /// What the history of a subscription may take: half of it, so that what comes meanwhile has room.
+    /// Returns the byte budget for a subscription's history: half of the queue, leaving the rest for live
+    /// messages.
     pub(crate) const fn history_bytes(&self) -> usize {
         self.limits.bytes / 2
     }
 
-    /// Messages of some channels from now on, after something that is yet to come.
+    /// Subscribes to `channels`, and holds the live messages until the caller supplies the history that
+    /// precedes them.
     pub(crate) fn messages_after(
         &self,
         channels: &Channels,
@@ -168,8 +171,8 @@ impl Registry {
         (beginning, Arc::downgrade(&inlet), receiver)
     }
 
-    /// The first subscription begins with the join, so that nothing happens unseen between
-    /// the join and the subscription; later ones begin now.
+    /// Subscribes to events. The first subscription starts at the join, so that it misses no event; later
+    /// ones start now.
     pub(crate) fn events(&self) -> QueueReceiver<MeshEvent> {
         let (sender, receiver) = queue(self.limits);
         let mut subscribed = self.lock();
@@ -191,7 +194,7 @@ impl Registry {
         receiver
     }
 
-    /// A subscription that yields why it cannot work, and ends.
+    /// Creates a subscription that yields the reason for its failure and then ends.
     pub(crate) fn failed(&self, why: Incomplete) -> QueueReceiver<Incoming> {
         let (sender, receiver) = queue(self.limits);
         sender.push([Incoming::Incomplete(why)]);
@@ -202,7 +205,7 @@ impl Registry {
         receiver.set_lossless(self.catch_up.clone());
     }
 
-    /// Wakes the driver to tell the core how far behind its consumers are.
+    /// Wakes the driver to report the consumers' backlog to the core.
     pub(crate) fn request_catch_up(&self) {
         self.catch_up.notify_one();
     }
@@ -212,8 +215,8 @@ impl Registry {
         self.catch_up.notified().await;
     }
 
-    /// Refills lossless subscriptions. Returns the position of the slowest in each stream that one is
-    /// still behind in.
+    /// Refills lossless subscriptions from their backlogs. Returns the slowest subscription's position in
+    /// each stream that still has a backlog.
     pub(crate) fn catch_up(
         &self,
         replay: impl Fn(&StreamRange) -> Vec<PastItem>,
@@ -229,12 +232,12 @@ impl Registry {
         behind
     }
 
-    /// Whether anybody subscribes to messages.
+    /// Returns whether any message subscription is open.
     pub(crate) fn has_subscribers(&self) -> bool {
         self.lock().feeds().any(|feed| feed.is_open())
     }
 
-    /// Tells the subscriptions that it concerns of a possible loss.
+    /// Reports a possible loss to the affected subscriptions.
     pub(crate) fn incomplete(&self, report: Incomplete) {
         let channel = report.channel.clone();
         let items = vec![Incoming::Incomplete(report)];
@@ -244,7 +247,8 @@ impl Registry {
         }
     }
 
-    /// The channels that somebody takes; all of them in the first moments, as who will is not known.
+    /// Returns the subscribed channels, or all channels right after the join, when the application may not
+    /// have subscribed yet.
     pub(crate) fn interest(&self) -> Interest {
         let mut subscribed = self.lock();
         if subscribed.early().is_some() || !subscribed.all.is_empty() {
@@ -253,17 +257,17 @@ impl Registry {
         Interest::Only(subscribed.channels.keys().cloned().collect())
     }
 
-    /// The patterns that somebody takes beside those.
+    /// Returns the subscribed channel patterns.
     pub(crate) fn patterns(&self) -> Vec<ChannelPattern> {
         self.lock().patterns.iter().map(|(pattern, _)| pattern.clone()).collect()
     }
 
-    /// Whether it may be another since this was asked last.
+    /// Returns whether the interest may have changed since the last call.
     pub(crate) fn take_interest_change(&self) -> bool {
         self.interest_changed.load(Ordering::Acquire) && self.interest_changed.swap(false, Ordering::AcqRel)
     }
 
-    /// Waits until somebody subscribes. Cancel safe.
+    /// Waits until the interest may have changed. Cancel safe.
     pub(crate) async fn interest_changes(&self) {
         self.interest.notified().await;
     }
@@ -274,7 +278,8 @@ impl Registry {
         self.interest.notify_one();
     }
 
-    /// A stream is about to begin. Subscriptions that lack its predecessor leave it to catch-up.
+    /// Parks a new stream in the subscriptions that have not read its predecessor, so that catch-up delivers
+    /// both in order.
     pub(crate) fn order_after(&self, stream: &StreamId, predecessor: Option<&Position>) {
         if let Some(predecessor) = predecessor {
             self.lock().deliver(&stream.channel, |feed| {
@@ -284,7 +289,7 @@ impl Registry {
         }
     }
 
-    /// Items of one channel, in their order.
+    /// Delivers items of one channel in order.
     pub(crate) fn deliver(&self, channel: &ChannelName, items: &[Incoming]) {
         self.deliver_with(
             channel,
@@ -293,7 +298,7 @@ impl Registry {
         );
     }
 
-    /// A batch, which each subscription queues as one entry.
+    /// Delivers a batch, which each subscription queues as one entry.
     pub(crate) fn deliver_batch(&self, messages: &Messages) {
         self.deliver_with(
             messages.channel(),
@@ -321,7 +326,7 @@ impl Registry {
         }
     }
 
-    /// How far the message subscriptions are behind, together.
+    /// Returns the combined backlog of all message subscriptions.
     pub(crate) fn load(&self) -> Load {
         self.lock().feeds().map(|feed| feed.load()).fold(Load::default(), Load::plus)
     }
@@ -339,7 +344,7 @@ impl Registry {
         self.admissions_refused.load(Ordering::Relaxed)
     }
 
-    /// Reports a peer that was not admitted: at most once a second, the others are counted.
+    /// Reports a rejected peer, at most once a second. Rejections in between are only counted.
     pub(crate) fn turned_away(&self, node: NodeId, address: SocketAddr, reason: Refusal) {
         self.admissions_refused.fetch_add(1, Ordering::Relaxed);
         let mut subscribed = self.lock();
@@ -355,7 +360,7 @@ impl Registry {
         }
     }
 
-    /// Ends every subscription once it was read, now and later.
+    /// Closes all current and future subscriptions. Queued items can still be read.
     pub(crate) fn close(&self) {
         let mut subscribed = self.lock();
         let early_events = subscribed.early_events.take();
@@ -396,13 +401,13 @@ impl Subscribers {
         }
     }
 
-    /// Changes when a delivery has changed the node's interest.
+    /// Returns a summary that changes whenever a delivery changes the node's interest.
     fn outline(&self) -> impl PartialEq + use<> {
         (self.channels.len(), self.patterns.len(), self.all.is_empty(), self.early.is_some())
     }
 
-    /// Calls `send` for every subscription to a channel, and forgets those for which it returns `false`.
-    /// Returns whether any is left.
+    /// Calls `send` for every subscription to a channel, and removes those for which it returns `false`.
+    /// Returns whether any remain.
     fn deliver(&mut self, channel: &ChannelName, mut send: impl FnMut(&mut Feed) -> bool) -> bool {
         self.all.retain_mut(&mut send);
         let mut matched = false;
@@ -423,7 +428,7 @@ impl Subscribers {
         matched || !self.all.is_empty()
     }
 
-    /// What was delivered early, for as long as it is kept.
+    /// Returns the buffer of early messages, unless it has expired.
     fn early(&mut self) -> Option<&mut Early> {
         if self.early.as_ref().is_some_and(|early| Instant::now() >= early.until) {
             self.early = None;
@@ -432,14 +437,14 @@ impl Subscribers {
     }
 }
 
-/// What was delivered in the first moments of a join. A program subscribes in the line after
-/// the join, but it may be kept from that line while a neighbor is found and sends already.
+/// Messages delivered right after the join. Even a program that subscribes immediately may be descheduled
+/// long enough for a neighbor to connect and start sending.
 #[derive(Debug)]
 struct Early {
     until: Instant,
     items: VecDeque<(ChannelName, Incoming)>,
     bytes: usize,
-    // How many did not fit, by channel; the core limits how many channels there are.
+    // Number of dropped messages per channel. The core bounds the number of channels.
     dropped: HashMap<ChannelName, u64>,
 }
 
@@ -449,7 +454,7 @@ impl Early {
         Self { until, items: VecDeque::new(), bytes: 0, dropped: HashMap::new() }
     }
 
-    /// Keeps an item; the oldest make room for it and are counted.
+    /// Buffers an item, dropping and counting the oldest ones on overflow.
     fn keep(&mut self, channel: &ChannelName, item: Incoming) {
         self.bytes += item.size();
         self.items.push_back((channel.clone(), item));
@@ -461,8 +466,8 @@ impl Early {
         }
     }
 
-    /// To the first subscription that wants them, and to no other: nothing is heard twice by
-    /// a program that replaces one subscription by another.
+    /// Moves the matching items to a subscription. Only the first subscription gets them, so a program that
+    /// resubscribes sees no duplicates.
     fn hand_over(&mut self, channels: &Channels, to: &Inlet) {
         let wanted = |other: &ChannelName| channels.contains(other);
         let dropped = self.dropped.extract_if(|other, _| wanted(other));
@@ -481,8 +486,7 @@ impl Early {
     }
 }
 
-/// Appends a subscription and forgets those nobody reads any more, so that a channel without
-/// traffic does not collect them.
+/// Appends a subscription and removes closed ones, which would otherwise accumulate on an idle channel.
 fn add<T, S: Sink<T>>(list: &mut Vec<S>, sender: S) {
     list.retain(Sink::is_open);
     list.push(sender);
@@ -551,7 +555,7 @@ mod tests {
         assert_eq!(registry.interest(), Interest::Everything);
         registry.take_interest_change();
         drop((only_a, all));
-        // It shows with the next message.
+        // The closed subscriptions are detected on the next delivery.
         registry.deliver(&channel("a"), &[Incoming::Lagged(1)]);
         assert!(registry.take_interest_change());
         assert_eq!(registry.interest(), Interest::Only([].into()));

@@ -5,10 +5,10 @@ use std::fmt;
 
 /// Items that are built one by one as the reader takes them.
 pub(crate) trait Run<T>: ExactSizeIterator<Item = T> + fmt::Debug + Send {
-    /// The sum of the items' [sizes](super::queue::Queued::size), before any was taken.
+    /// Returns the sum of the items' [sizes](super::queue::Queued::size), before any was taken.
     fn total_size(&self) -> usize;
 
-    /// Bytes of the largest payload.
+    /// Returns the size of the largest payload in bytes.
     fn largest(&self) -> usize;
 }
 
@@ -18,7 +18,7 @@ pub(super) struct Items<T> {
     // Invariant: no run is empty.
     entries: VecDeque<Entry<T>>,
     len: usize,
-    /// Items that have left.
+    /// Total number of items popped.
     popped: u64,
 }
 
@@ -67,7 +67,7 @@ impl<T> Items<T> {
         self.popped
     }
 
-    /// Items, not entries.
+    /// Returns the number of items, counting each item of a run.
     pub(super) const fn len(&self) -> usize {
         self.len
     }

@@ -1,6 +1,7 @@
-//! The dates of the newest values that a subscription has yielded, which its cursor carries to the next run.
+//! The timestamps of the newest values that a subscription has yielded, which its cursor carries to the next
+//! run.
 //!
-//! That run may reach only archives that lack those values, and would otherwise go back to older ones.
+//! The next run may reach only archives that lack those values, and would otherwise regress to older ones.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +10,16 @@ use peerchannel_wire::{ChannelName, ValueDates};
 
 use crate::types::Message;
 
-/// Most keys, 36 kB of a cursor.
+/// Maximum number of keys, which take 36 kB in a cursor.
 const KEYS_MAX: usize = 512;
 
-/// A reserved key. It is present while the dates account for every value that any run of the cursor has yielded.
+/// A reserved key, present while the timestamps cover every value that any run of the cursor has yielded.
 const COMPLETE: u64 = 0;
 
 #[derive(Debug)]
 pub(crate) struct Yielded {
     dates: ValueDates,
-    /// The same keys, each after its date.
+    /// The keys of `dates` as `(timestamp, key)`, oldest first.
     order: BTreeSet<(u64, u64)>,
 }
 
@@ -31,7 +32,8 @@ impl Default for Yielded {
 }
 
 impl Yielded {
-    /// Leaves out dates in the future: if such a value is lost, writers cannot know that they have to beat it.
+    /// Restores the timestamps, except future ones: if such a value is lost, writers cannot know that they
+    /// must supersede it.
     pub(crate) fn new(mut dates: ValueDates, now_ms: u64) -> Self {
         let count = dates.keys.len();
         dates.keys.retain(|_, (published_ms, _)| *published_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS));
@@ -42,7 +44,8 @@ impl Yielded {
         Self { order: keys.map(|(key, (published_ms, _))| (*published_ms, *key)).collect(), dates }
     }
 
-    /// Notes a value, unless a newer one of its key was yielded. Within one stream, the cursor's position decides.
+    /// Records a value, or returns `false` if a newer value of its key was yielded. Within one stream, the
+    /// cursor's position decides instead.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
         let (key, published_ms) = (key_hash(&message.channel, &message.key), message.published_ms());
         let stream = hash(&[message.from.as_bytes(), &message.epoch.get().to_be_bytes()]);
@@ -63,12 +66,12 @@ impl Yielded {
         true
     }
 
-    /// Whether a newer value of a key may have been yielded, whose date is no longer known.
+    /// Returns whether a newer value of a key may have been yielded and its timestamp evicted since.
     pub(crate) fn may_supersede(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         published_ms < self.dates.forgotten_ms && !self.dates.keys.contains_key(&key_hash(channel, key))
     }
 
-    /// Whether the dates prove that neither this value nor a newer one of its key was yielded.
+    /// Returns whether the timestamps prove that neither this value nor a newer one of its key was yielded.
     pub(crate) fn lacks(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         match self.dates.keys.get(&key_hash(channel, key)) {
             Some((known_ms, _)) => *known_ms < published_ms,

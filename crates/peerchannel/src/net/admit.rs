@@ -1,9 +1,9 @@
-//! Letting others in: connections, their control streams, and the admission on each.
+//! The accepting side of admission: incoming connections, their control streams, and the handshake on each.
 //!
-//! One task accepts connections, one per connection accepts control streams, one per control
-//! stream runs a `Responder`. How many there may be is bounded by the transport (connections
-//! in handshake, control streams per connection) and by the gate (admissions at once). Until
-//! a peer is admitted, nothing but admission frames is read from it.
+//! One task accepts connections, one per connection accepts control streams, and one per control stream runs
+//! a `Responder`. The transport bounds the connections in handshake and the control streams per connection,
+//! and the gate bounds concurrent admissions. Until a peer is admitted, only admission frames are read from
+//! it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use super::stream;
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, Refusal, log_target};
 
-/// Most connections served at a time, whoever opened them: 64 neighbors in each of a few
-/// meshes, and as many strangers. A connection costs about 36 KB (measured).
+/// Maximum number of connections served concurrently, inbound or outbound: 64 neighbors in each of a few
+/// meshes, and as many unauthenticated peers. A connection costs about 36 KB (measured).
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Of these, what strangers may open, each network at most half of what the others leave: those that
-/// knock again and again keep their connections, and must lock out neither others nor members.
+/// Maximum number of connections from unauthenticated peers. Each network may take at most half of what the
+/// other networks leave, so peers that keep retrying cannot lock out other newcomers or members.
 const STRANGERS_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 
 /// Accepts connections for as long as the node lives.
@@ -56,7 +56,7 @@ pub(crate) async fn accept_connections(node: Arc<NodeState>) {
             let node = node.clone();
             serving.spawn(async move {
                 if let Ok(Ok(control)) = timeout(ADMISSION_DEADLINE, connection.accept_control()).await {
-                    // It is not pooled: it carries one relay session and nothing else.
+                    // Not pooled: the connection carries only one relay session.
                     admit(node, control, Use::new(&Arc::default())).await;
                 }
                 drop(share);
@@ -80,9 +80,9 @@ fn is_for_relay(connection: &Connection) -> bool {
     connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN)
 }
 
-/// Serves one connection until it is closed or unused for a while.
+/// Serves one connection until it is closed or has been idle for the linger time.
 pub(crate) async fn serve(node: Arc<NodeState>, connection: Connection, uses: Arc<Uses>) {
-    // End with this task. At most as many as the transport lets the peer open streams.
+    // These tasks end with this one. The transport's stream limit bounds their number.
     let mut admissions = JoinSet::new();
     let lingered = uses.lingered();
     tokio::pin!(lingered);
@@ -109,15 +109,15 @@ pub(crate) async fn serve(node: Arc<NodeState>, connection: Connection, uses: Ar
         }
     }
     node.pool.remove(&connection, true);
-    // A refusal that is still being sent, an admission in its last flight.
+    // Wait for refusals that are still being sent, and for admissions in their last flight.
     while admissions.join_next().await.is_some() {}
 }
 
-/// One admission of a peer.
+/// Runs the responder side of one admission.
 async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
     let (peer, address) = (control.connection().peer(), control.connection().remote_address());
     let mut responder = Responder::new(node.now(), peer, address.ip(), &mut node.gate(), rand::random());
-    // A peer whose flow control lets nothing through must not keep us either.
+    // Deadline for sends, so that a peer cannot stall the admission through flow control.
     let send_until = Instant::now() + ADMISSION_DEADLINE;
     loop {
         while let Some(output) = responder.poll_output() {
@@ -184,13 +184,13 @@ fn answer(node: &NodeState, control: &ControlStream, responder: &mut Responder, 
 }
 
 async fn hand_over(node: &NodeState, admitted: &Admitted, control: ControlStream, usage: Use) {
-    // Left in this very moment: the peer sees the stream end and looks elsewhere.
+    // The node has just left the mesh. The peer sees the stream end and dials another member.
     let Some(entry) = node.mesh(&admitted.mesh) else { return control.reject(CloseReason::Abandoned) };
     if admitted.features == Features::BYTE_STREAMS {
         return stream::take(&entry.listeners, control, usage).await;
     }
     let opened = Box::new(Opened::new(None, control, admitted.features, usage));
-    // The driver takes what it is given; if it has ended, the link ends with the value.
+    // If the driver has ended, the failed send drops the link, which closes it.
     let _ = entry.inbox.send(Arrival::Opened(opened)).await;
 }
 
@@ -201,7 +201,8 @@ async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
     };
     let (relay, mesh, inbox) = (entry.relays.own.clone(), entry.relays.mesh, entry.inbox.clone());
     drop(entry);
-    // A restarted node has dialed its members, whose connections then prove nothing.
+    // Check the local address too: a restarted node dialed its members first, so their connections do not
+    // prove reachability.
     let has_public_ipv4 = control.connection().local_ip().is_some_and(|ip| ip.is_ipv4() && is_public(ip));
     relay.set_reachable(has_public_ipv4 || nat.exposure().borrow().is_reachable());
     tokio::select! {
@@ -210,16 +211,16 @@ async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
     }
 }
 
-/// Tells the mesh that somebody was let in by a ticket.
+/// Emits an event if the peer was admitted with a ticket.
 fn tell_ticket(node: &NodeState, responder: &Responder, peer: NodeId, admitted: &Admitted) {
     let Some((terms, mesh)) = responder.ticket().zip(node.mesh(&admitted.mesh)) else { return };
     let left = mesh.admission.grant_uses_left(&terms.id);
     mesh.registry.event(MeshEvent::AdmittedByTicket { node: peer, left });
 }
 
-/// Tells the mesh whose admission it was that a peer was turned away.
+/// Logs a refused admission, and reports it to the mesh that the peer tried to join.
 fn tell(node: &NodeState, responder: &Responder, peer: NodeId, address: SocketAddr, refused: Refused) {
-    // Each of them; the application is told at most once a second.
+    // Every refusal is logged, but the application gets at most one event per second.
     tracing::debug!(
         target: log_target::ADMIT,
         event = "turned_away", node = %peer.short(), %address, reason = ?refused.reason, "not admitted"

@@ -14,19 +14,19 @@ use tokio::time::{Instant, timeout};
 use super::state::NodeState;
 use crate::types::MeshEvent;
 
-/// Starts a probe. No protobuf message starts with a zero byte.
+/// The prefix of a probe. No protobuf message starts with a zero byte.
 const MAGIC: &[u8; 6] = b"\0clone";
 
 /// Bytes of a probe: the magic, the token and a mesh id.
 const PROBE_BYTES: u8 = 6 + 16 + 32;
 
-/// How long an exchange may take (a guess: several round trips).
+/// Timeout for a probe exchange (a guess: several round trips).
 const EXCHANGE_MAX: Duration = Duration::from_secs(2);
 
-/// How often a conflict is reported.
+/// Minimum interval between reports of an identity conflict.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// This process's end of the exchange.
+/// This process's state for clone probes.
 pub(crate) struct CloneProbe {
     token: [u8; 16],
     reported: Mutex<Option<Instant>>,
@@ -61,7 +61,7 @@ impl CloneProbe {
         control.finish(CloseReason::Duplicate).await;
     }
 
-    /// Reports a conflict, and returns the mesh that it is in.
+    /// Reports an identity conflict if a probe comes from a clone, and returns the affected mesh.
     fn compare(&self, node: &NodeState, connection: &Connection, body: &[u8]) -> Option<MeshId> {
         let (token, mesh) = body.strip_prefix(MAGIC)?.split_first_chunk::<16>()?;
         let mesh = MeshId::from_bytes(mesh.try_into().ok()?);

@@ -6,8 +6,8 @@
 //!                      ◄ a DiagnosticsReply frame        repeated
 //! ```
 //!
-//! A session pauses after every reply and keeps its slot until the pause is over, even if the reader
-//! hangs up. The limits on slots therefore bound the rate of reports, per member and in total.
+//! A session sleeps after every reply and holds its slot until the delay is over, even if the reader
+//! disconnects. The slot limits therefore bound the rate of reports, per member and in total.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,23 +25,23 @@ use super::listeners::Builtin;
 use super::stream::{self, MemberStream};
 use crate::types::{DiagnosticsError, Left, StreamError};
 
-/// The pause after each reply: a dashboard asks once a second.
+/// Delay after each reply. A dashboard polls once a second.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Most sessions (a guess: that many dashboards are open at once).
+/// Maximum number of sessions (a guess at the number of concurrently open dashboards).
 const SESSIONS_MAX: usize = 16;
 
-/// Most sessions of one member: one that is in use, and one that it has just given up.
+/// Maximum number of sessions per member: one in use, and one that the member has just abandoned.
 const SESSIONS_PER_MEMBER_MAX: usize = 2;
 
-/// Most refusals that are being sent. Streams beyond that are reset.
+/// Maximum number of refusals in flight. Further streams are reset.
 const REFUSALS_MAX: usize = 16;
 
-/// How long a refusal may take to arrive.
+/// Timeout for sending a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A session ends after this, so that its reader has to be admitted again: a revoked certificate or a
-/// replaced password then ends its access.
+/// Maximum session duration. The reader must then be admitted again, so a revoked certificate or a changed
+/// password ends its access.
 const LIFETIME: Duration = Duration::from_secs(60);
 
 /// The reader's end of a session.
@@ -56,7 +56,7 @@ impl Session {
         Ok(Self { stream, decoder: FrameDecoder::new(DIAGNOSTICS_REPLY_MAX) })
     }
 
-    /// Not cancel safe: drop the session with the future.
+    /// Requests one report. Not cancel safe: if the future is dropped, drop the session too.
     pub(crate) async fn request(&mut self) -> Result<Diagnostics, DiagnosticsError> {
         match self.exchange().await.map_err(|error| DiagnosticsError::Unreachable(error.to_string()))? {
             DiagnosticsReply::Report(report) => Ok(report),
@@ -81,7 +81,7 @@ impl Session {
     }
 }
 
-/// Serves sessions until the mesh is left. `report` is `None` if diagnostics are turned off.
+/// Serves sessions until the node leaves the mesh. `report` is `None` if diagnostics are disabled.
 pub(crate) async fn serve<F>(
     mut streams: mpsc::Receiver<MemberStream>,
     report: Option<impl Fn() -> F + Clone + Send + Sync + 'static>,
@@ -120,7 +120,7 @@ where
         while stream.read_u8().await.is_ok()
             && let Ok(report) = report().await
         {
-            // A write that fails still costs the pause; the next read then ends the session.
+            // The delay applies even after a failed write; the next read then ends the session.
             let _ = stream.write_all(&DiagnosticsReply::Report(report).encode()).await;
             sleep(PAUSE).await;
         }

@@ -1,4 +1,4 @@
-//! Reaching a node: connect, or use a connection there is, and be admitted.
+//! Dialing: opens or reuses a connection to a node, and runs admission on it.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -22,28 +22,27 @@ use super::state::{MeshEntry, NodeState};
 use crate::platform::addresses;
 use crate::types::{Refusal, log_target};
 
-/// How long all addresses of a candidate together may take (the transport's own limit for one
-/// handshake is the same).
+/// Total timeout for all addresses of a candidate, equal to the transport's timeout for one handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Pause before the next address is tried as well (RFC 8305 section 5: 250 ms).
+/// Delay before the next address is tried in parallel (RFC 8305 section 5: 250 ms).
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// Head start of direct addresses over relays: a little more than the second address gets.
+/// Head start of direct addresses over relays, slightly longer than `STAGGER`.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
 
-/// How long admission on a connection there is may take at least before a new one is tried:
-/// the node may have been restarted, and the loss not been noticed yet (a guess).
+/// Minimum timeout for admission on an existing connection, after which a new one is tried. The peer may have
+/// restarted without the connection's loss being detected yet (a guess).
 const REUSE_MIN: Duration = Duration::from_secs(1);
 
-/// Why a dial failed, and where it was tried last.
+/// Why a dial failed, and the last address tried.
 pub(crate) struct DialError {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) failure: DialFailure,
 }
 
 impl DialError {
-    /// Whether nobody was there, or somebody else.
+    /// Returns whether no node answered, or a different node than expected.
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self.failure, DialFailure::Unreachable(_) | DialFailure::WrongNode(_))
     }
@@ -68,8 +67,8 @@ impl fmt::Display for DialError {
     }
 }
 
-/// A control stream to a node that admitted this one, the features that both support, and the use of
-/// its connection.
+/// An admitted control stream, the features that both ends support, and a guard that keeps the connection
+/// open.
 pub(crate) type AdmittedStream = (ControlStream, Features, Use);
 
 /// How to reach a member for a byte stream or a request.
@@ -105,14 +104,14 @@ pub(crate) async fn dial(
         }
     }
     let peer = connection.peer();
-    // In an open mesh the peer has proved nothing that would make it known.
+    // In an open mesh the peer has proved no credential, so the gate does not record it as known.
     if mesh.admission.kind() != CredentialKind::Open {
         node.gate().admitted(node.now(), peer, *mesh.admission.mesh());
     }
     Ok(Opened::new(Some(dial), control, features, usage))
 }
 
-/// A control stream to a node that admitted this one.
+/// Opens a control stream to a candidate and runs admission, reusing a pooled connection if possible.
 async fn reach(
     node: &Arc<NodeState>,
     mesh: &Arc<MeshEntry>,
@@ -135,8 +134,8 @@ async fn reach(
         node.clones.ask(node, &connection, admission.mesh()).await;
         return Err(DialError { address, failure: DialFailure::Oneself });
     }
-    // Dialed by address alone, it may turn out to be somebody we are connected to.
-    // The new connection waits meanwhile: the known one may be of a process that is gone.
+    // A peer dialed by address alone may already have a pooled connection. Keep the new one open while trying
+    // that: the pooled one may belong to a dead process.
     if candidate.node.is_none()
         && let Some((known, usage)) = node.pool.get(connection.peer())
         && let Some(ended) = reuse(node, admission, &known, want).await
@@ -154,8 +153,8 @@ async fn reach(
     finish(ended, &connection, usage)
 }
 
-/// Admission on a connection there is already; `None` if it is dead, or was closed under our
-/// hands as unused, so that a new one is needed.
+/// Runs admission on an existing connection. Returns `None` if the connection is dead or was just closed as
+/// idle, so that a new one is needed.
 async fn reuse(
     node: &Arc<NodeState>,
     admission: &Admission,
@@ -188,7 +187,7 @@ fn finish(
     Err(DialError { address: Some(connection.remote_address()), failure })
 }
 
-/// Connects directly or, a little later, through relays, and takes the first connection.
+/// Races direct connections against slightly delayed relayed ones, and returns the first to succeed.
 async fn connect(
     node: &Arc<NodeState>,
     mesh: &Arc<MeshEntry>,
@@ -209,7 +208,8 @@ async fn connect(
     let outcome = tokio::select! {
         outcome = &mut direct => match outcome {
             Ok(connection) => Ok(connection),
-            // A private address of the peer may be another node's on this network.
+            // Try the relays after any failure: the peer's private address may belong to another node on this
+            // network.
             Err(failed) if has_relays => relayed.await.ok_or(failed),
             Err(failed) => Err(failed),
         },
@@ -226,7 +226,7 @@ async fn connect(
     })
 }
 
-/// Tries the addresses, each a little after the one before, and takes the first that answers.
+/// Dials the addresses with staggered starts, and returns the first connection established.
 async fn connect_directly(
     node: &Arc<NodeState>,
     expected: Option<NodeId>,
@@ -234,9 +234,9 @@ async fn connect_directly(
 ) -> Result<Connection, DialError> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     let mut addresses = addresses::on_links(told).into_iter().peekable();
-    // At most one per address of the candidate; those that still run end with the set.
+    // At most one attempt per address. Dropping the set aborts the remaining ones.
     let mut attempts = JoinSet::new();
-    // What is left to say if every attempt is still waiting when the time is over.
+    // The error to report if all attempts are still pending at the deadline.
     let address = told.first().copied();
     let why = match address {
         Some(_) => no_answer(),
@@ -248,7 +248,7 @@ async fn connect_directly(
             let node = node.clone();
             attempts.spawn(async move { (address, node.endpoint.connect(address, expected).await) });
         }
-        // A failure makes the next address due at once.
+        // After a failure, the next address is tried immediately.
         let due = if addresses.peek().is_some() { deadline.min(Instant::now() + STAGGER) } else { deadline };
         tokio::select! {
             Some(ended) = attempts.join_next() => match ended {
@@ -277,14 +277,14 @@ fn no_answer() -> String {
     format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())
 }
 
-/// The failure to report of two: who answered wrongly says more than who did not answer.
+/// Returns the more informative of two failures: a wrong node takes priority over no answer.
 fn graver(before: DialError, address: SocketAddr, error: ConnectError) -> DialError {
     if matches!(before.failure, DialFailure::WrongNode(_)) {
         return before;
     }
     let failure = match error {
         ConnectError::WrongNode { actual, .. } => DialFailure::WrongNode(actual),
-        // The same thing, noticed by QUIC a moment before this node's own time is over.
+        // QUIC timed out just before this node's own deadline, so report the same error.
         ConnectError::NoAnswer { .. } => DialFailure::Unreachable(no_answer()),
         other => DialFailure::Unreachable(other.to_string()),
     };

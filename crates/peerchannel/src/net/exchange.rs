@@ -1,4 +1,4 @@
-//! How a request and its reply travel: on a byte stream of their own (docs/protocol.md section 5.9).
+//! The request/reply protocol, which uses one byte stream per request (docs/protocol.md section 5.9).
 //!
 //! ```text
 //! asking                                  answering
@@ -7,9 +7,8 @@
 //!                    ◄ replied or failed │ length │ reply or reason
 //! ```
 //!
-//! The request follows the channel's name at once, so that it costs one round trip after the
-//! admission. While it is being answered the asking end says nothing more; if that end closes, nobody
-//! waits for the reply.
+//! The request immediately follows the channel name, so it costs one round trip after admission. The
+//! requester sends nothing more while it waits; closing its side cancels the request.
 
 use std::io;
 use std::time::Duration;
@@ -26,25 +25,25 @@ use super::pool::Use;
 use super::stream::{BUSY, MemberStream, NOBODY, TAKEN, frame};
 use crate::types::{RequestError, log_target};
 
-/// The longest request and the longest reply, in bytes: what is longer is for a
-/// [byte stream](crate::Channel::open_stream).
+/// Maximum size of a request or a reply, in bytes. Use a [byte stream](crate::Channel::open_stream) for
+/// larger data.
 pub const REQUEST_MAX: usize = 1 << 20;
 
-/// What the first frame of a request begins with, and no name of a channel does: ASCII's ENQ.
+/// The first byte of a request's first frame: ASCII ENQ, which no channel name starts with.
 pub(super) const ENQUIRY: u8 = 5;
 
-/// How the answer goes on after `TAKEN`.
+/// The status byte that follows `TAKEN`: `REPLIED` or `FAILED`.
 const REPLIED: u8 = 0;
 const FAILED: u8 = 1;
 
-/// The longest reason of a failure, in bytes.
+/// Maximum length of a failure reason, in bytes.
 const REASON_MAX: usize = 1024;
 
-/// How long a request or its reply may be on its way: a mebibyte at the rate that members keep up
-/// with is 16 s.
+/// Timeout for transferring a request or its reply. One MiB takes 16 s at the minimum rate required of
+/// members.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(30);
 
-/// Asks, and waits for the reply.
+/// Sends a request and waits for the reply.
 pub(crate) async fn ask(
     admitted: AdmittedStream,
     channel: &ChannelName,
@@ -58,7 +57,8 @@ pub(crate) async fn ask(
     let lost = |error: ControlError| RequestError::Unreachable(error.to_string());
     control.send(frame([&[ENQUIRY], channel.as_str().as_bytes()].concat())).await.map_err(lost)?;
     let mut stream = MemberStream::new(control, usage).map_err(lost)?;
-    // One that is not taken may be refused before all of it was sent: the answer says so.
+    // The peer may refuse the request before all of it is sent, so read the answer before checking this
+    // result.
     let sent = write(&mut stream, &payload).await;
     let gone = |error: io::Error| RequestError::Gone(error.to_string());
     let mut answer = [0];
@@ -74,17 +74,18 @@ pub(crate) async fn ask(
     };
     let limit = if replied { REQUEST_MAX } else { REASON_MAX };
     let body = read(&mut stream, limit).await.map_err(gone)?;
-    // Whoever answers waits until all has come, the end too: closing before it says that we gave up.
+    // Read to the end of the stream: the responder waits for that, and treats an earlier close as
+    // cancellation.
     if stream.read(&mut answer).await.map_err(gone)? > 0 {
         return Err(RequestError::Gone("unexpected data after the reply".into()));
     }
     if replied { Ok(body) } else { Err(RequestError::Failed(String::from_utf8_lossy(&body).into_owned())) }
 }
 
-/// Gives a request of an admitted member to the application, or refuses it.
+/// Receives an admitted member's request, and passes it to the application or refuses it.
 pub(super) async fn take(listeners: &Listeners, channel: &ChannelName, control: ControlStream, usage: Use) {
     let Ok(stream) = MemberStream::new(control, usage) else { return };
-    // One that comes too slowly is dropped, and its permit free again.
+    // A request that arrives too slowly is dropped, which frees its permit.
     match timeout(TRANSFER_WITHIN, receive(listeners, channel, stream)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(
@@ -115,7 +116,7 @@ async fn refuse(mut stream: MemberStream, answer: &[u8]) -> io::Result<()> {
     stream.finish().await
 }
 
-/// Sends the reply, and waits until the other node has it.
+/// Sends the reply, and waits until the peer has acknowledged it.
 pub(crate) async fn reply(stream: &mut MemberStream, reply: Result<&[u8], &str>) -> io::Result<()> {
     let (status, body) = match reply {
         Ok(reply) => (REPLIED, reply),

@@ -9,7 +9,7 @@ use peerchannel_wire::{ControlFrame, DataFrame, Features, NodeId};
 
 use super::pool::Use;
 
-/// What others put into the driver's inbox.
+/// A message in the driver's inbox.
 pub(crate) enum Arrival {
     /// A peer was admitted.
     Opened(Box<Opened>),
@@ -17,8 +17,8 @@ pub(crate) enum Arrival {
     Link { link: LinkId, event: LinkEvent },
 }
 
-/// An event on a link. Frames come with the transport's permit, which bounds the bytes in the
-/// inbox: it is dropped when the core has the frames.
+/// An event on a link. Frames carry the transport's permit, which bounds the bytes in the inbox and is
+/// dropped once the core has the frames.
 pub(crate) enum LinkEvent {
     Control {
         frames: Vec<ControlFrame>,
@@ -31,11 +31,11 @@ pub(crate) enum LinkEvent {
     Volatile(Box<DataFrame>),
     LaneFinished,
     Drained(peerchannel_transport::Lane),
-    /// The link is over.
+    /// The link has closed.
     Closed(LinkLoss),
 }
 
-/// An admitted control stream, made a link.
+/// A new link, created from an admitted control stream.
 pub(crate) struct Opened {
     pub(crate) dial: Option<DialId>,
     pub(crate) link: Link,

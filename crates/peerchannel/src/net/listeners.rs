@@ -15,11 +15,12 @@ use super::permits::{Permit, Permits, REQUESTS_MAX};
 use super::stream::MemberStream;
 use crate::dispatch::Registry;
 
-/// Streams of others that may wait for the application to take them; further ones are refused
-/// as busy. An opened stream holds up to its receive window, 1 MiB.
+/// Maximum number of incoming streams waiting for the application to accept them. Further ones are refused as
+/// busy. Each open stream buffers up to its receive window, 1 MiB.
 const WAITING_MAX: usize = 16;
 
-/// The streams that a node serves by itself. Release 0.1.0 refuses them like any without a listener.
+/// The stream services that a node provides itself. Release 0.1.0 refuses them like any stream without a
+/// listener.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Builtin {
     Replay,
@@ -27,7 +28,7 @@ pub(crate) enum Builtin {
 }
 
 impl Builtin {
-    /// The channel that they are opened in.
+    /// Returns the channel on which this service's streams are opened.
     pub(crate) const fn channel(self) -> &'static str {
         match self {
             Self::Replay => "$peerchannel/replay",
@@ -46,9 +47,9 @@ pub(crate) struct Listeners {
 
 #[derive(Default)]
 struct Tables {
-    // The mesh was left: later listeners end at once.
+    // Whether the node has left the mesh. New listeners then end immediately.
     closed: bool,
-    // Both by the normalized name.
+    // This map and `requests` are keyed by the normalized channel name.
     streams: HashMap<ChannelName, StreamListener>,
     requests: HashMap<ChannelName, RequestListener>,
     builtin: HashMap<&'static str, StreamListener>,
@@ -71,7 +72,7 @@ impl Listeners {
         streams
     }
 
-    /// Accepts streams that the node serves by itself, which does not make it a custodian.
+    /// Accepts the streams of a built-in service. This does not make the node a custodian.
     pub(crate) fn accept_builtin(&self, kind: Builtin) -> mpsc::Receiver<MemberStream> {
         let (listener, streams) = mpsc::channel(WAITING_MAX);
         self.lock().builtin.insert(kind.channel(), listener);
@@ -117,7 +118,7 @@ impl Listeners {
             || tables.streams.values().any(|listener| !listener.is_closed())
     }
 
-    /// How many requests were refused because no permit was free.
+    /// Returns the number of requests refused because no permit was free.
     pub(crate) fn requests_refused(&self) -> u64 {
         self.requests_refused.load(Ordering::Relaxed)
     }

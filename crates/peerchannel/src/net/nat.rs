@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use crate::platform::addresses;
 
-/// Exists for a node with a port of the machine that is not bound to loopback.
+/// A node's NAT traversal state. Exists only if the node bound its own port, on an address other than
+/// loopback.
 pub(crate) struct Nat {
     pub(crate) traversal: Traversal,
     pub(crate) echo: EchoService,
@@ -24,16 +25,16 @@ pub(crate) struct Nat {
 /// What is known about whether others can dial this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Exposure {
-    /// The application named the addresses to advertise.
+    /// Whether the application configured the addresses to advertise.
     is_configured: bool,
-    /// A host on another network has dialed without being contacted first.
+    /// Whether a host on another network has made an unsolicited connection.
     was_dialed: bool,
-    /// The address that the router forwards.
+    /// The external address of the gateway's port mapping.
     pub(crate) mapped: Option<SocketAddr>,
 }
 
 impl Exposure {
-    /// Whether the node knows its public address without being told by a relay.
+    /// Returns whether the node knows its public address without a relay reporting it.
     pub(crate) const fn knows_address(self) -> bool {
         self.is_configured || self.mapped.is_some()
     }
@@ -89,7 +90,7 @@ impl Nat {
         self.exposure.subscribe()
     }
 
-    /// Learns from a connection that another node opened.
+    /// Updates the exposure from an incoming connection.
     pub(super) fn note_accepted(&self, connection: &Connection) {
         let ip = connection.remote_address().ip();
         // Hosts behind one firewall share a link, also with global IPv6 addresses.
@@ -99,7 +100,8 @@ impl Nat {
         }
     }
 
-    /// The machine is on another network, where it may be behind a NAT.
+    /// Discards the evidence of reachability after a network change, because the node may now be behind a
+    /// NAT.
     pub(crate) fn forget_exposure(&self) {
         self.exposure.send_if_modified(|exposure| std::mem::take(&mut exposure.was_dialed));
     }

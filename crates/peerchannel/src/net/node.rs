@@ -13,7 +13,7 @@ use super::state::{NodeSetup, NodeState};
 use crate::platform::{anchors, blocking, blocking_if, network};
 use crate::types::StartError;
 
-/// Time for the close of a relayed connection to enter its relay session, before that closes too.
+/// Delay that lets a relayed connection's close frame enter its relay session before the session closes.
 const RELAY_FLUSH: Duration = Duration::from_millis(20);
 
 /// A shared owner of a running node. The public `Node` and every driver hold one.
@@ -22,12 +22,12 @@ pub(crate) struct LocalNode {
     owner: Arc<Owner>,
 }
 
-/// Ends the node's tasks when the last handle is gone; they themselves hold the state only.
+/// Aborts the node's tasks when the last handle is dropped. The tasks themselves hold only the state.
 struct Owner {
     state: Arc<NodeState>,
     /// Whether the identity has a file.
     has_file: bool,
-    /// Held while that file is written and synced: only for tasks that may block.
+    /// Locked while the identity file is written and synced, so only blocking tasks may lock it.
     epochs: Arc<Mutex<EpochSource>>,
 }
 
@@ -36,7 +36,7 @@ impl LocalNode {
     pub(crate) fn start(setup: NodeSetup, epochs: EpochSource) -> Self {
         let state = Arc::new(NodeState::new(setup));
         state.spawn(admit::accept_connections(state.clone()));
-        // A socket of the caller's has the caller's idea of a network.
+        // A socket supplied by the application need not use the host's network, so do not watch that.
         if state.owns_port && network::matters(state.local_address) {
             state.spawn(network::watch(state.network.clone()));
         }
@@ -65,7 +65,7 @@ impl LocalNode {
         }
     }
 
-    /// Asks the router to forward the node's port, for as long as the node lives.
+    /// Asks the gateway to map the node's port for as long as the node lives.
     #[cfg(feature = "port-mapping")]
     pub(crate) fn map_port(&self) {
         let state = &self.owner.state;
@@ -80,8 +80,8 @@ impl LocalNode {
         &self.owner.state
     }
 
-    /// The epoch of a new join: stored before it is given out. Writes and syncs a small file
-    /// where the identity has one.
+    /// Allocates the epoch of a new join. If the identity has a file, the epoch is written and synced before
+    /// it is returned.
     pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
         let (epochs, now) = (self.owner.epochs.clone(), self.owner.state.clock.now_ms());
         let epoch = blocking_if(self.has_file(), move || {
@@ -89,8 +89,9 @@ impl LocalNode {
             epochs.next_epoch(&mesh, now.max(at_least)).and_then(|epoch| {
                 match epoch.get().saturating_sub(now) {
                     0 | 1 => Ok(epoch),
-                    // Ahead of the clock, two restores of one image would otherwise reuse an epoch, and the
-                    // messages of the second would look like duplicates. The step shrinks as the clock catches up.
+                    // If the epoch is ahead of the clock, add a random step. Otherwise two restores of one
+                    // image would reuse an epoch, and the second one's messages would look like duplicates.
+                    // The step shrinks as the clock catches up.
                     ahead => epochs
                         .next_epoch(&mesh, epoch.get() + rand::random_range(0..=(ahead / 1000).min(1 << 16))),
                 }
@@ -99,20 +100,19 @@ impl LocalNode {
         Ok(epoch.await??)
     }
 
-    /// Whether the identity has a file, so that anchors can be kept.
+    /// Returns whether the identity has a file, so that anchors can be persisted.
     pub(crate) fn has_file(&self) -> bool {
         self.owner.has_file
     }
 
-    /// The anchors of an earlier run in a mesh.
+    /// Loads the anchors that an earlier run saved for a mesh.
     pub(crate) async fn anchors(&self, mesh: MeshId) -> Vec<Candidate> {
         let node = self.clone();
         let load = move || node.lock_epochs().file().map(|file| anchors::load(file, &mesh));
         blocking(load).await.ok().flatten().unwrap_or_default()
     }
 
-    /// Keeps the anchors of a mesh for a later run. What was begun is done even if the future is
-    /// dropped.
+    /// Saves the anchors of a mesh for a later run. A started write completes even if the future is dropped.
     pub(crate) async fn keep_anchors(&self, mesh: MeshId, anchors: Vec<Candidate>) {
         let node = self.clone();
         let store = move || {
@@ -120,7 +120,7 @@ impl LocalNode {
                 anchors::store(file, &mesh, &anchors);
             }
         };
-        // A runtime that ends meanwhile leaves the anchors of before.
+        // If the runtime shuts down first, the previous anchors remain.
         let _ = blocking(store).await;
     }
 

@@ -1,4 +1,4 @@
-//! The dialing side of admission, on a connection that exists.
+//! The dialing side of admission, on an established connection.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::state::NodeState;
 use crate::platform::unix_time;
 use crate::types::Refusal;
 
-/// How long the peer may withhold a control stream: as long as a handshake may take.
+/// Timeout for opening a control stream, equal to the handshake timeout.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a control stream is opened for.
@@ -22,7 +22,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Want {
     /// A link of the mesh.
     Link,
-    /// A stream of an application's bytes: nothing else is offered, which says so.
+    /// An application byte stream, signaled by offering only that feature.
     Bytes,
 }
 
@@ -36,7 +36,7 @@ impl Want {
     }
 }
 
-/// How an admission on a connection ended in vain.
+/// Why an admission failed.
 pub(super) enum Ended {
     Lost(String),
     Refused(Refused),
@@ -57,20 +57,20 @@ impl From<StreamError> for Ended {
     }
 }
 
-/// What came of asking a node on a connection there is for the mesh's credential.
+/// The result of asking a connected peer to prove the mesh's credential.
 pub(crate) enum Proof {
-    /// It has it.
+    /// The peer has the credential.
     Given,
-    /// It does not.
+    /// The admission was refused.
     Refused,
-    /// It could not answer.
+    /// The peer was busy, or the connection was lost.
     NotNow,
 }
 
-/// Has the other end of a connection prove the mesh's credential once more. Both are admitted, and no
-/// link is made of it.
+/// Repeats admission on a connection to verify that the peer still has the mesh's credential. No link is
+/// created.
 pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &Connection) -> Proof {
-    // As for bytes: the other end makes no link of it, which would have it ask back.
+    // Request a byte stream: a new link would make the peer ask for a proof in return.
     match be_admitted(node, admission, connection, Want::Bytes).await {
         Ok((control, _)) => {
             control.reject(CloseReason::Unused);
@@ -81,8 +81,8 @@ pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &
     }
 }
 
-/// Opens a control stream and proves the mesh's credential on it. The peer may have the former password,
-/// or another spelling.
+/// Opens a control stream and proves the mesh's credential on it. Falls back to the previous password or
+/// another spelling of it, in case the peer uses those.
 pub(super) async fn be_admitted(
     node: &NodeState,
     admission: &Admission,
@@ -97,7 +97,8 @@ pub(super) async fn be_admitted(
             break;
         }
         ended = try_admission(node, &fallback, connection, want).await;
-        // A responder that delays this network after the first failure would do so in every dial.
+        // Also on `Busy`: a responder that throttles this network after the first failure would otherwise
+        // block the fallback in every dial.
         if matches!(ended, Ok(_) | Err(Ended::Refused(Refused { reason: AdmissionRefusal::Busy, .. }))) {
             admission.prefer(&fallback);
         }
@@ -111,13 +112,13 @@ async fn try_admission(
     connection: &Connection,
     want: Want,
 ) -> Result<(ControlStream, Features), Ended> {
-    // The peer's limit of streams may be reached: then it is busy.
+    // This times out if the peer's stream limit is reached.
     let opened = timeout(OPEN_TIMEOUT, connection.open_control()).await;
     let mut control = opened
         .map_err(|_| Ended::Lost("it accepts no more control streams".to_owned()))?
         .map_err(|lost| Ended::Lost(lost.to_string()))?;
     let mut opener = start(node, admission, &control, want);
-    // A peer whose flow control lets nothing through must not keep the dial either.
+    // Deadline for sends, so that a peer cannot stall the dial through flow control.
     let send_until = Instant::now() + ADMISSION_DEADLINE;
     loop {
         while let Some(output) = opener.poll_output() {
@@ -127,7 +128,7 @@ async fn try_admission(
                     .map_err(|_| Ended::Lost("it does not read the admission handshake".to_owned()))??,
                 Output::Admitted(admitted) => return Ok((control, admitted.features)),
                 Output::Refused(refused) => {
-                    // What we said last is still delivered, without anyone waiting for it.
+                    // Flush the last frame in the background.
                     node.spawn(control.finish(CloseReason::Refused));
                     return Err(Ended::Refused(refused));
                 }

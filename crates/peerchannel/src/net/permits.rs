@@ -1,4 +1,4 @@
-//! How many requests a channel answers at a time: bounded in number, in bytes and for each member.
+//! Limits the concurrent requests of a channel by count and by bytes, in total and per member.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,19 +7,19 @@ use peerchannel_wire::NodeId;
 
 use super::exchange::REQUEST_MAX;
 
-/// Requests of a channel that wait for the application or are being answered (a guess).
+/// Maximum number of requests per channel that are queued or being answered (a guess).
 pub(super) const REQUESTS_MAX: usize = 64;
 
-/// Of these, those of one member: half of the streams that its connection may have.
+/// Maximum number of concurrent requests from one member: half of its connection's stream limit.
 pub(super) const FROM_ONE_MAX: usize = 16;
 
-/// Bytes of these requests: twice what may wait in a subscription.
+/// Maximum total bytes of a channel's concurrent requests: twice the size of a subscription queue.
 const BYTES_MAX: usize = 32 * REQUEST_MAX;
 
-/// Of these, those of one member.
+/// Maximum bytes of one member's concurrent requests.
 const BYTES_FROM_ONE_MAX: usize = BYTES_MAX / 2;
 
-// A permit is taken when a request is announced: one member alone must not keep the others out.
+// A permit is taken as soon as a request is announced, so one member must not be able to take them all.
 const _: () = assert!(FROM_ONE_MAX < REQUESTS_MAX && BYTES_FROM_ONE_MAX < BYTES_MAX);
 
 /// The permits of one channel.
@@ -28,7 +28,7 @@ pub(super) struct Permits(Mutex<Taken>);
 
 #[derive(Debug, Default)]
 struct Taken {
-    // Invariants: the sums of what is held by a `Permit`, of all members and of each.
+    // Invariant: `all` is the sum over all live `Permit`s, and `from` the sum per member.
     all: Sum,
     from: HashMap<NodeId, Sum>,
 }
@@ -40,7 +40,7 @@ struct Sum {
 }
 
 impl Sum {
-    /// With one request more, if that is not too much.
+    /// Returns the sum with one more request, or `None` if that exceeds `most`.
     fn with(self, bytes: usize, most: Self) -> Option<Self> {
         let more = Self { requests: self.requests + 1, bytes: self.bytes + bytes };
         (more.requests <= most.requests && more.bytes <= most.bytes).then_some(more)
@@ -51,7 +51,7 @@ impl Sum {
     }
 }
 
-/// Room for one request until it is dropped.
+/// Capacity for one request, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     permits: Arc<Permits>,
@@ -60,7 +60,7 @@ pub(crate) struct Permit {
 }
 
 impl Permits {
-    /// Room for a request of a member, if there is some.
+    /// Reserves capacity for a member's request, or returns `None` at a limit.
     pub(super) fn take(self: &Arc<Self>, from: NodeId, bytes: usize) -> Option<Permit> {
         let mut taken = self.lock();
         let all = taken.all.with(bytes, Sum { requests: REQUESTS_MAX, bytes: BYTES_MAX })?;
@@ -93,7 +93,7 @@ impl Drop for Permit {
 mod tests {
     use super::*;
 
-    /// Takes permits until there are none, and tells how many there were.
+    /// Takes permits until none is left, and returns them.
     fn fill(permits: &Arc<Permits>, from: impl Fn(usize) -> u8, bytes: usize) -> Vec<Permit> {
         (0..).map_while(|n| permits.take(NodeId::from_bytes([from(n); 32]), bytes)).collect()
     }
@@ -103,7 +103,7 @@ mod tests {
         let check = |from: fn(usize) -> u8, bytes, expected| {
             let permits = Arc::default();
             assert_eq!(fill(&permits, from, bytes).len(), expected);
-            // Those were dropped: there is as much room as before.
+            // The first permits were dropped, so the full capacity is available again.
             assert_eq!(fill(&permits, from, bytes).len(), expected);
             assert!(permits.lock().from.is_empty());
         };

@@ -1,7 +1,7 @@
-//! The node's connections by the node at the other end: one serves all meshes of the two.
+//! The node's connection pool, keyed by peer. One connection serves all meshes that two nodes share.
 //!
-//! A connection is served by one task, which accepts its control streams, and kept while a
-//! link or an admission uses it and a little longer.
+//! Each connection has one task, which accepts its control streams. A connection stays open while a link or
+//! an admission uses it, and lingers briefly afterwards.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,12 +12,12 @@ use peerchannel_transport::{Connection, Path};
 use peerchannel_wire::NodeId;
 use tokio::sync::Notify;
 
-/// How long an unused connection is kept: longer than the pause between a refusal and the
-/// next attempt, or between an old link's end and its replacement's beginning (a guess).
+/// How long an unused connection stays open: longer than the delay between a refusal and the retry, or
+/// between a link's end and its replacement (a guess).
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
-/// Most connections kept per node at the other end: one each way when both dial at once, and
-/// one of a process that was restarted meanwhile.
+/// Maximum number of connections per peer: one each way after simultaneous dials, plus those of a process
+/// that has since restarted.
 const CONNECTIONS_PER_NODE_MAX: usize = 4;
 
 /// The connections of a node.
@@ -46,21 +46,21 @@ pub(crate) struct Use {
 }
 
 impl Pool {
-    /// The latest connection to a node, if there is one that lives: an older one may be of a
-    /// process that is gone, which is only noticed when nothing comes from it for a while.
+    /// Returns the newest open connection to a node. Older ones may belong to a dead process, which only the
+    /// idle timeout detects.
     pub(crate) fn get(&self, node: NodeId) -> Option<(Connection, Use)> {
         let pooled = self.connections.get(&node)?;
         let alive = pooled.iter().rev().find(|pooled| !pooled.connection.is_closed())?;
         Some((alive.connection.clone(), Use::new(&alive.uses)))
     }
 
-    /// All connections to a node: there are several where both dialed at once.
+    /// Returns all connections to a node. There are several after simultaneous dials.
     pub(crate) fn all(&self, node: NodeId) -> Vec<Connection> {
         let pooled = self.connections.get(&node);
         pooled.map_or_else(Vec::new, |pooled| pooled.iter().map(|one| one.connection.clone()).collect())
     }
 
-    /// The connections whose packets go through a relay.
+    /// Returns the connections whose packets go through a relay.
     pub(crate) fn relayed(&self) -> Vec<Connection> {
         let all = self
             .connections
@@ -69,7 +69,7 @@ impl Pool {
         all.filter(|connection| matches!(connection.path(), Path::Relayed { .. })).collect()
     }
 
-    /// Adds a connection; `None` if there are too many to that node.
+    /// Adds a connection, or returns `None` if the peer has too many.
     pub(crate) fn add(&self, connection: Connection) -> Option<Use> {
         let mut pooled = self.connections.entry(connection.peer()).or_default();
         pooled.retain(|pooled| !pooled.connection.is_closed());
@@ -82,8 +82,7 @@ impl Pool {
         Some(usage)
     }
 
-    /// Removes a connection, unless somebody uses it and `even_if_used` is not set. Whether
-    /// it is removed.
+    /// Removes a connection if it is unused or `even_if_used` is set. Returns whether it was removed.
     pub(crate) fn remove(&self, connection: &Connection, even_if_used: bool) -> bool {
         let mut removed = true;
         self.connections.remove_if_mut(&connection.peer(), |_, pooled| {
@@ -100,7 +99,7 @@ impl Pool {
 }
 
 impl Use {
-    /// One more. The pool does it with its entry locked, so that an expiring connection is
+    /// Increments the use count. The pool calls this with its entry locked, so that an expiring connection is
     /// not handed out.
     pub(crate) fn new(uses: &Arc<Uses>) -> Self {
         uses.count.fetch_add(1, Ordering::AcqRel);
@@ -108,7 +107,7 @@ impl Use {
         Self { uses: uses.clone() }
     }
 
-    /// The count it is part of.
+    /// Returns the use counter that this guard belongs to.
     pub(crate) fn uses(&self) -> &Arc<Uses> {
         &self.uses
     }
@@ -122,7 +121,7 @@ impl Drop for Use {
 }
 
 impl Uses {
-    /// Waits until the connection was unused for a while. One waiter at a time.
+    /// Waits until the connection has been unused for `LINGER`. Supports only one waiter at a time.
     pub(crate) async fn lingered(&self) {
         loop {
             if self.count.load(Ordering::Acquire) > 0 {

@@ -11,13 +11,13 @@ use tokio::task::JoinSet;
 use super::opener::{Want, be_admitted};
 use super::state::{MeshEntry, NodeState};
 
-/// Relays of a peer that one dial tries: as many as a node advertises.
+/// Maximum number of a peer's relays that one dial tries, equal to the number that a node advertises.
 const RELAYS_MAX: usize = 3;
 
-/// Where a relay is, and what must answer there.
+/// The address and expected identity of a relay.
 #[derive(Debug, Clone)]
 pub(crate) struct RelayTarget {
-    /// Its UDP address. Unspecified if only a proxy can resolve `host`.
+    /// The relay's UDP address. Unspecified if only a proxy can resolve `host`.
     pub(crate) address: SocketAddr,
     /// The name or IP address for the WebSocket fallback.
     pub(crate) host: String,
@@ -27,13 +27,14 @@ pub(crate) struct RelayTarget {
 }
 
 impl RelayTarget {
-    /// A relay that another node named. It may be a member, which has no WebSocket listener.
+    /// Creates a target for a relay that another node advertised. The relay may be a member, which has no
+    /// WebSocket listener.
     pub(crate) fn named(address: SocketAddr, mesh: &MeshEntry) -> Self {
         Self { address, host: address.ip().to_string(), expected: None, may_use_tcp: !mesh.relays.has_udp() }
     }
 }
 
-/// The mesh's session with a relay, which is opened if there is none.
+/// Returns the mesh's session with a relay, opening one if needed.
 pub(crate) async fn relay_session(
     node: &NodeState,
     mesh: &MeshEntry,
@@ -84,7 +85,7 @@ async fn connect(
     prefer_udp(udp, websocket, is_silence).await
 }
 
-/// Connects through the peer's relays or this node's own, whichever the peer answers at first.
+/// Connects through the peer's relays or this node's own, using the first at which the peer answers.
 pub(super) async fn connect_through_relays(
     node: Arc<NodeState>,
     mesh: Arc<MeshEntry>,
@@ -102,7 +103,7 @@ pub(super) async fn connect_through_relays(
             reach(node, peer, session).await
         });
     }
-    // The peer's list may be older than its session with the relay that this node uses.
+    // Also try this node's home relays: the peer may have connected to one since it advertised its list.
     attempts.spawn(async move {
         let mut attempts = JoinSet::new();
         for home in mesh.relays.await_homes().await {
@@ -119,7 +120,7 @@ async fn reach(node: Arc<NodeState>, peer: NodeId, session: RelaySession) -> Opt
     node.nat.as_ref()?.traversal.reach(peer, &session).await.ok()
 }
 
-/// The result of the first attempt that succeeds. The others end with the set.
+/// Returns the result of the first successful attempt, and aborts the others.
 pub(crate) async fn first<T: 'static>(mut attempts: JoinSet<Option<T>>) -> Option<T> {
     while let Some(ended) = attempts.join_next().await {
         if let Ok(Some(result)) = ended {

@@ -11,13 +11,13 @@ use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
 use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
-/// Clients of a member's relay, and the bytes per second of each (20 Mbit/s) and of all (50 Mbit/s). A guess
-/// at what a member that did not set out to be a server can spare.
+/// Limits of a member's relay: the number of clients, and the bytes per second for each client (20 Mbit/s)
+/// and in total (50 Mbit/s). A guess at what a member that is not a dedicated server can spare.
 const CLIENTS_MAX: usize = 256;
 const BYTES_PER_SECOND: u64 = 2_500_000;
 const TOTAL_BYTES_PER_SECOND: u64 = 6_250_000;
 
-/// Addresses that wait to be considered as home relays. Further ones are dropped.
+/// Maximum number of queued home relay candidates. Further ones are dropped.
 const SUGGESTIONS_MAX: usize = 16;
 
 /// The session with the relay at one address. Locked while it is opened, so that dials share it.
@@ -25,7 +25,7 @@ pub(super) type Slot = Arc<tokio::sync::Mutex<WeakRelaySession>>;
 
 pub(crate) struct Relays {
     pub(super) mesh: MeshKey,
-    /// For other members.
+    /// The relay that this node runs for other members.
     pub(crate) own: Relay,
     /// Whether a directory service is expected to become a home relay.
     has_service: bool,
@@ -38,12 +38,12 @@ pub(crate) struct Relays {
 #[derive(Debug, Clone)]
 pub(crate) struct Home {
     pub(crate) session: RelaySession,
-    /// Its UDP address. Unknown if only a proxy can resolve its name.
+    /// The relay's UDP address. Unknown if only a proxy can resolve its name.
     pub(crate) address: Option<RelayAddress>,
 }
 
 impl Relays {
-    /// Also returns the addresses of possible home relays, as dials come across them.
+    /// Creates the relay state, and a receiver for the home relay candidates that dials discover.
     pub(crate) fn new(mesh: MeshKey, has_service: bool) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
         let mut limits = RelayLimits::default();
         (limits.clients_max, limits.bytes_per_second) = (CLIENTS_MAX, BYTES_PER_SECOND);
@@ -57,15 +57,16 @@ impl Relays {
         self.homes.subscribe()
     }
 
-    /// The home relays. If there is none but a service should become one, waits for it.
+    /// Returns the home relays. If there are none but a directory service is expected to become one, waits
+    /// for it.
     pub(super) async fn await_homes(&self) -> Vec<Home> {
         let mut homes = self.homes();
         let ready = homes.wait_for(|homes| !homes.is_empty() || !self.has_service).await;
         ready.map(|homes| homes.clone()).unwrap_or_default()
     }
 
-    /// Keeps a relay among the home relays until its session ends or the future is dropped. Returns at
-    /// once if it is one already.
+    /// Lists a relay as a home relay until its session ends or the future is dropped. Returns immediately if
+    /// it is already listed.
     pub(crate) async fn keep_home(&self, home: Home) {
         struct Listed<'a>(&'a Relays, RelaySession);
         impl Drop for Listed<'_> {
@@ -91,7 +92,7 @@ impl Relays {
             if listed.1.is_closed() {
                 return;
             }
-            // The observed address is new.
+            // Notify the watchers, because the observed address has changed.
             self.homes.send_modify(|_| {});
         }
     }
@@ -101,8 +102,8 @@ impl Relays {
         self.homes.borrow().iter().any(|home| !home.session.is_websocket())
     }
 
-    /// Proposes a home relay. Only an admitted member may be the source, since home relays are trusted to
-    /// report addresses.
+    /// Proposes a home relay. The address must come from an admitted member, because home relays are trusted
+    /// to report observed addresses.
     pub(super) fn suggest(&self, address: SocketAddr) {
         let _ = self.suggestions.try_send(address);
     }

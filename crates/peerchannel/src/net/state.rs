@@ -22,30 +22,30 @@ use crate::dispatch::Registry;
 use crate::platform::{WallClock, network};
 use crate::types::JoinError;
 
-/// What a node is started with.
+/// The parameters for starting a node.
 pub(crate) struct NodeSetup {
     pub(crate) identity: Identity,
     pub(crate) endpoint: Endpoint,
-    /// The endpoint bound a port of this machine; the application did not supply the socket.
+    /// Whether the endpoint bound its own port, as opposed to using a socket from the application.
     pub(crate) owns_port: bool,
     pub(crate) offer: Offer,
     pub(crate) advertise: Vec<SocketAddr>,
     pub(crate) clock: WallClock,
 }
 
-/// What a node's tasks and drivers share.
+/// The state shared by a node's tasks and drivers.
 pub(crate) struct NodeState {
     pub(crate) id: NodeId,
     pub(super) offer: Offer,
     pub(crate) identity: Identity,
     pub(crate) endpoint: Endpoint,
     pub(crate) local_address: SocketAddr,
-    // The local address is a port of this machine, and not a socket that was given.
+    // Whether the endpoint bound its own port, as opposed to using a socket from the application.
     pub(crate) owns_port: bool,
     pub(crate) advertise: Vec<SocketAddr>,
     pub(crate) clock: WallClock,
     meshes: Mutex<BTreeMap<MeshId, Arc<MeshEntry>>>,
-    // Meshes being joined or joined: one join of each at a time.
+    // The meshes that are joined or being joined, to prevent a second join.
     reserved: Mutex<BTreeSet<MeshId>>,
     gate: Mutex<Gate>,
     started: Instant,
@@ -54,12 +54,11 @@ pub(crate) struct NodeState {
     pub(super) clones: CloneProbe,
     // Counts the changes of the machine's network.
     pub(crate) network: watch::Sender<u64>,
-    // One per connection, and those that accept connections and
-    // watch the network.
+    // One task per connection, plus the accept loop and the network watcher.
     tasks: Mutex<JoinSet<()>>,
 }
 
-/// A joined mesh as admission sees it.
+/// The state of a joined mesh that admission needs.
 pub(crate) struct MeshEntry {
     pub(crate) admission: Admission,
     pub(crate) inbox: mpsc::Sender<Arrival>,
@@ -110,7 +109,7 @@ impl NodeState {
         tasks.shutdown().await;
     }
 
-    /// Time since the node started: the clock of admission.
+    /// Returns the time since the node started, which admission uses as its clock.
     pub(crate) fn now(&self) -> Duration {
         self.started.elapsed()
     }
@@ -132,7 +131,7 @@ impl NodeState {
     }
 }
 
-/// The right to join a mesh over a node, until it is dropped.
+/// The exclusive right to join a mesh on a node, released on drop.
 pub(crate) struct Reservation {
     state: Arc<NodeState>,
     mesh: MeshId,
@@ -146,7 +145,7 @@ impl Reservation {
         Ok(Self { state, mesh })
     }
 
-    /// From here on peers are admitted to the mesh.
+    /// Starts admitting peers to the mesh.
     pub(crate) fn open(&self, entry: Arc<MeshEntry>) {
         self.state.lock(&self.state.meshes).insert(self.mesh, entry);
     }

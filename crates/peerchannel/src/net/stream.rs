@@ -1,4 +1,4 @@
-//! Streams of bytes to one member: for what is too long for a message, or needs answers.
+//! Byte streams to one member, for data that is too large for a message or needs replies.
 
 use std::fmt;
 use std::io;
@@ -18,22 +18,24 @@ use super::listeners::Listeners;
 use super::pool::Use;
 use crate::types::StreamError;
 
-/// How long the other application may take to take a stream. Its node answers by itself.
+/// Timeout for the handshake that opens a stream. The remote node answers without waiting for its
+/// application.
 const TAKEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// The answer to the channel's name. Empty: the stream is taken, and bytes follow. Else its one byte
-/// says why not. A reset would overtake the end of the admission.
+/// The replies to a stream's channel name. An empty frame accepts the stream, and data follows; otherwise one
+/// byte gives the reason for refusal. A reset is not used, because it could overtake the last admission
+/// frame.
 pub(super) const TAKEN: &[u8] = &[0];
 pub(super) const NOBODY: &[u8] = &[1, 0];
 pub(super) const BUSY: &[u8] = &[1, 1];
 
-/// Bytes both ways between this node and one other member, encrypted and in order, with flow
-/// control of their own: whoever reads slowly slows down the other end and nobody else.
+/// An encrypted, ordered, bidirectional byte stream between this node and one other member. It has its own
+/// flow control, so a slow reader slows down only the other end of this stream.
 ///
-/// Made by [`Channel::open_stream`](crate::Channel::open_stream) and
-/// [`Channel::streams`](crate::Channel::streams). Read and write it as any
-/// [`AsyncRead`] and [`AsyncWrite`]. [`finish`](Self::finish) it before dropping it: what is then
-/// still on its way may be lost. It ends with its node, and does not keep the mesh joined.
+/// Created by [`Channel::open_stream`](crate::Channel::open_stream) and
+/// [`Channel::streams`](crate::Channel::streams). It implements [`AsyncRead`] and [`AsyncWrite`]. Call
+/// [`finish`](Self::finish) before dropping it, or data in flight may be lost. The stream ends with its node,
+/// and does not keep the mesh joined.
 pub struct MemberStream {
     bytes: ByteStream,
     // Keeps the connection open.
@@ -45,23 +47,23 @@ impl MemberStream {
         Ok(Self { bytes: control.into_bytes()?, _usage: usage })
     }
 
-    /// The member at the other end, proved by its key.
+    /// Returns the member at the other end, authenticated by its key.
     #[must_use]
     pub fn member(&self) -> NodeId {
         self.bytes.connection().peer()
     }
 
-    /// The smoothed round-trip time to that member.
+    /// Returns the smoothed round-trip time to the other member.
     #[must_use]
     pub fn rtt(&self) -> std::time::Duration {
         self.bytes.connection().rtt()
     }
 
-    /// Ends this side and waits until the other node has everything that was written. Reading
-    /// goes on. Cancel safe.
+    /// Closes the write side, and waits until the other node has received everything that was written. The
+    /// stream can still be read. Cancel safe.
     ///
     /// # Errors
-    /// As writing: the other end was dropped, or its node is gone.
+    /// Fails like a write if the other end was dropped or its node is gone.
     pub async fn finish(&mut self) -> io::Result<()> {
         self.bytes.finish().await
     }
@@ -101,7 +103,7 @@ impl fmt::Debug for MemberStream {
     }
 }
 
-/// Opens a stream and waits until the other application has it.
+/// Opens a stream, and waits until the peer has queued it for its application.
 pub(crate) async fn open(
     admitted: AdmittedStream,
     channel: &ChannelName,
@@ -126,7 +128,7 @@ pub(crate) async fn open(
     MemberStream::new(control, usage).map_err(lost)
 }
 
-/// A name as a frame.
+/// Encodes a name as a length-prefixed frame.
 pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
     let text = text.as_ref();
     let mut frame = Vec::with_capacity(2 + text.len());
@@ -135,7 +137,7 @@ pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
     frame.into()
 }
 
-/// Gives a stream or a request of an admitted member to the application, or refuses it.
+/// Passes an admitted member's stream or request to the application, or refuses it.
 pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use) {
     let Ok(Ok(Some(name))) = timeout(TAKEN_WITHIN, control.recv()).await else { return };
     let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
@@ -154,7 +156,7 @@ pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usag
         Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
         Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NOBODY, None),
     };
-    // A peer whose flow control lets not even this through gets no stream.
+    // Drop the stream if the peer's flow control blocks even this reply.
     let Ok(Ok(())) = timeout(TAKEN_WITHIN, control.send(Bytes::from_static(answer))).await else { return };
     match permit {
         Some(permit) => {

@@ -1,5 +1,5 @@
-//! Whose turn it is to ask a member: a hundred requests to one wait here, not as streams on the
-//! connection, which links need too.
+//! Limits concurrent outgoing requests per member. Excess requests queue here instead of using up the
+//! connection's streams, which links also need.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -9,18 +9,18 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::permits::FROM_ONE_MAX;
 
-/// Requests to one member at a time: half of what it takes of one, as its permit for a request is free
-/// only a moment after the reply was read here.
+/// Maximum number of concurrent requests to one member: half of what it accepts from one peer, because it
+/// frees a permit only shortly after the reply is read here.
 const ASKED_MAX: usize = FROM_ONE_MAX / 2;
 
-/// The requests of this node to each member.
+/// The per-member semaphores for this node's outgoing requests.
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<HashMap<NodeId, Weak<Semaphore>>>);
 
 impl Turns {
-    /// Waits until there are few enough requests to this member, in the order of the calls. Cancel safe.
+    /// Acquires a permit for a request to a member, in FIFO order. Cancel safe.
     pub(crate) async fn take(&self, member: NodeId) -> Option<OwnedSemaphorePermit> {
-        // Never closed: there is always a permit.
+        // The semaphore is never closed, so this always returns a permit.
         self.of(member).acquire_owned().await.ok()
     }
 
@@ -29,7 +29,7 @@ impl Turns {
         if let Some(turns) = turns.get(&member).and_then(Weak::upgrade) {
             return turns;
         }
-        // As many entries as members that are being asked.
+        // Prune, so that only members with requests in flight have an entry.
         turns.retain(|_, turns| turns.strong_count() > 0);
         let new = Arc::new(Semaphore::new(ASKED_MAX));
         turns.insert(member, Arc::downgrade(&new));

@@ -1,4 +1,4 @@
-//! Where this node can be dialed.
+//! Selects the addresses at which this node can be dialed.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::time::Duration;
@@ -12,13 +12,13 @@ use crate::types::log_target;
 const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// How Docker, Podman, libvirt, LXC, CNI plugins, VirtualBox, VMware and Hyper-V name their interfaces.
+/// Interface name prefixes of Docker, Podman, libvirt, LXC, CNI plugins, VirtualBox, VMware and Hyper-V.
 const HOST_INTERNAL: [&str; 11] =
     ["docker", "br-", "podman", "virbr", "lxcbr", "lxdbr", "cni", "flannel", "vboxnet", "vmnet", "vEthernet"];
 
-/// The addresses to tell others: those given, else the one listened at, else those of the
-/// machine's interfaces with the port listened at. Link-local ones only where there are no others,
-/// as between two machines with a cable and no router, and loopback where there is nothing else.
+/// Returns the addresses to advertise: the configured ones, else the bound address, else the interface
+/// addresses with the bound port. Link-local addresses are used only if there are no routable ones, as on a
+/// direct cable between two machines, and loopback only as a last resort.
 pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<SocketAddr> {
     if !given.is_empty() {
         return given.iter().copied().take(NODE_ADDRESSES_MAX).collect();
@@ -41,7 +41,7 @@ enum Rank {
     Ordinary,
     /// A bridge for containers or virtual machines, whose address is often the same on every host.
     HostInternal,
-    /// Not dropped, since nothing tells when it gets its carrier.
+    /// Kept as a candidate, because no event signals when the interface gets its carrier.
     Down,
 }
 
@@ -59,7 +59,7 @@ impl Rank {
     }
 }
 
-/// The address that the system would send from. Connecting a UDP socket sends nothing.
+/// Returns the source address that the OS would use for a destination. Connecting a UDP socket sends nothing.
 fn source_for(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr =
         if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -78,14 +78,14 @@ pub(crate) fn is_on_link(ip: IpAddr) -> bool {
     Reach::of(ip) != Reach::Wide || interfaces().iter().any(contains)
 }
 
-/// Where a node can be dialed that looked around and `found` these; `None` if all that others
-/// could dial `before` is gone. Loopback is no place to move to: others would dial themselves. Nor is
-/// a link without a router for who came by one: virtual interfaces have such addresses all the time.
+/// Returns the addresses `found` after a network change, or `None` if their scope is narrower than `before`.
+/// A node never falls back to loopback, where peers would dial themselves, nor from routable to link-local
+/// addresses, which virtual interfaces always have.
 pub(crate) fn moved(before: &[SocketAddr], found: Vec<SocketAddr>) -> Option<Vec<SocketAddr>> {
     (!found.is_empty() && reach(&found) >= reach(before)).then_some(found)
 }
 
-/// How far the best of some addresses means something.
+/// Returns the widest scope among the addresses.
 fn reach(addresses: &[SocketAddr]) -> Reach {
     addresses.iter().map(|address| Reach::of(address.ip())).max().unwrap_or(Reach::Machine)
 }
@@ -108,7 +108,7 @@ impl Reach {
     }
 }
 
-/// The addresses of the machine's interfaces; none where they cannot be read.
+/// Returns the addresses of the machine's interfaces, or none if they cannot be read.
 pub(crate) fn of_machine() -> Vec<IpAddr> {
     interfaces().iter().map(Interface::ip).collect()
 }
@@ -120,9 +120,9 @@ fn interfaces() -> Vec<Interface> {
     })
 }
 
-/// The addresses to dial for those that were told. A link-local one of IPv6 means something on one
-/// link only, and members and tickets cannot say on which: it is tried on each that this machine has
-/// (RFC 4007 section 6). Resolvers that heard it themselves name the link.
+/// Expands advertised addresses into those to dial. Member records and tickets carry no scope id, so an IPv6
+/// link-local address is tried on every local link (RFC 4007 section 6). Resolvers that received the address
+/// directly supply its scope id.
 pub(crate) fn on_links(told: &[SocketAddr]) -> Vec<SocketAddr> {
     if !told.iter().any(lacks_link) {
         return told.to_vec();
@@ -156,20 +156,20 @@ fn lacks_link(address: &SocketAddr) -> bool {
     matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() && v6.scope_id() == 0)
 }
 
-/// Whether a node listens at an address that its machine no longer has. Where the machine's
-/// addresses cannot be read, or there are none at all for a moment, nobody can tell.
+/// Returns whether a node is bound to an address that its machine no longer has. Returns `false` if the
+/// machine's addresses are unreadable or momentarily empty.
 pub(crate) fn is_lost(listening: SocketAddr, of_machine: &[IpAddr]) -> bool {
     !listening.ip().is_unspecified() && !of_machine.is_empty() && !of_machine.contains(&listening.ip())
 }
 
-/// Whether another machine could reach a node there, if it is not on the same link: what makes a
-/// change of the network. Link-local addresses come and go with the others.
+/// Returns whether an address is reachable from beyond its link. Only such addresses count for network
+/// changes, because link-local ones come and go with them.
 pub(crate) fn is_usable(ip: IpAddr) -> bool {
     !ip.is_unspecified() && Reach::of(ip) == Reach::Wide
 }
 
-/// Waits until a port that this process closed can be bound again: QUIC's tasks let go of it
-/// a little after the last handle is dropped.
+/// Waits until a port that this process closed can be bound again. QUIC's tasks release it shortly after the
+/// last handle is dropped.
 pub(crate) async fn is_free(address: SocketAddr) {
     while UdpSocket::bind(address).is_err() {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -177,7 +177,7 @@ pub(crate) async fn is_free(address: SocketAddr) {
 }
 
 fn of_interfaces(mut ranked: Vec<(Rank, IpAddr)>, listening: SocketAddr) -> Vec<SocketAddr> {
-    // A stable order. Within a rank IPv4 is first, as most meshes are on one network.
+    // Sort for a deterministic order. Within a rank IPv4 comes first, as most meshes are on one network.
     ranked.sort_unstable();
     let mut ips: Vec<IpAddr> = Vec::new();
     for (_, ip) in ranked {

@@ -1,9 +1,8 @@
-//! Anchors over a restart: the neighbors a node had longest, kept beside its identity.
+//! Persists a node's anchors (its longest-lived neighbors) next to its identity file.
 //!
-//! They lead back into the mesh the node was in, whatever resolvers say (protocol.md section 3).
-//! The file is a text, one line per anchor: the mesh's id, the node's, its addresses. It is a
-//! help and not a promise: what cannot be read is left out with a warning, and what cannot be
-//! written is not kept.
+//! After a restart, anchors lead back to the same mesh regardless of what resolvers return (protocol.md
+//! section 3). The file is text with one line per anchor: mesh id, node id and addresses. It is best effort:
+//! unreadable content is skipped with a warning, and a failed write is not retried.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -16,19 +15,19 @@ use peerchannel_wire::{MeshId, NodeId, is_dialable};
 
 use crate::types::log_target;
 
-/// The file beside the identity: `PATH.anchors`.
+/// The extension of the file next to the identity: `PATH.anchors`.
 const FILE: &str = "anchors";
 
 /// The first line, with the version of the format.
 const HEAD: &str = "peerchannel anchors 1";
 
-/// Most lines that are kept: two for each of 64 meshes (a guess). Those written longest ago go.
+/// Maximum number of lines: two for each of 64 meshes (a guess). The oldest are dropped first.
 const LINES_MAX: usize = 128;
 
-/// Longest file that is read: two ids in hex and 16 addresses of at most 47 bytes per line.
+/// Maximum file size in bytes: per line, two ids in hex and 16 addresses of at most 47 bytes.
 const FILE_MAX: usize = 64 + LINES_MAX * (2 * 65 + NODE_ADDRESSES_MAX * 48);
 
-/// The anchors of a mesh. Blocks for a moment.
+/// Loads the anchors of a mesh. Blocks on file I/O.
 pub(crate) fn load(file: &IdentityFile, mesh: &MeshId) -> Vec<Candidate> {
     let prefix = HEXLOWER.encode(mesh.as_bytes());
     read(file).iter().filter_map(|line| parse(line.strip_prefix(&prefix)?)).collect()
@@ -50,7 +49,7 @@ pub(crate) fn store(file: &IdentityFile, mesh: &MeshId, anchors: &[Candidate]) {
     }
 }
 
-/// The lines that are well formed at their beginning. None of a file that is none.
+/// Returns the file's anchor lines, or none if the file is missing, unreadable or has the wrong header.
 fn read(file: &IdentityFile) -> Vec<String> {
     let text = match file.read_beside(FILE, FILE_MAX) {
         Ok(Some(text)) => text,
@@ -73,7 +72,7 @@ fn read(file: &IdentityFile) -> Vec<String> {
     lines.filter(|line| !line.is_empty()).map(str::to_owned).take(LINES_MAX).collect()
 }
 
-/// What follows the mesh's id.
+/// Parses the part of a line after the mesh id.
 fn parse(line: &str) -> Option<Candidate> {
     let mut words = line.split_whitespace();
     let node: NodeId = words.next()?.parse().ok()?;

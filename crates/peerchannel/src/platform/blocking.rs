@@ -1,6 +1,6 @@
 //! Running file I/O and other blocking work off the executor.
 
-/// Runs what blocks for a while off the executor.
+/// Runs blocking work on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, std::io::Error> {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use peerchannel_mesh::Time;
 use tokio::time::Instant;
 
-/// The driver's clock: the core's time counts from when it was made.
+/// The driver's clock, which measures the core's time from its own creation.
 pub(crate) struct Clock {
     start: Instant,
 }
@@ -42,12 +42,13 @@ impl WallClock {
         self.0.as_ref().map_or_else(SystemTime::now, |now| (now.0)())
     }
 
-    /// Milliseconds since 1970; 0 where the clock is before that.
+    /// Returns the milliseconds since 1970, or 0 if the clock is earlier.
     pub(crate) fn now_ms(&self) -> u64 {
         millis(self.now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }
 
-    /// The monotonic clock that runs at the same rate. The system clock keeps running while tokio's is paused.
+    /// Returns the monotonic time that advances with this clock: tokio's for a custom clock, else the
+    /// system's, which keeps running while tokio's is paused.
     pub(crate) fn monotonic(&self) -> std::time::Instant {
         if self.0.is_some() { Instant::now().into_std() } else { std::time::Instant::now() }
     }
@@ -59,17 +60,18 @@ impl fmt::Debug for WallClock {
     }
 }
 
-/// The system clock in ms since 1970, for the validity of credentials; 0 where the clock is before that.
+/// Returns the system time in ms since 1970, or 0 if the clock is earlier. Used for the validity of
+/// credentials.
 pub(crate) fn wall_ms() -> u64 {
     millis(unix_time())
 }
 
-/// The time since 1970; 0 where the clock is before that.
+/// Returns the system time since 1970, or 0 if the clock is earlier.
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Whole milliseconds, saturating.
+/// Converts a duration to whole milliseconds, saturating.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Contacts: whom a person knows, by names of their own, in a file.
+//! An address book that maps locally chosen names to node ids, stored in a file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,17 +9,17 @@ use peerchannel_security::Text;
 use peerchannel_wire::{MemberName, NameError, NodeId};
 use thiserror::Error;
 
-/// Longest file that is read: some ten thousand contacts.
+/// Maximum file size in bytes, enough for tens of thousands of contacts.
 const FILE_MAX: u64 = 2 << 20;
 
-/// A book of contacts: names of one's own for members' node ids.
+/// An address book that maps locally chosen names to node ids.
 ///
-/// What a member calls itself, anybody can call themselves; its key is its alone. Whoever has looked
-/// at the key once, or was introduced in person, gives it a name here and knows the member again, in
-/// every mesh and for as long as it keeps its identity ([`Join::identity`](crate::Join::identity)).
+/// A member can claim any name, but only it holds its key. After verifying a node id once, for example in
+/// person, give it a name here to recognize the member in every mesh for as long as it keeps its identity
+/// ([`Join::identity`](crate::Join::identity)).
 ///
-/// The file is a text with a line for each, `NODEID NAME`, and can be written by hand. Reading and
-/// writing it takes a moment, and blocks.
+/// The file is plain text with one `NODEID NAME` line per contact, and can be edited by hand. Reading and
+/// writing it blocks the calling thread.
 ///
 /// ```no_run
 /// # async fn example(mesh: peerchannel::Mesh) -> Result<(), Box<dyn std::error::Error>> {
@@ -41,7 +41,7 @@ pub struct Contacts {
     nodes: BTreeMap<MemberName, NodeId>,
 }
 
-/// Why contacts cannot be read or kept.
+/// An error from reading or saving contacts.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ContactsError {
@@ -50,7 +50,7 @@ pub enum ContactsError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// A line is not a node id and a name.
@@ -58,19 +58,19 @@ pub enum ContactsError {
     Line {
         /// The file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The line number, starting at 1.
         line: usize,
     },
-    /// A name that cannot be used.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
 }
 
 impl Contacts {
-    /// Reads the contacts of a file. One that does not exist yet has none.
+    /// Reads the contacts from a file. A missing file is treated as empty.
     ///
     /// # Errors
-    /// [`ContactsError`].
+    /// [`ContactsError`] if the file cannot be read or has an invalid line.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, ContactsError> {
         let path = path.into();
         let text = match read(&path) {
@@ -89,10 +89,11 @@ impl Contacts {
         Ok(Self { path, nodes })
     }
 
-    /// Gives a node a name, 1 to 64 bytes, in place of the node that had it.
+    /// Assigns a name of 1 to 64 bytes to a node, replacing any contact of that name, and saves the file.
     ///
     /// # Errors
-    /// [`ContactsError`], and nothing changes.
+    /// [`ContactsError`] if the name is invalid or the file cannot be written. The contacts are then
+    /// unchanged.
     pub fn add(&mut self, name: &str, node: NodeId) -> Result<(), ContactsError> {
         let name = checked(name)?;
         let mut nodes = self.nodes.clone();
@@ -101,30 +102,30 @@ impl Contacts {
         self.keep(nodes)
     }
 
-    /// Takes a name out. Without effect if nobody has it.
+    /// Removes the contact with this name, if there is one, and saves the file.
     ///
     /// # Errors
-    /// [`ContactsError`], and nothing changes.
+    /// [`ContactsError`] if the file cannot be written. The contacts are then unchanged.
     pub fn remove(&mut self, name: &str) -> Result<(), ContactsError> {
         let mut nodes = self.nodes.clone();
         nodes.retain(|other, _| !other.matches(name));
         self.keep(nodes)
     }
 
-    /// Who has a name.
+    /// Returns the node id of the contact with this name.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<NodeId> {
         let exact = self.nodes.iter().find(|(other, _)| other.as_str() == name);
         exact.or_else(|| self.nodes.iter().find(|(other, _)| other.matches(name))).map(|(_, node)| *node)
     }
 
-    /// The name of a node; if it has several, the first in their order.
+    /// Returns the name of a node, or the first in sort order if it has several.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<&str> {
         self.iter().find(|(_, other)| *other == node).map(|(name, _)| name)
     }
 
-    /// All of them, by their names.
+    /// Iterates over all contacts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, NodeId)> {
         self.nodes.iter().map(|(name, node)| (name.as_str(), *node))
     }
@@ -143,7 +144,7 @@ fn parse(line: &str) -> Option<(MemberName, NodeId)> {
     Some((checked(name.trim()).ok()?, node.parse().ok()?))
 }
 
-/// No name at all is one for members, not for contacts.
+/// Validates a contact's name. Unlike a member's name, it must not be empty.
 fn checked(name: &str) -> Result<MemberName, NameError> {
     if name.is_empty() {
         return Err(NameError::Empty { kind: "contact" });
@@ -158,7 +159,7 @@ fn read(path: &Path) -> io::Result<String> {
     Ok(Text::decode(&fs::read(path)?)?.as_str().to_owned())
 }
 
-/// The old file or the new one, whatever happens.
+/// Replaces a file atomically by writing and renaming a temporary one.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");

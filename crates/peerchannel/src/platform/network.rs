@@ -1,9 +1,9 @@
-//! Noticing that the machine's network changed: another Wi-Fi, a cable, a VPN.
+//! Detects changes of the machine's network, such as a new Wi-Fi network, cable or VPN.
 //!
-//! One task per node listens to the system's own events, and looks at the interfaces after
-//! each burst of them; where there are none, it looks every ten seconds. An address that went
-//! while none is left is given time to come back: connections survive that, and others need not
-//! hear of it. What a change means for a mesh is its driver's to find out.
+//! One task per node listens for OS events, and reads the interfaces after each burst. Without OS events, it
+//! polls every ten seconds. If the last address disappears, the report is delayed in case it returns:
+//! connections survive a short outage, and peers need not learn of it. Each mesh's driver decides how to
+//! react to a change.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,31 +16,30 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::addresses;
 use crate::types::log_target;
 
-/// Changes come in bursts: an address goes, another comes, a third is assigned. This long
-/// without one is their end (a guess: less than a round trip to a DHCP server takes).
+/// Quiet period that ends a burst of address events (a guess: less than a DHCP round trip).
 const QUIET: Duration = Duration::from_millis(500);
 
-/// Longest wait for the end of a burst.
+/// Maximum wait for the end of a burst.
 const BURST_MAX: Duration = Duration::from_secs(3);
 
-/// How long a machine has no address before that is told: connections survive a silence of 6 s
-/// (docs/protocol.md section 1), and a cable that is plugged in again takes two.
+/// How long the machine must have no address before that is reported. Connections survive 6 s of silence
+/// (docs/protocol.md section 1), and replugging a cable takes two.
 const AWAY: Duration = Duration::from_secs(5);
 
-/// Pause between two changes that are told: an interface that flaps costs each mesh a question
-/// to its resolvers and a probe of its neighbors this often (a guess).
+/// Minimum interval between reported changes. It limits how often a flapping interface makes each mesh query
+/// its resolvers and probe its neighbors (a guess).
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// How often the interfaces are looked at where the system tells nothing: a laptop that changed
-/// networks is reachable again within that time, and looking costs about 0.1 ms.
+/// Interface poll interval when OS events are unavailable. A laptop that changed networks is reachable again
+/// within this time, and a poll costs about 0.1 ms.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Whether changes of the network can matter to a node that listens there.
+/// Returns whether network changes can affect a node bound to this address.
 pub(crate) fn matters(listening: SocketAddr) -> bool {
     !listening.ip().is_loopback()
 }
 
-/// Counts `changes` up with each change, for as long as the node lives.
+/// Increments `changes` on each network change, for as long as the node lives.
 pub(crate) async fn watch(changes: watch::Sender<u64>) {
     let mut interfaces = Interfaces::new(present, changes);
     let mut told = false;
@@ -61,16 +60,16 @@ pub(crate) async fn watch(changes: watch::Sender<u64>) {
     }
 }
 
-/// The addresses that count; `None` where they cannot be read.
+/// Returns the machine's routable addresses, or `None` if the interfaces cannot be read.
 fn present() -> Option<BTreeSet<IpAddr>> {
     let all = addresses::of_machine();
     let usable = all.iter().copied().filter(|ip| addresses::is_usable(*ip)).collect();
     (!all.is_empty()).then_some(usable)
 }
 
-/// Something that says when to look at the interfaces.
+/// A source of interface change events.
 trait Source {
-    /// Waits until an address came or went, as far as it knows. Cancel safe.
+    /// Waits until an address may have been added or removed. Cancel safe.
     async fn changed(&mut self) -> io::Result<()>;
 }
 
@@ -81,8 +80,8 @@ fn system_events() -> io::Result<if_watch::tokio::IfWatcher> {
 
 #[cfg(not(peerchannel_omit = "network-events"))]
 impl Source for if_watch::tokio::IfWatcher {
-    /// Which address is not asked: on Linux the event of a tunnel names its other end. Those
-    /// that are there at the beginning are told as well.
+    /// Ignores the event's address, because on Linux a tunnel's event names its remote end. The addresses
+    /// present at startup also produce events.
     async fn changed(&mut self) -> io::Result<()> {
         std::future::poll_fn(|context| self.poll_if_event(context)).await.map(drop)
     }
@@ -100,7 +99,7 @@ impl Source for std::convert::Infallible {
     }
 }
 
-/// Follows a source until it fails.
+/// Polls the interfaces after each burst of events, until the source fails.
 async fn follow<R>(source: &mut impl Source, interfaces: &mut Interfaces<R>) -> io::Error
 where
     R: FnMut() -> Option<BTreeSet<IpAddr>>,
@@ -123,7 +122,7 @@ where
     }
 }
 
-/// Waits for the end of a burst of changes, the first of which is there.
+/// Waits for the end of the burst of events that began with `first`.
 async fn burst(first: io::Result<()>, source: &mut impl Source) -> io::Result<()> {
     first?;
     let latest = Instant::now() + BURST_MAX;
@@ -136,21 +135,21 @@ async fn burst(first: io::Result<()>, source: &mut impl Source) -> io::Result<()
     Ok(())
 }
 
-/// What a look at the interfaces led to.
+/// The change that a poll of the interfaces reported.
 #[derive(Debug, PartialEq, Eq)]
 enum Told {
     Nothing,
-    /// There are other addresses than before.
+    /// The machine has different addresses than before.
     Elsewhere,
-    /// There is none any more, and has been none for a while.
+    /// The machine has had no address for `AWAY`.
     Nowhere,
 }
 
-/// The addresses of the machine, and those that the node's meshes know of.
+/// Compares the machine's addresses with those last reported to the node's meshes.
 struct Interfaces<R> {
     read: R,
     known: BTreeSet<IpAddr>,
-    // When they were first seen to be gone, all of them.
+    // When the machine was first seen without any address.
     away_since: Option<Instant>,
     changes: watch::Sender<u64>,
 }
@@ -161,7 +160,7 @@ impl<R: FnMut() -> Option<BTreeSet<IpAddr>>> Interfaces<R> {
         Self { read, known, away_since: None, changes }
     }
 
-    /// When to look again even if nothing happens.
+    /// Returns when to poll again even without an event.
     fn away_until(&self) -> Option<Instant> {
         self.away_since.map(|since| since + AWAY)
     }
@@ -225,14 +224,14 @@ mod tests {
             Self { addresses, events, told, watching }
         }
 
-        /// The system says that something changed; waits for so many milliseconds.
+        /// Sets the addresses, emits an event, and returns the number of reported changes after `then_ms`.
         async fn has(&self, addresses: &[&str], then_ms: u64) -> u64 {
             *self.addresses.lock().unwrap() = Some(set(addresses));
             self.events.try_send(Ok(())).unwrap();
             self.after(then_ms).await
         }
 
-        /// How many changes are told by then.
+        /// Returns the number of reported changes after `ms` milliseconds.
         async fn after(&self, ms: u64) -> u64 {
             sleep(Duration::from_millis(ms)).await;
             *self.told.borrow()
@@ -246,7 +245,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn events_that_leave_the_addresses_as_they_were_are_silent() {
         let machine = Machine::new(&["192.0.2.7"]);
-        // As at the beginning, when the system lists what is there.
+        // Like the events at startup, when the OS lists the existing addresses.
         tokio::task::yield_now().await;
         for _ in 0..20 {
             assert_eq!(machine.has(&["192.0.2.7"], 1500).await, 0);

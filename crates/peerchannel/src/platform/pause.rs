@@ -1,11 +1,12 @@
-//! Detects that the driver did not run: the machine slept, or the process was stopped.
+//! Detects that the driver did not run because the machine slept or the process was stopped.
 //!
-//! Where the monotonic clock keeps running (a stopped process; sleep on Windows), a wake comes long after its
-//! deadline. Where it stands still (sleep on Linux and macOS), the wall clock has run ahead of it. The core
-//! decides what to do about it.
+//! If the monotonic clock keeps running (a stopped process; sleep on Windows), the driver wakes long after
+//! its deadline. If it stands still (sleep on Linux and macOS), the wall clock runs ahead of it. The core
+//! decides how to react.
 //!
-//! A stop shows only by how far it outlasts the deadline, and an idle core's deadline can be seconds away. So
-//! the driver wakes every [`TICK`], and every stop of [`STOPPED`] plus one tick is reported.
+//! A stop is measured only by how far it outlasts the deadline, and an idle core's deadline can be seconds
+//! away. The driver therefore wakes every [`TICK`], so every stop of at least [`STOPPED`] plus one tick is
+//! reported.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 
 use super::WallClock;
 
-/// The most by which a stop is underestimated.
+/// The driver's wake interval, and thus the maximum by which a stop is underestimated.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Compares both clocks from one wake to the next.
@@ -31,13 +32,13 @@ impl PauseWatch {
         Self { tick: Instant::now() + TICK, monotonic: clock.monotonic(), wall: clock.now(), clock }
     }
 
-    /// When the driver has to wake at the latest.
+    /// Returns the latest time at which the driver must wake.
     pub(crate) const fn due(&self) -> Instant {
         self.tick
     }
 
-    /// The driver woke from a wait until `deadline`. Returns how long it did not run, unless a busy machine
-    /// could explain it. A wall clock that was set forward looks the same, and does no harm.
+    /// Records a wake from a wait until `deadline`. Returns how long the driver did not run, unless CPU load
+    /// could explain the delay. A forward step of the wall clock also counts, which is harmless.
     pub(crate) fn wake(&mut self, deadline: Instant) -> Option<Duration> {
         let (now, monotonic, wall) = (Instant::now(), self.clock.monotonic(), self.clock.now());
         let late = now.saturating_duration_since(deadline);

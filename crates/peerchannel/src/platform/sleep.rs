@@ -1,7 +1,7 @@
-//! How long the machine slept: time that the monotonic clock did not count.
+//! Measures how long the machine slept: the time that the monotonic clock did not count.
 //!
-//! The wall clock cannot tell, because a step looks the same, and would make messages look older than
-//! they are. Systems without a clock that counts sleep separately report none.
+//! The wall clock is unsuitable, because a clock step looks like sleep and would make messages seem older
+//! than they are. Systems without a separate clock that counts sleep always report zero.
 
 use std::time::{Duration, Instant};
 
@@ -16,13 +16,13 @@ impl SleepClock {
         Self { with_sleep: uptime_with_sleep(), without_sleep: Instant::now() }
     }
 
-    /// The time slept since the last call.
+    /// Returns the time slept since the last call.
     pub(crate) fn take(&mut self) -> Duration {
         let before = std::mem::replace(self, Self::new());
         self.since(&before)
     }
 
-    /// What [`take`](Self::take) would return.
+    /// Returns the same value as [`take`](Self::take), without resetting it.
     pub(crate) fn peek(&self) -> Duration {
         Self::new().since(self)
     }
@@ -38,7 +38,7 @@ fn uptime_with_sleep() -> Option<Duration> {
     rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().ok()
 }
 
-/// Here `Instant` is `CLOCK_UPTIME_RAW`, and `CLOCK_MONOTONIC` counts sleep.
+/// On Apple systems, `Instant` is `CLOCK_UPTIME_RAW`, and `CLOCK_MONOTONIC` counts sleep.
 #[cfg(target_vendor = "apple")]
 fn uptime_with_sleep() -> Option<Duration> {
     rustix::time::clock_gettime(rustix::time::ClockId::Monotonic).try_into().ok()

@@ -1,4 +1,4 @@
-//! An archive's end of a session for receipts: it reports what it has synced of a publisher's streams.
+//! The archive side of a receipt session, which reports the synced parts of a publisher's streams.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ pub(super) async fn serve_receipts(
     demands: &Demands,
     frames: &mut FrameReader<MemberStream>,
 ) -> Result<(), SessionError> {
-    // Before anything is read, so that no commit falls between the two.
+    // Subscribe before the first read, so that no commit is missed.
     let mut commits = writer.commits();
     let (member, mut watched) = (frames.stream().member(), writer.watchlist());
-    // The other origins that were named since the last pull.
+    // Origins other than the member itself that it has asked to watch since the last pull.
     let mut offered = Vec::new();
     // `archived` announces that streams of other origins may be watched.
     let greeting = ReplayEnd { store: Some(writer.store().id()), archived: true, ..ReplayEnd::default() };

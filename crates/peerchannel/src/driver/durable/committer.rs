@@ -13,13 +13,14 @@ use crate::dispatch::Registry;
 use crate::platform::{SleepClock, millis};
 use crate::types::MeshEvent;
 
-/// The longest that a batch waits for its sync, the interval of upkeep, and the pause after a failure.
+/// Maximum time that a batch waits for its sync. Also the maintenance interval, and the retry delay after a
+/// failure.
 const TICK: Duration = Duration::from_secs(1);
 
-/// A scrub reads this much per second: a fifth of what an SD card delivers.
+/// Read rate of a scrub: a fifth of an SD card's throughput.
 const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Between two passes. ZFS and Btrfs are commonly scrubbed once a week or month.
+/// Interval between scrubs. ZFS and Btrfs are commonly scrubbed once a week or month.
 const SCRUB_INTERVAL: Duration = Duration::from_hours(7 * 24);
 
 pub(super) struct Committer {
@@ -27,11 +28,11 @@ pub(super) struct Committer {
     demands: Arc<Demands>,
     monitor: Arc<Monitor>,
     registry: Arc<Registry>,
-    /// The start of the monotonic clock, which has to count the time of a suspend.
+    /// The origin of the store's monotonic clock, which must include time spent in suspend.
     began: (std::time::Instant, SleepClock),
-    /// Why the last attempt failed. Commits fail with it until the next tick.
+    /// The error of the last commit attempt. Commits fail with it until the next tick.
     failure: Option<StoreError>,
-    /// Upkeep has failed, and that was logged.
+    /// Whether the last maintenance run failed, so that repeated failures are logged once.
     is_unmaintained: bool,
     has_more_to_evict: bool,
 }
@@ -56,7 +57,7 @@ impl Committer {
         }
     }
 
-    /// Ends after the writer is closed, with the folder unlocked.
+    /// Runs until the writer is closed, then closes the store and unlocks its directory.
     pub(super) async fn run(mut self) {
         let mut tick = Instant::now();
         loop {

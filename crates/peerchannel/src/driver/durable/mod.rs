@@ -48,11 +48,11 @@ use crate::net::MemberStream;
 use crate::platform::blocking_if;
 use crate::types::{JoinError, StartError, StoreId, StoreOptions, StoreStatus};
 
-/// Replays of this node that have sessions open at once. Each has at most two per member.
+/// Maximum number of this node's replays with open sessions. Each has at most two sessions per member.
 const REPLAYS_MAX: usize = 4;
 
-/// An older batch is not stored as live. Readers can date younger ones themselves: the baseline that they get when
-/// they join reaches back two minutes.
+/// Maximum age of a batch that is stored as live. Readers can date younger batches themselves, because the
+/// baseline that they receive on joining reaches back two minutes.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A task that runs until the mesh is left.
@@ -68,7 +68,7 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Also returns the revocations that were stored.
+    /// Opens the store, and returns it with its stored revocations.
     pub(super) async fn open(
         options: StoreOptions,
         mesh: MeshId,
@@ -89,12 +89,13 @@ impl Local {
         ))
     }
 
-    /// The runs of an outbox are ordered by their epochs, whatever their identities and clocks.
+    /// Returns the lowest epoch that this run may use. Epochs order an outbox's runs, regardless of identity
+    /// and clock.
     pub(super) const fn epoch_min(&self) -> u64 {
         self.last_epoch.saturating_add(1)
     }
 
-    /// The store, if it archives any channel.
+    /// Returns the store, if it archives any channel.
     pub(super) fn archive(&self) -> Option<Arc<Store>> {
         Some(self.writer.store().clone()).filter(|store| !store.rules().is_empty())
     }
@@ -104,12 +105,12 @@ impl Local {
     }
 }
 
-/// The durable side of one mesh. A node without a store has it too, for receipts and replays.
+/// The durability state of one mesh. A node without a store also needs it, for receipts and replays.
 pub(crate) struct Durable {
     host: Arc<Host>,
     local: Option<Local>,
     receipts: Arc<Receipts>,
-    /// With a store.
+    /// `None` without a store.
     settler: Option<Arc<Settler>>,
     replay_turns: Arc<Semaphore>,
     writes: Arc<KeyedWrites>,
@@ -131,7 +132,7 @@ impl Durable {
         }
     }
 
-    /// What the driver runs, and aborts when the mesh is left.
+    /// Returns the background tasks, which the driver spawns and aborts when the node leaves the mesh.
     pub(super) fn tasks(&self) -> Vec<Task> {
         let (host, receipts) = (|| self.host.clone(), || self.receipts.clone());
         let own =
@@ -143,7 +144,7 @@ impl Durable {
         {
             let (mesh, outbox) = (host(), outbox.clone());
             tasks.push(Box::pin(async move {
-                // Each ends only when the mesh is left.
+                // These futures end only when the node leaves the mesh.
                 let _ = tokio::join!(
                     pump::run(&mesh, &outbox),
                     outbox.send_sealed(&mesh),
@@ -165,7 +166,8 @@ impl Durable {
         tasks
     }
 
-    /// The task that writes the store. It ends after [`close`](Self::close), with the folder unlocked.
+    /// Returns the task that writes the store. After [`close`](Self::close), the task unlocks the directory
+    /// and ends.
     pub(super) fn writer_task(&self) -> Option<Task> {
         let Local { writer, demands, monitor, .. } = self.local.as_ref()?;
         Some(Box::pin(
@@ -174,7 +176,7 @@ impl Durable {
         ))
     }
 
-    /// Has what is left written, and fails whoever still waits.
+    /// Requests a final commit of all pending changes, and fails the remaining waiters.
     pub(super) fn close(&self) {
         if let Some(Local { writer, outbox, .. }) = &self.local {
             if self.host.knows_members() {
@@ -185,7 +187,7 @@ impl Durable {
         }
     }
 
-    /// Queues the batches that the core has retained.
+    /// Queues the core's newly retained batches for the archive.
     pub(super) fn archive_retained(&self, core: &mut Node, now: Time) {
         let Some((local, store)) = self.local.as_ref().zip(self.host.archive.as_ref()) else { return };
         for logged in core.take_retained() {
@@ -198,12 +200,12 @@ impl Durable {
         }
     }
 
-    /// The position of the store in each stream that it is far behind in.
+    /// Returns the store's position in each stream with unwritten batches, if the store is far behind.
     pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
         self.local.as_ref().map(|local| local.writer.behind()).unwrap_or_default()
     }
 
-    /// The channels that this node archives.
+    /// Returns the channels that this node archives.
     pub(super) fn archived(&self) -> impl Iterator<Item = &Channels> {
         self.host.archive.iter().flat_map(|store| store.rules().channels())
     }
@@ -212,7 +214,7 @@ impl Durable {
         self.outbox().inspect(|outbox| outbox.note_publish_ready());
     }
 
-    /// The core has missed messages, which other members may have.
+    /// Records that the core has missed messages, so that the archive fetches them from other members.
     pub(super) fn note_missed(&self) {
         self.local.as_ref().inspect(|local| local.demands.note_missed());
     }
@@ -236,7 +238,7 @@ impl Durable {
         &self.writes
     }
 
-    /// How much the store holds; `None` without a store.
+    /// Returns the store's usage, or `None` without a store.
     pub(crate) async fn usage(&self) -> Result<Option<Usage>, StoreError> {
         let Some(local) = &self.local else { return Ok(None) };
         local.writer.read(Store::usage).await.map(Some)

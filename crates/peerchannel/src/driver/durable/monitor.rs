@@ -17,7 +17,7 @@ struct State {
     failures: u64,
     syncs: u64,
     sync_time: Duration,
-    /// When the archive began to copy from the others, unless it has finished since.
+    /// When the archive began copying from other archives. `None` once it has caught up.
     behind_since: Option<Instant>,
 }
 

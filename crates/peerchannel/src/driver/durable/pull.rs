@@ -15,10 +15,10 @@ use super::writer::Writer;
 use crate::driver::host::Host;
 use crate::driver::replay::Source;
 
-/// Most publishers that wait to be pulled from. The others ask again.
+/// Maximum number of queued pull requests. Publishers whose request is dropped retry.
 const PULLS_MAX: usize = 1024;
 
-/// Why an archive should look for messages now.
+/// Triggers for an archive to fetch messages immediately.
 #[derive(Default)]
 pub(super) struct Demands {
     missed: watch::Sender<()>,
@@ -27,7 +27,7 @@ pub(super) struct Demands {
 }
 
 impl Demands {
-    /// Messages have passed that the store did not get.
+    /// Signals that the store has missed messages.
     pub(super) fn note_missed(&self) {
         self.missed.send_replace(());
     }
@@ -36,7 +36,8 @@ impl Demands {
         self.missed.subscribe()
     }
 
-    /// A member waits for messages that this archive lacks: its own, and those that it offers of other origins.
+    /// Queues a pull from a member that is waiting for receipts, covering its own messages and those of the
+    /// `offered` origins.
     pub(super) fn pull_from(&self, member: NodeId, offered: Vec<NodeId>) {
         let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, waiting)) = pulls.iter_mut().find(|(other, _)| *other == member) {
@@ -52,7 +53,7 @@ impl Demands {
     }
 }
 
-/// Fetches what only memory has: after downtime or a failure of the store, and when a publisher asks.
+/// Fetches messages from members' memory after downtime or a store failure, and at a publisher's request.
 pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: Arc<Demands>) {
     let (mut peers, mut missed) = (host.peers.clone(), demands.missed());
     let (mut plan, mut tasks) = (PullPlan::default(), JoinSet::new());
@@ -80,7 +81,8 @@ pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: A
     }
 }
 
-/// `offered` are the earlier runs of a publisher's outbox, the earliest first. `None` if the source fails.
+/// Runs one pull, and returns `None` if the source fails. `offered` lists the identities of earlier runs of
+/// the publisher's outbox, oldest first.
 async fn fetch(host: &Arc<Host>, writer: &Arc<Writer>, pull: Pull, offered: Vec<NodeId>) -> Option<()> {
     let (member, publisher) = match pull {
         Pull::Sweep(member) => (member, None),

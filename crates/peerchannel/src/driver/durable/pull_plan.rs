@@ -1,4 +1,4 @@
-//! Decides whose memory an archive reads next. No I/O.
+//! Decides which member's memory an archive reads next. No I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use peerchannel_wire::NodeId;
 use tokio::time::Instant;
 
-/// For so long after messages were missed, each neighbor is asked once.
+/// Duration of the sweep that queries each neighbor once after messages were missed.
 const SWEEP_FOR: Duration = Duration::from_secs(30);
 
-/// How often a neighbor is asked if it fails.
+/// Maximum number of attempts per neighbor in one sweep.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Most fetches at once, so that a silent publisher holds up no other.
+/// Maximum number of concurrent fetches, so that an unresponsive publisher does not block the others.
 const FETCHES_MAX: usize = 8;
 
 /// One fetch from memory.
@@ -28,17 +28,18 @@ pub(super) enum Pull {
 pub(super) struct PullPlan {
     attempts: HashMap<Option<NodeId>, u32>,
     running: HashSet<Pull>,
-    /// `None` until the sweep has begun.
+    /// The end of the current sweep. `None` until the sweep has begun.
     sweep_until: Option<Instant>,
 }
 
 impl PullPlan {
-    /// Messages have passed that the store did not get, so every neighbor is asked again.
+    /// Restarts the sweep, because the store has missed messages.
     pub(super) fn on_missed(&mut self) {
         (self.attempts, self.sweep_until) = (HashMap::new(), None);
     }
 
-    /// Starts the next sweep, if one is due. Only one runs at a time, because neighbors retain much the same.
+    /// Starts the sweep's next fetch, if one is due. Only one runs at a time, because neighbors retain mostly
+    /// the same messages.
     pub(super) fn start_sweep(&mut self, now: Instant, neighbors: &[NodeId]) -> Option<Pull> {
         let until = *self.sweep_until.get_or_insert(now + SWEEP_FOR);
         if now >= until || self.running.iter().any(|pull| matches!(pull, Pull::Sweep(_))) {
@@ -52,12 +53,13 @@ impl PullPlan {
         Some(Pull::Sweep(member))
     }
 
-    /// How many more publishers may be pulled from.
+    /// Returns the number of additional fetches that may start.
     pub(super) fn room(&self) -> usize {
         FETCHES_MAX.saturating_sub(self.running.len())
     }
 
-    /// `None` if a fetch from this publisher is running. It asks again if it still lacks its receipt then.
+    /// Starts a fetch from a publisher, or returns `None` if one is running. A publisher that still lacks its
+    /// receipt afterwards asks again.
     pub(super) fn start_publisher(&mut self, publisher: NodeId) -> Option<Pull> {
         self.running.insert(Pull::Publisher(publisher)).then_some(Pull::Publisher(publisher))
     }
@@ -69,7 +71,7 @@ impl PullPlan {
     pub(super) fn on_completed(&mut self, pull: Pull) {
         self.running.remove(&pull);
         if let Pull::Sweep(member) = pull {
-            // Not if the sweep was restarted meanwhile.
+            // The entry is absent if the sweep was restarted, so the member is queried again.
             self.attempts.entry(member).and_modify(|attempts| *attempts = ATTEMPTS_MAX);
         }
     }

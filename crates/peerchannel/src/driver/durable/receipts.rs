@@ -1,8 +1,9 @@
 //! A publisher's view of which archives have synced its messages.
 //!
-//! Messages reach an archive like any other member. While somebody waits, this node has a session with each
-//! archive, which reports after every sync. An archive that lacks a message for long is asked to fetch it.
-//! Archives are counted by the id of their store, so one that restarts under a new identity counts once.
+//! Messages reach an archive like any other member. While a caller waits for a receipt, this node has a
+//! session with each archive, which reports after every sync. An archive that lacks a message for too long is
+//! asked to fetch it. Archives are counted by store id, so one that restarts under a new identity counts
+//! once.
 
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
@@ -28,38 +29,39 @@ use crate::driver::host::Host;
 use crate::driver::replay::{FrameReader, SessionError, connect, write_frames};
 use crate::types::{Left, PublishError, StoredError};
 
-/// Most streams that one session watches: as many as may be busy by default.
+/// Maximum number of streams that one session watches, equal to the default limit on active streams.
 pub(super) const WATCHED_MAX: usize = 16_384;
 
-/// Most origins other than the asking member that one pull fetches. Each costs the archive a listing.
+/// Maximum number of origins, besides the requesting member, that one pull fetches. Each costs the archive a
+/// listing.
 pub(super) const OFFERED_MAX: usize = 256;
 
-/// Most ranges remembered per stream and store. Beyond, only its last report counts.
+/// Maximum number of ranges remembered per stream and store. Above it, only the store's latest report counts.
 const RANGES_MAX: usize = 4096;
 
-/// Whoever waits asks again so often. Sessions end when nobody has asked for [`IDLE`].
+/// Interval at which waiters renew their request. Sessions end after [`IDLE`] without a request.
 pub(super) const REFRESH: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 
-/// How long an archive may lack the same message before it is asked to fetch it, and the pause before a
-/// failed session is opened again. Both double up to [`PAUSE_MAX`].
+/// Initial delay before an archive is asked to fetch a missing message, and before a failed session is
+/// reopened. Both back off exponentially up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// How long an archive may take to be reached.
+/// Timeout for connecting to an archive.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a message is on an archive's disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Custody {
-    /// In this node's own archive.
+    /// This node's own archive has the message.
     Own,
     Stored(NonZeroU64),
-    /// No live archive keeps its channel.
+    /// No live archive stores the message's channel.
     NoArchive,
-    /// The live archives are of releases that fetch no stream of another origin.
+    /// All live archives run older releases, which cannot fetch another origin's stream from this node.
     Unsupported,
-    /// A live archive has reported on its stream, and would fetch it.
+    /// A live archive has reported on the stream, lacks the message, and would fetch it.
     Lacking,
     /// No live archive has reported yet.
     Pending,
@@ -68,28 +70,28 @@ pub(super) enum Custody {
 #[derive(Default)]
 pub(crate) struct Receipts {
     state: Mutex<State>,
-    /// A stream was added.
+    /// Signaled when a stream is added.
     wanted: watch::Sender<()>,
-    /// An archive reported.
+    /// Signaled when an archive reports.
     reported: watch::Sender<()>,
 }
 
 #[derive(Default)]
 struct State {
     streams: HashMap<StreamId, Watched>,
-    /// The same streams in the order in which they were added.
+    /// The keys of `streams` in insertion order.
     order: Vec<StreamId>,
     asked: Option<Instant>,
-    /// What the failing archives last said.
+    /// The last error of each failing archive.
     failures: HashMap<NodeId, String>,
 }
 
 struct Watched {
-    /// The lowest and the highest message that somebody has asked about.
+    /// The lowest and highest sequence for which a receipt was requested.
     wanted: (Sequence, Sequence),
     stores: HashMap<NonZeroU64, Held>,
     declined: HashSet<NodeId>,
-    /// Archives that cannot be asked, because the stream is of another origin.
+    /// Archives that cannot be queried, because they do not support streams of another origin.
     unsupported: HashSet<NodeId>,
 }
 
@@ -97,7 +99,7 @@ struct Watched {
 struct Held {
     synced: SequenceSet,
     expired: Sequence,
-    /// Who reported it last.
+    /// The member that last reported for this store.
     member: Option<NodeId>,
 }
 
@@ -107,7 +109,7 @@ struct Session {
     own: NodeId,
     archive: NodeId,
     store: NonZeroU64,
-    /// The archive watches and fetches streams of other origins.
+    /// Whether the archive watches and fetches streams of other origins.
     takes_offers: bool,
 }
 
@@ -121,7 +123,7 @@ impl Watched {
 }
 
 impl Receipts {
-    /// Waits until so many stores have synced a message, this node's archive included. Cancel safe.
+    /// Waits until `wanted` stores have synced a message, including this node's archive. Cancel safe.
     pub(crate) async fn stored(
         &self,
         host: &Host,
@@ -166,7 +168,7 @@ impl Receipts {
         if *stored >= wanted {
             return Ok(());
         }
-        // The outbox entry stays until the own archive has the message: the two are one copy.
+        // The outbox entry stays until the local archive has the message, so the two count as one copy.
         let own = host.archive.as_ref().filter(|_| *stored == 1).map(|store| store.id());
         let sent = accepted.sent().await?;
         if sent.position == Sequence::ZERO {
@@ -194,7 +196,8 @@ impl Receipts {
         }
     }
 
-    /// Which archive has had a batch. If this node's keeps the channel, no other counts.
+    /// Returns which archive has stored a batch. If this node archives the channel, only its own archive
+    /// counts.
     pub(super) fn custody(&self, host: &Host, archives: &Archives, range: &StreamRange) -> Custody {
         let (stream, first, last) = (range.stream(), range.first(), range.last());
         let own = host.archive.as_ref().filter(|_| keeps(host, stream)).map(|store| store.id());
@@ -214,7 +217,7 @@ impl Receipts {
                 archives.live(&channels).map(Archive::node).filter(|node| !watched.declined.contains(node))
             };
             let has_reported = |node| watched.stores.values().any(|held| held.member == Some(node));
-            // The lowest id, so that a simulation replays.
+            // Pick the lowest id, so that simulations are deterministic.
             let holder = watched.stores.iter().filter(|(_, held)| has(held)).map(|(store, _)| *store).min();
             match (own.map(|own| watched.stores.get(&own)), holder) {
                 (Some(Some(own)), _) if has(own) => Custody::Own,
@@ -232,7 +235,7 @@ impl Receipts {
         self.ask(stream, last, custody).unwrap_or(Custody::Pending)
     }
 
-    /// The live archives that may keep a watched stream, with their joins.
+    /// Returns the node id and epoch of each live archive that may store a watched stream.
     fn relevant(&self, host: &Host) -> Vec<(NodeId, Epoch)> {
         let (archives, state) = (host.archives(), self.lock());
         let is_relevant = |archive: &&Archive| {
@@ -249,7 +252,8 @@ impl Receipts {
         self.reported.subscribe()
     }
 
-    /// Notes that a message is waited for, and looks at its stream. `None` if there is no room for that yet.
+    /// Registers interest in a message's receipt, and applies the closure to its stream's state. Returns
+    /// `None` if the table of watched streams is full.
     fn ask<T>(&self, stream: &StreamId, sequence: Sequence, look: impl FnOnce(&Watched) -> T) -> Option<T> {
         let state = &mut *self.lock();
         state.asked = Some(Instant::now());
@@ -269,11 +273,11 @@ impl Receipts {
         Some(look(watched))
     }
 
-    /// Keeps a session with each archive for as long as somebody waits.
+    /// Maintains a session with each archive while any caller waits for a receipt.
     pub(super) async fn collect(self: Arc<Self>, host: Arc<Host>, own: Option<Arc<Writer>>) {
         let (mut wanted, mut peers) = (self.wanted.subscribe(), host.peers.clone());
         loop {
-            // Not `wait_for`, which would take the state's lock under that of the channel.
+            // Not `wait_for`, which would lock the state while holding the watch channel's lock.
             while self.lock().order.is_empty() {
                 let _ = wanted.changed().await;
             }
@@ -281,7 +285,7 @@ impl Receipts {
             if let Some(writer) = own.clone() {
                 tasks.spawn(self.clone().follow_own(host.info.node, writer));
             }
-            // A full table starts over, and those who still wait add their streams again.
+            // A full table is reset, and the remaining waiters add their streams again.
             let began = Instant::now();
             let is_over = |state: MutexGuard<'_, State>| {
                 state.asked.is_none_or(|at| at.elapsed() >= IDLE)
@@ -310,7 +314,7 @@ impl Receipts {
         }
     }
 
-    /// Does for this node's own archive what a session does for another one.
+    /// Tracks the commits of this node's own archive, as a session does for a remote one.
     async fn follow_own(self: Arc<Self>, node: NodeId, writer: Arc<Writer>) {
         let (mut commits, mut wanted, mut named) = (writer.commits(), self.wanted.subscribe(), 0);
         let (store, mut watched) = (writer.store().id(), writer.watchlist());
@@ -364,7 +368,7 @@ impl Receipts {
         let greeting = frames.reply(CONNECT_TIMEOUT, CONNECT_TIMEOUT).await?;
         let greeting = if let ReplayReply::End(end) = greeting { end } else { ReplayEnd::default() };
         let store = greeting.store.ok_or(SessionError::Violation("an archive without a store"))?;
-        // A copy of this node's own store is not another one.
+        // A clone of this node's store does not count as a second copy.
         if host.archive.as_ref().is_some_and(|own| own.id() == store) {
             return Err(SessionError::Failed("its store is a copy of this node's".to_owned()));
         }
@@ -413,7 +417,7 @@ impl Receipts {
         }
     }
 
-    /// Names each new stream to the archive, and has it fetch what does not arrive by itself.
+    /// Asks the archive to watch each new stream, and to fetch messages that live delivery does not bring.
     async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
         let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
         let (mut missing, mut pause, mut due) = (HashMap::new(), PAUSE_MIN, Instant::now());
@@ -423,7 +427,7 @@ impl Receipts {
                 let before = std::mem::replace(&mut missing, self.missing(session.archive, session.store));
                 let is_stuck = missing.iter().any(|(stream, first)| before.get(stream) == Some(first));
                 if is_stuck {
-                    // A pull covers the other origins that were named since the last one.
+                    // A pull covers the other origins that were watched since the previous pull.
                     let state = self.lock();
                     let offered = state
                         .order
@@ -443,7 +447,8 @@ impl Receipts {
         }
     }
 
-    /// Names the streams after the first `named` ones, as far as the archive accepts them.
+    /// Returns watch requests for the streams after the first `named`, skipping those that the archive does
+    /// not support.
     fn watch_new(&self, session: Session, named: &mut usize) -> Vec<ReplayRequest> {
         let (mut requests, mut is_unsupported) = (Vec::new(), false);
         {
@@ -462,7 +467,7 @@ impl Receipts {
         requests
     }
 
-    /// The first wanted message of each stream that a store lacks.
+    /// Returns, per stream, the first awaited message that a store lacks.
     fn missing(&self, archive: NodeId, store: NonZeroU64) -> HashMap<StreamId, Sequence> {
         let state = self.lock();
         let kept = state.streams.iter().filter(|(_, watched)| {

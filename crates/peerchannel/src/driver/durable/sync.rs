@@ -1,7 +1,7 @@
 //! Fills the holes of this node's archive from other archives and from the memory of members.
 //!
-//! Each archive pulls for itself: it lists a source's streams, subtracts what it has, and reads the rest.
-//! Batches are immutable and signed, so there is nothing to agree on.
+//! Each archive pulls independently: it lists a source's streams, subtracts its own ranges, and reads the
+//! rest. Batches are immutable and signed, so no consensus is needed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,34 +24,34 @@ use crate::driver::host::Host;
 use crate::driver::replay::{Checked, Reading, SessionError, Source, Verifier};
 use crate::types::{Left, PublishError};
 
-/// How often other archives are asked what has changed (a guess). It matters only for what live delivery
-/// has missed without noticing.
+/// Interval at which other archives are polled for changes (a guess). It matters only for losses that live
+/// delivery does not detect.
 const INTERVAL: Duration = Duration::from_secs(15);
 
-/// The least pause between two rounds, whatever triggers them.
+/// Minimum interval between two rounds, regardless of the trigger.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause before a source that failed is asked again.
+/// Delay before a failed source is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
 
-/// Most ranges per listing; more take another one (8 MiB).
+/// Maximum number of missing ranges per listing (8 MiB). Further ranges need another listing.
 const MISSING_MAX: usize = 1 << 16;
 
-/// Streams that are compared with the store in one blocking call.
+/// Number of streams compared with the store in one blocking call.
 const COMPARED_AT_ONCE: usize = 1024;
 
-/// Bytes that are submitted before their commit is awaited.
+/// Maximum bytes submitted before their commit is awaited.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
-/// What a report of damage counts towards that: about the most memory that it takes.
+/// Bytes that a damage report counts towards `UNSYNCED_BYTES_MAX`: roughly its maximum size in memory.
 const REPORT_BYTES: usize = 2048;
 
-/// How long one source may take before the next has its turn. What it has sent stays.
+/// Timeout for fetching from one source before moving to the next. Data received so far is kept.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
 /// The end of a listing.
 struct ListingEnd {
-    /// Set if it was a scan.
+    /// Set if the listing was a scan.
     page: Option<ScanEnd>,
     end: ReplayEnd,
     /// See [`is_missed`].
@@ -59,7 +59,7 @@ struct ListingEnd {
     doubts: Vec<Doubt>,
 }
 
-/// Keeps up with the other archives.
+/// Keeps this archive in sync with the other archives.
 pub(super) async fn from_archives(
     host: Arc<Host>,
     writer: Arc<Writer>,
@@ -109,17 +109,18 @@ pub(super) struct Fetch<'a> {
 }
 
 impl Fetch<'_> {
-    /// Copies all that a query selects. `None` if that failed.
+    /// Copies everything that a query selects. Returns `None` on failure.
     pub(super) async fn everything(&self, query: ReplayQuery) -> Option<()> {
         self.limited(async {
             self.messages(&query, ReplayRequest::List(self.source.tier, query.clone()), |_| false).await?;
-            // Values outlive their batches. A publisher that waits cares for the batches only.
+            // Values outlive their batches, so copy them too, unless a publisher is only waiting for
+            // receipts.
             if query.publisher.is_none() { self.values(query).await } else { Ok(()) }
         })
         .await
     }
 
-    /// Copies what an archive has got since the last time.
+    /// Copies the messages and values that an archive has stored since the previous round.
     async fn follow(&self, plan: &mut SyncPlan, share: &Share) -> Result<(), SessionError> {
         let mut step = plan.begin(share);
         loop {
@@ -147,7 +148,7 @@ impl Fetch<'_> {
         timeout(FETCH_MAX, fetch).await.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(log).ok()
     }
 
-    /// Returns the end of a listing once all that it named is on disk.
+    /// Copies the missing messages of a listing, and returns its end once they are all on disk.
     async fn messages(
         &self,
         query: &ReplayQuery,
@@ -157,11 +158,12 @@ impl Fetch<'_> {
         let mut previous = None;
         loop {
             let (missing, newest_ms, end) = self.missing(query, listing.clone()).await?;
-            // Before any message: after a restart, a store that has one no longer counts as new.
+            // Record the loss before any message: after a restart, a non-empty store no longer counts as new.
             if end.as_ref().and_then(|end| end.page.as_ref()).is_some_and(&inherits_loss) {
                 synced(&self.writer.submit(Changes::inherit_loss)).await?;
             }
-            // A publisher that asks for this is waiting for its newest messages, whatever its clock says.
+            // A publisher that requests a pull is waiting for its newest messages, so they are live even if
+            // its clock is wrong.
             let live_from_ms = query.publisher.map(|_| newest_ms.saturating_sub(CLOCKS_DIFFER_MS));
             self.read(&missing, query, live_from_ms).await?;
             match end {
@@ -208,7 +210,8 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// What the source has and the store lacks, its newest publish time, and the end of the listing unless there is more.
+    /// Returns the ranges that the source has and the store lacks, the source's newest publish time, and the
+    /// end of the listing if it was reached.
     async fn missing(
         &self,
         query: &ReplayQuery,
@@ -292,7 +295,8 @@ impl Fetch<'_> {
                     unsynced += REPORT_BYTES;
                     receipts.push(self.writer.submit(|changes| changes.append_damaged(damaged)));
                 }
-                // A report replaces a value, and no filter can judge it.
+                // Accepted only for unfiltered streams: the report replaces a value, and has no payload for a
+                // filter to check.
                 ReplayReply::DamagedValue(damaged)
                     if is_archive
                         && query.contains(&damaged.stream)
@@ -326,14 +330,14 @@ async fn synced(receipt: &Receipt) -> Result<(), SessionError> {
 
 #[derive(Clone, Copy)]
 enum Kind {
-    /// Those published from this time on count as live.
+    /// Messages published at or after `live_from_ms` are stored as live.
     Messages {
         live_from_ms: Option<u64>,
     },
     Values,
 }
 
-/// What of a batch this node may keep for others.
+/// Returns the part of a batch that this node may store and serve to others.
 fn permitted(logged: LoggedBatch, checked: &Checked) -> Option<LoggedBatch> {
     let Some(verdicts) =
         checked.verdicts.as_ref().filter(|verdicts| verdicts.iter().any(|verdict| !verdict.propagates()))

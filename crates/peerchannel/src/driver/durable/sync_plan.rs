@@ -1,4 +1,4 @@
-//! Decides what an archive asks of the others, and remembers how far it has copied each. No I/O.
+//! Decides what an archive requests from other archives, and tracks how far it has copied each. No I/O.
 //!
 //! ```text
 //!   Messages(page) ─► Messages(next page) ─► … ─► Values ─► done until the next round
@@ -13,10 +13,11 @@ use peerchannel_wire::{
     Watermark,
 };
 
-/// Most streams with a [`Doubt`] in one listing, and in the plan (a guess). The plan starts over when it has more.
+/// Maximum number of streams with a [`Doubt`] in one listing, and in the plan (a guess). On overflow, the
+/// plan clears its comparisons.
 pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
-/// Another archive: its store, or the node of one that names none.
+/// Another archive, identified by its store, or by its node if it advertises no store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Peer {
     Store(NonZeroU64),
@@ -29,27 +30,29 @@ pub(super) type Share = (Peer, Channels);
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
-    /// The fingerprints of the doubts for which the source was asked about this store's damage.
+    /// Per source and stream, the fingerprint of the source's doubtful ranges when damage was last compared.
     compared: HashMap<(Peer, StreamId), u64>,
-    /// How often the own store had found damage when these copies began.
+    /// The local store's damage count when the current copy progress began.
     damage_count: u64,
-    /// The store was empty at its start, and has not finished a first copy of the other archives.
+    /// Whether the store started empty and has not finished its first copy of the other archives.
     is_new: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Copied {
-    /// Every message before it is here.
+    /// All messages before this watermark have been copied.
     watermark: Option<Watermark>,
-    /// The store and the revision up to which every value is here, and every message of an archive that cannot scan.
+    /// The source's store and the revision up to which all values have been copied, and all messages too if
+    /// the source cannot scan.
     revision: Option<(NonZeroU64, u64)>,
-    /// The revision at the last page, until its values are here too.
+    /// The revision at the last page, until its values have been copied too.
     pending: Option<(NonZeroU64, u64)>,
-    /// A stream had expired there before it was copied, so this archive cannot tell a cursor whether it was read.
+    /// Whether a stream expired at the source before it was copied. This archive then cannot determine
+    /// whether a cursor has read that stream.
     is_partial: bool,
 }
 
-/// What to copy next.
+/// The next copy step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Messages(Box<Scan>),
@@ -57,23 +60,23 @@ pub(super) enum Step {
 }
 
 impl SyncPlan {
-    /// For a store that starts with so many messages.
+    /// Creates a plan for a store that initially holds `messages` messages.
     pub(super) fn new(messages: u64) -> Self {
         Self { is_new: messages == 0, ..Self::default() }
     }
 
-    /// Whether a page shows an unidentified loss in an archive that this store is a copy of. An older store has
-    /// received those records itself.
+    /// Returns whether a new store inherits an unidentified loss that a page reports in its source. An older
+    /// store has received those records itself.
     pub(super) const fn inherits_loss(&self, page: &ScanEnd) -> bool {
         self.is_new && page.is_truncated && !page.is_resumed
     }
 
-    /// Every live archive was copied.
+    /// Records that every live archive was copied.
     pub(super) fn on_round(&mut self) {
         self.is_new &= self.copied.is_empty();
     }
 
-    /// After new damage, everything is compared again.
+    /// Resets all progress if the local store has found new damage, so that everything is compared again.
     pub(super) fn on_damage_count(&mut self, count: u64) {
         if std::mem::replace(&mut self.damage_count, count) != count {
             self.copied.clear();
@@ -81,16 +84,17 @@ impl SyncPlan {
         }
     }
 
-    /// The first step of a round.
+    /// Returns the first step of a round.
     pub(super) fn begin(&self, share: &Share) -> Step {
         let copied = self.copied.get(share).copied().unwrap_or_default();
         Step::Messages(Box::new(Scan::new(copied.query(share), copied.watermark)))
     }
 
-    /// All messages of a page are on disk. `page` is `None` if the archive has answered with a plain listing.
+    /// Records that all messages of a page are on disk, and returns the next step. `page` is `None` if the
+    /// archive answered with a plain listing.
     pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
         let copied = self.copied.entry(share.clone()).or_default();
-        // Another store, or one restored from a backup, counts its revisions anew.
+        // Revisions are not comparable if the store was replaced or restored from a backup.
         let is_same = |(store, revision): &(NonZeroU64, u64)| {
             end.store == Some(*store) && end.revision >= *revision && page.is_none_or(|page| page.is_resumed)
         };
@@ -107,12 +111,12 @@ impl SyncPlan {
         self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
     }
 
-    /// A listing had a stream for which [`is_missed`] holds.
+    /// Records that a listing had a stream for which [`is_missed`] holds.
     pub(super) fn on_missed_stream(&mut self, share: &Share) {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }
 
-    /// Whether the source has not changed its doubts about a stream since they were compared.
+    /// Returns whether the source's doubtful ranges in a stream are unchanged since the last comparison.
     pub(super) fn is_compared(&self, (peer, _): &Share, doubt: &Doubt) -> bool {
         self.compared.get(&(*peer, doubt.stream.clone())) == Some(&doubt.fingerprint)
     }
@@ -124,7 +128,7 @@ impl SyncPlan {
         self.compared.extend(doubts.into_iter().map(|doubt| ((*peer, doubt.stream), doubt.fingerprint)));
     }
 
-    /// How far the streams of each share are all here.
+    /// Returns the watermark up to which each share has been copied completely.
     pub(super) fn watermarks(&self) -> impl Iterator<Item = (Channels, Watermark)> {
         self.copied
             .iter()
@@ -132,7 +136,8 @@ impl SyncPlan {
             .filter_map(|((_, channels), copied)| Some((channels.clone(), copied.watermark?)))
     }
 
-    /// Forgets the archives that are gone. Without a watermark, nothing would tell of a restore in the meantime.
+    /// Drops the progress of departed archives. An absent archive's progress is kept only with a watermark,
+    /// without which a restore from backup would go undetected.
     pub(super) fn retain(&mut self, live: &[Peer], absent: &[Peer]) {
         self.copied.retain(|(peer, _), copied| {
             live.contains(peer) || (absent.contains(peer) && copied.watermark.is_some())
@@ -153,7 +158,7 @@ impl Copied {
 #[derive(Debug, Clone)]
 pub(super) struct Doubt {
     stream: StreamId,
-    /// Of the source's doubtful ranges.
+    /// A hash of the source's doubtful ranges.
     fingerprint: u64,
 }
 
@@ -170,15 +175,15 @@ impl Doubt {
     }
 }
 
-/// What this node's own filter does with a stream.
+/// The effect of this node's propagation filter on a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filtering {
     PassesAll,
-    /// What it has withheld would only be withheld again.
+    /// The filter may withhold messages, and would withhold them again if they were refetched.
     MayWithhold,
 }
 
-/// The messages of a stream that are worth copying.
+/// Returns the messages of a stream that should be copied from the source.
 pub(super) fn lacking(offered: &Listed, own: &Listed, filtering: Filtering) -> SequenceSet {
     let mut lacking = offered.held.without(&own.held);
     if filtering == Filtering::PassesAll {
@@ -216,7 +221,7 @@ mod tests {
         Some(page)
     }
 
-    /// The offset of a step for messages, and the revision of any.
+    /// Returns a step's scan offset (`None` for values) and its revision.
     fn asked(step: Step) -> (Option<u64>, u64) {
         match step {
             Step::Messages(scan) => {

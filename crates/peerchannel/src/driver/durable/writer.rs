@@ -1,7 +1,7 @@
-//! Group commit: everything that was submitted during one sync of the store shares the next.
+//! Group commit: all changes submitted during one sync of the store share the next sync.
 //!
-//! Batches that nobody waits for are collected until the [`Committer`](super::committer::Committer)'s next tick, which
-//! spares flash storage most of its writes.
+//! Batches without a waiter are buffered until the [`Committer`](super::committer::Committer)'s next tick,
+//! which avoids most writes to flash storage.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,33 +15,36 @@ use crate::dispatch::Registry;
 use crate::platform::blocking_if;
 use crate::types::{Left, PublishError};
 
-/// With more bytes waiting, a sync costs little beside the write, so they are committed at once.
+/// Buffered bytes above which a commit starts immediately, because the sync then costs little relative to the
+/// write.
 const GROUP_BYTES_MAX: usize = 256 << 10;
 
-/// With more bytes unwritten, publishers are paced as for a slow subscriber (a guess: some syncs' worth).
+/// Unwritten bytes above which publishers get backpressure, as from a slow subscriber (a guess: a few syncs'
+/// worth).
 const BEHIND_BYTES: usize = 8 << 20;
 
-/// With more, batches are dropped and fetched again later. Retention holds the same bytes by default.
+/// Unwritten bytes above which batches are dropped, to be fetched again later. Equal to the default retention
+/// size.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Commits that a session for receipts may be behind before it reads the store instead.
+/// Number of commits that a receipt session may lag before it falls back to reading the store.
 const COMMITS_MAX: usize = 64;
 
 /// The outcome of one commit, once it is known.
 #[derive(Debug, Clone)]
 pub(crate) struct Receipt(watch::Receiver<Option<Result<(), StoreError>>>);
 
-/// Gives its [`Receipt`] the outcome of the commit that it is submitted with.
+/// The sending half of a [`Receipt`], resolved by the commit that it is submitted with.
 pub(super) struct Promise(watch::Sender<Option<Result<(), StoreError>>>);
 
 impl Receipt {
-    /// A receipt for changes that are submitted later.
+    /// Creates a receipt for changes that will be submitted later.
     pub(super) fn promised() -> (Promise, Self) {
         let (sender, receiver) = watch::channel(None);
         (Promise(sender), Self(receiver))
     }
 
-    /// `None` while the commit is still to end.
+    /// Returns whether the commit succeeded, or `None` while it is pending.
     pub(super) fn is_synced(&self) -> Option<bool> {
         self.0.borrow().as_ref().map(Result::is_ok)
     }
@@ -53,15 +56,15 @@ impl Receipt {
     }
 }
 
-/// Whether the arrival of a batch shows that it is new.
+/// Whether a batch arrived soon after it was published.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Recency {
     Live,
-    /// Repair has brought it long after it was published.
+    /// The batch arrived through repair, long after it was published.
     Late,
 }
 
-/// The queue of everything that is written to a store.
+/// The write queue of a store.
 pub(super) struct Writer {
     store: Arc<Store>,
     state: Mutex<State>,
@@ -79,7 +82,7 @@ struct State {
     changes: Changes,
     outcome: watch::Sender<Option<Result<(), StoreError>>>,
     promises: Vec<Promise>,
-    /// Live batches in `changes`, and in the commit that is under way.
+    /// The live batches in `changes`. `writing` holds those of the commit in progress.
     waiting: Load,
     writing: Load,
     /// How many [`Watchlist`]s have each stream.
@@ -90,7 +93,7 @@ struct State {
 #[derive(Default)]
 struct Load {
     bytes: usize,
-    /// The message before the first one of each stream.
+    /// Per stream, the sequence before the first unwritten message.
     positions: HashMap<StreamId, Sequence>,
 }
 
@@ -100,14 +103,14 @@ impl State {
     }
 }
 
-/// The changes of one commit, and those who wait for it.
+/// The changes of one commit, and the promises that it resolves.
 pub(super) struct Group {
     pub(super) changes: Arc<Changes>,
     pub(super) is_last: bool,
     promises: Vec<Promise>,
 }
 
-/// Streams whose receipts somebody waits for. Their batches are committed at once, until this is dropped.
+/// Streams with a waiter for receipts. Their batches are committed immediately until this guard is dropped.
 pub(super) struct Watchlist<'a> {
     writer: &'a Writer,
     streams: HashSet<StreamId>,
@@ -153,12 +156,12 @@ impl Writer {
         }
     }
 
-    /// Adds to the next commit. The caller bounds how much it submits before it awaits a receipt.
+    /// Adds changes to the next commit. The caller must bound how much it submits before awaiting a receipt.
     pub(super) fn submit(&self, change: impl FnOnce(&mut Changes)) -> Receipt {
         self.submit_promised(|changes, _| change(changes))
     }
 
-    /// The same for changes whose receipts were given out in advance.
+    /// Like `submit`, for changes whose receipts were issued in advance.
     pub(super) fn submit_promised(&self, change: impl FnOnce(&mut Changes, &mut Vec<Promise>)) -> Receipt {
         let state = &mut *self.lock();
         if state.closed {
@@ -203,12 +206,12 @@ impl Writer {
 
     pub(super) fn behind(&self) -> HashMap<StreamId, Sequence> {
         let state = self.lock();
-        // Those being written are the earlier ones, and replace the others.
+        // Positions in `writing` are earlier, so they come last and overwrite those in `waiting`.
         let positions = state.waiting.positions.iter().chain(&state.writing.positions);
         positions.take_while(|_| state.is_behind()).map(|(stream, at)| (stream.clone(), *at)).collect()
     }
 
-    /// Reads the store off the executor.
+    /// Runs a store operation without blocking the async executor.
     pub(super) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
@@ -224,7 +227,7 @@ impl Writer {
         self.commits.subscribe()
     }
 
-    /// Whether the last commit failed.
+    /// Subscribes to whether the last commit failed.
     pub(super) fn failing(&self) -> watch::Receiver<bool> {
         self.failing.subscribe()
     }
@@ -245,12 +248,12 @@ impl Writer {
     /// Commits the batches that wait for the next tick. Cancel safe.
     pub(super) async fn flush(&self) {
         if self.lock().waiting.bytes > 0 {
-            // A failure is an event, and the batches are fetched again.
+            // A failure is reported as an event, and the batches are fetched again.
             let _ = self.submit(|_| {}).synced().await;
         }
     }
 
-    /// Waits until somebody wants a commit. Cancel safe.
+    /// Waits until a commit is requested. Cancel safe.
     pub(super) async fn requested(&self) {
         self.wake.notified().await;
     }

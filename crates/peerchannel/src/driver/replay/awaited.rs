@@ -1,4 +1,4 @@
-//! The archives that did not answer, and whether a missing message may be in one of them. No I/O.
+//! Tracks the archives that did not answer, to decide whether one of them may have a missing message. No I/O.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -11,7 +11,7 @@ use peerchannel_wire::{ChannelName, Channels, DamagedBatch, Sequence};
 pub(super) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
 
 impl Awaited {
-    /// An unknown archive that may have any message.
+    /// Returns a set with one unknown archive that may have any message.
     pub(super) fn everything() -> Self {
         Self(vec![(Channels::All, None)])
     }
@@ -20,7 +20,7 @@ impl Awaited {
         self.0.extend(kept.into_iter().map(|channels| (channels, store)));
     }
 
-    /// The end of the part of a hole that none of these archives can fill. The hole ends at `last`.
+    /// Returns how far a hole ending at `last` is certainly lost, because none of these archives can fill it.
     pub(super) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
         let lacks_through = |store: Option<NonZeroU64>| damage.stores.get(&store?).copied();
         self.stores(channel).map(|store| lacks_through(store).unwrap_or_default()).fold(last, Sequence::min)
@@ -47,12 +47,12 @@ impl Awaited {
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     last: Sequence,
-    /// By store, the end of the contiguous range that it lacks.
+    /// Per store, the end of the contiguous range that the store lacks.
     stores: BTreeMap<NonZeroU64, Sequence>,
 }
 
 impl Damage {
-    /// Records a report if it continues the damage after `read`, and returns whether it does.
+    /// Records a report if it is contiguous with `read` or the known damage. Returns whether it was recorded.
     pub(super) fn extend(
         &mut self,
         read: Sequence,
@@ -75,7 +75,7 @@ impl Damage {
         true
     }
 
-    /// The last message that was reported as damaged.
+    /// Returns the last sequence reported as damaged.
     pub(super) const fn last(&self) -> Sequence {
         self.last
     }
@@ -91,7 +91,8 @@ mod tests {
         Sequence::new(number).unwrap()
     }
 
-    /// How much of the hole 1 to 9 is lost, given the absent stores (0 is unknown) and the reported ranges.
+    /// Returns how much of the hole 1 to 9 is lost, given the absent stores (0 is unknown) and the reported
+    /// ranges.
     fn lost_through(absent: &[u64], reports: &[(u64, u64, &[u64])]) -> u64 {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };

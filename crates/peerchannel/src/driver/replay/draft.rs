@@ -1,4 +1,4 @@
-//! A plan that can still be dropped for one from a later survey. No I/O.
+//! A tentative replay plan, which a plan from a later survey may replace. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +13,19 @@ use super::positions::Positions;
 use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Standing};
 
-/// What a running subscription compares a survey with.
+/// The state of a running subscription, against which a survey is compared.
 pub(super) struct Live<'a> {
-    /// Where the core stood before `standing` was taken.
+    /// The core's positions just before `standing` was taken.
     pub(super) cut: &'a Cut,
     pub(super) standing: &'a Standing,
     /// A publisher whose messages are not wanted.
     pub(super) silent: Option<NodeId>,
-    /// Of the subscription.
+    /// The age of the subscription.
     pub(super) age_ms: u64,
 }
 
-/// The streams that a plan adds to the cursor, with their position and whether that is only hearsay.
+/// The streams that a plan adds to the cursor, each with its position and whether that position is
+/// unverified.
 #[derive(Debug, Default)]
 pub(super) struct Naming {
     pub(super) streams: Vec<(StreamId, Sequence, bool)>,
@@ -55,13 +56,15 @@ pub(super) struct Draft {
     parts: Vec<Part>,
     /// The publish time that the window begins at.
     since_ms: u64,
-    /// `None` if streams were left out, so that the next scan must list them again.
+    /// The scan progress that this plan makes. `None` if streams were omitted, so that the next scan must
+    /// list them again.
     advance: Option<Advance>,
-    /// Messages up to this time may have been read, and only a missing archive knows.
+    /// Messages up to this time may already have been read, but only an absent archive can confirm it.
     doubt_ms: u64,
     outlook: Outlook,
     is_doubted: bool,
-    /// By source, the time up to which its archive cannot tell what was read; if that is after the floor.
+    /// Per source, the time up to which its archive cannot determine what was read, or 0 if that is before
+    /// the floor.
     blind: Vec<u64>,
 }
 
@@ -84,11 +87,11 @@ impl Draft {
         }
     }
 
-    /// Whether a stream without a position has to be left out.
+    /// Returns whether a stream without a position must be omitted, because it may already have been read.
     pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
         let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
         if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
-            // No archive can tell, unless one that still holds the message is not blind.
+            // Only an archive that still holds the message and was not blind at the time can decide.
             let holders = offers.iter().filter(|offer| offer.held.contains(read.next()));
             let blind_ms = holders.map(|offer| self.blind[offer.source]).min().unwrap_or_default();
             is_doubted = blind_ms > 0 && placement::may_predate(stream, read, offers, blind_ms);
@@ -106,7 +109,7 @@ impl Draft {
         self.parts.push(part);
     }
 
-    /// Orders the parts, the oldest first. The window begins at `since_ms`.
+    /// Sorts the parts oldest first, and sets the start of the window to `since_ms`.
     pub(super) fn finish(mut self, since_ms: u64) -> Self {
         self.since_ms = since_ms;
         let start_ms =
@@ -115,7 +118,7 @@ impl Draft {
         self
     }
 
-    /// The parts, the time at which the window begins, and how far the scans move on.
+    /// Returns the parts, the start time of the window, and the scan progress.
     pub(super) fn into_parts(self) -> (Vec<Part>, u64, Option<Advance>) {
         (self.parts, self.since_ms, self.advance)
     }
@@ -124,22 +127,23 @@ impl Draft {
         self.doubt_ms
     }
 
-    /// If streams were left out for a missing archive: whether that may return.
+    /// Returns whether the absent archive may come back, if streams were omitted because of one.
     pub(super) fn doubt(&self) -> Option<Outlook> {
         self.is_doubted.then_some(self.outlook)
     }
 
-    /// Keeps the scans where they are, because the plan leaves out their page.
+    /// Cancels the scan progress, because the plan omits the current page.
     pub(super) fn repeat_page(&mut self) {
         self.advance = None;
     }
 
-    /// Whether the scans move on with this plan.
+    /// Returns whether this plan advances the scans.
     pub(super) const fn advances(&self) -> bool {
         self.advance.is_some()
     }
 
-    /// The publishers of wanted messages that no source holds or has let expire. They may be in flight.
+    /// Returns the publishers of wanted messages that no source holds or has expired. Such messages may be in
+    /// flight.
     pub(super) fn holes(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| {
             part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max)

@@ -5,8 +5,8 @@
 //!    └───────────────────── sooner while a hole or an archive is open ◄──────────────────────┘
 //! ```
 //!
-//! A round is a pass like those of the subscription's history. Live delivery goes on meanwhile, and the
-//! subscription's [`Inlet`] merges the two.
+//! Each round is a replay pass, as used for the subscription's history. Live delivery continues meanwhile,
+//! and the subscription's [`Inlet`] merges the two.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -33,15 +33,16 @@ use crate::driver::host::{Disruptions, Host};
 use crate::platform::millis;
 use crate::types::Left;
 
-/// Disruptions come in bursts, and a missing message may be in flight. Both are given this long.
+/// Delay before a round, because disruptions come in bursts and a missing message may still be in flight.
 const SETTLE: Duration = Duration::from_millis(500);
 
-/// How often the archives are asked what they got without live delivery, as from a site that was offline. A
-/// subscription without a cursor asks less often: there may be many in an idle mesh.
+/// Interval at which archives are polled for messages that bypassed live delivery, such as those from a site
+/// that was offline. Subscriptions without a cursor use the longer `PLAIN_POLL`, because an idle mesh may
+/// have many.
 const POLL: Duration = Duration::from_secs(15);
 const PLAIN_POLL: Duration = Duration::from_secs(60);
 
-/// Keeps one running subscription complete.
+/// The catch-up task of one running subscription.
 pub(crate) struct Follower {
     host: Arc<Host>,
     inlet: Arc<Inlet>,
@@ -49,12 +50,12 @@ pub(crate) struct Follower {
     output: Output,
     latest: Option<Latest>,
     schedule: Schedule,
-    /// The disruptions that the last round has covered; `None` if one is due.
+    /// The disruptions that the last round covered, or `None` if a round is due.
     covered: Option<Disruptions>,
 }
 
 impl Follower {
-    /// For a subscription without a replayed history.
+    /// Creates a follower for a subscription without a replayed history.
     pub(crate) fn from_now(host: Arc<Host>, turns: Arc<Semaphore>, inlet: Arc<Inlet>) -> Self {
         inlet.set_parks(host.knows_archive(inlet.channels()));
         // A new subscription has missed nothing yet.
@@ -78,7 +79,8 @@ impl Follower {
         }
     }
 
-    /// For a subscription whose history the core has gathered, and which stands at a cursor after that.
+    /// Creates a follower for a subscription whose history the core has gathered. `cursor` is the position
+    /// after that history.
     pub(crate) fn after_gathered(
         host: Arc<Host>,
         turns: Arc<Semaphore>,
@@ -99,12 +101,12 @@ impl Follower {
         latest: Option<Latest>,
         covered: Option<Disruptions>,
     ) -> Self {
-        // Values are listed again when an archive returns, so they need not wait for it.
+        // Values are listed again when an archive returns, so they need not wait for the archive.
         let schedule = Schedule::new(latest.as_ref().is_none_or(Latest::is_resumed));
         Self { host, inlet, progress, output, latest, schedule, covered }
     }
 
-    /// Ends with the subscription.
+    /// Runs catch-up rounds until the subscription ends.
     pub(crate) async fn run(mut self) {
         let inlet = self.inlet.clone();
         tokio::select! {
@@ -148,7 +150,7 @@ impl Follower {
 
     async fn catch_up(&mut self) -> Result<Round, Left> {
         self.inlet.set_parks(self.is_archived());
-        // A parked stream may only have waited for its position.
+        // A parked stream may have been waiting only for its position to be known.
         self.inlet.release(|stream| self.progress.position(stream));
         if !self.is_archived() && !self.has_holes() {
             if self.progress.has_cursor() {
@@ -193,7 +195,7 @@ impl Follower {
         self.output.room().await;
         self.inlet.release(|stream| self.progress.position(stream));
         if let Some(latest) = &mut self.latest {
-            // A value outlives its message, and may be older than the subscription.
+            // Refresh separately: a value outlives its message, and may be older than the subscription.
             let comes_later = |stream: &StreamId, sequence: Sequence| {
                 self.progress.position(stream).map(|read| sequence > read)
             };
@@ -220,7 +222,7 @@ impl Follower {
     }
 
     async fn plan(&mut self, recall: Recall) -> Result<(Survey, Draft), Left> {
-        // Before the survey: a hole that opens during it is left to the next round.
+        // Snapshot before the survey: a hole that opens during the survey is left to the next round.
         let (mut cut, standing) = self.follow_live().await?;
         let mut survey = self.survey(recall, &standing.holes).await;
         let is_ahead = |(stream, offers): (&StreamId, &Vec<Offer>)| {
@@ -256,7 +258,7 @@ impl Follower {
         survey
     }
 
-    /// Drops the positions that no archive covers and no source needs, if there are many.
+    /// Drops the positions that no archive covers and no source needs, once there are too many.
     async fn purge(&mut self) -> Result<(), Left> {
         if self.progress.wants_purge() {
             let survey = self.survey(Recall::All(BTreeSet::new()), &Cut::new()).await;
@@ -287,7 +289,8 @@ impl Follower {
         self.progress.relies_on_archive() || self.host.knows_archive(self.inlet.channels())
     }
 
-    /// Whether another archive may have stored messages while this node was offline. One that left has not.
+    /// Returns whether another archive may have stored messages while this node was offline. Archives that
+    /// left the mesh do not count.
     fn may_have_missed_archive(&self) -> Result<bool, Left> {
         let has_stayed =
             self.host.with(|core, _| core.archives().any(|(_, status)| status != MemberStatus::Left))?;

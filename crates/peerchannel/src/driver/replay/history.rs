@@ -5,9 +5,10 @@
 //!    └───────────── the queue overflowed, or a source had less than it listed ◄─────────────┴─► live
 //! ```
 //!
-//! The reader sets the pace, and no publisher waits for it: what the live queue drops meanwhile is read
-//! from the sources in the next pass. While an archive has more streams to list than fit a page, passes read only
-//! its pages, without a live queue. Once the subscription is live, a [`Follower`] takes over the position.
+//! The reader sets the pace, and no publisher waits for it: messages that the live queue drops in the
+//! meantime are read from the sources in the next pass. While an archive has more than one page of streams to
+//! list, passes read only its pages, without a live queue. Once the subscription is live, a [`Follower`]
+//! takes over its position.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,32 +36,33 @@ use crate::dispatch::{Arrivals, Beginning, Inlet, PreludeSender, Step};
 use crate::driver::host::{Disruptions, Host};
 use crate::types::{Incoming, Left};
 
-/// How long an archive looks for a neighbor before it yields what it has itself.
+/// How long an archive node waits for a neighbor before it replays from its own store alone.
 const ALONE_AFTER: Duration = Duration::from_secs(1);
 
-/// The pauses before a survey is repeated because messages are missing that may be in flight.
+/// Delays before a survey is repeated because missing messages may be in flight.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
 
-/// Passes in a row that yield nothing, after which whatever is missing is a gap.
+/// Number of consecutive passes without output after which missing messages are reported as gaps.
 const IDLE_PASSES_MAX: u32 = 3;
 
-/// Extra passes that look up the earlier runs of outboxes. The [`Follower`] does any further lookups.
+/// Maximum number of extra passes that look up earlier runs of outboxes. The [`Follower`] does any further
+/// lookups.
 const LOOKUP_PASSES_MAX: u32 = 3;
 
-/// What a subscription asked for.
+/// The parameters of a subscription at the time it began.
 #[derive(Debug)]
 pub(crate) struct Began {
     pub(crate) channels: Channels,
-    /// The channel or the pattern, as a cursor names it.
+    /// The channel or pattern, as named in a cursor.
     pub(crate) name: ChannelName,
     pub(crate) history: History,
     pub(crate) resumes_latest: bool,
-    /// When, in ms since 1970.
+    /// The subscription's start time in ms since 1970.
     pub(crate) wall_ms: u64,
     pub(crate) arrivals: Arc<Arrivals>,
 }
 
-/// One replay.
+/// The task that replays one subscription's history.
 pub(crate) struct Replay {
     host: Arc<Host>,
     channels: Channels,
@@ -68,14 +70,15 @@ pub(crate) struct Replay {
     progress: Progress,
     sender: Arc<PreludeSender<Incoming>>,
     output: Output,
-    /// The queue that the subscription had at first. It yields why the replay ended early, if it does.
+    /// The subscription's original queue. If the replay ends early, this queue yields the reason.
     former: Beginning<Incoming>,
-    /// If the latest values were asked for.
+    /// Set if the subscription requested latest values.
     latest: Option<Latest>,
     started: bool,
-    /// The backlog cannot be read on, because only a missing archive knows what of it was read.
+    /// Whether reading the backlog is blocked, because only an absent archive knows which of its messages
+    /// were read.
     is_blocked: bool,
-    /// The disruptions before the last survey, if every live archive answered it.
+    /// The disruption counters before the last survey, if every live archive answered that survey.
     surveyed: Option<Disruptions>,
 }
 
@@ -114,7 +117,7 @@ impl Replay {
         }
     }
 
-    /// Ends with the subscription.
+    /// Replays the history, then runs catch-up until the subscription ends.
     pub(crate) async fn run(mut self) {
         let sender = self.sender.clone();
         let live = tokio::select! {
@@ -147,7 +150,7 @@ impl Replay {
                 self.park_unfinished(&inlet);
             }
             let cut = self.attach(&inlet)?;
-            // The queues that held these are gone.
+            // Resend the loss reports, because the live queues that held them were dropped.
             let reports: Vec<_> =
                 self.arrivals.take_reports().into_iter().map(Incoming::Incomplete).collect();
             let Some(Plan { sources, parts, is_archived, awaited }) = self.plan(&cut).await? else {
@@ -158,7 +161,7 @@ impl Replay {
             };
             self.sender.send(Step::Items(reports)).await;
             if !is_archived && self.former.is_lossless() {
-                // Memory is all there is, so publishers have to wait for this reader already.
+                // Without an archive, only memory has the messages, so apply backpressure to publishers now.
                 registry.make_lossless(&receiver);
             }
             let missing = if idle_passes < IDLE_PASSES_MAX { Missing::Retry } else { Missing::Gap };
@@ -193,12 +196,12 @@ impl Replay {
         }
     }
 
-    /// Opens a live queue. Returns where the core's streams stand.
+    /// Attaches a live queue, and returns the core's stream positions at that moment.
     fn attach(&self, inlet: &Arc<Inlet>) -> Result<Cut, Left> {
         let cut = |core: &Node| -> Cut {
             core.positions(&self.channels).map(|position| (position.stream, position.contiguous)).collect()
         };
-        // What the queue gets of these streams follows the cut, and the pass reads up to that.
+        // For these streams, the live queue receives what follows the cut, and the pass reads up to the cut.
         let known = self.host.with(|core, _| cut(core))?.into_keys();
         inlet.follow_history(
             known.filter(|stream| self.progress.can_place(stream)).collect(),
@@ -208,23 +211,25 @@ impl Replay {
         let is_archived = self.progress.relies_on_archive()
             || self.host.is_covered(self.host.archives().all(&self.channels), &self.channels);
         self.host.with(|core, now| {
-            // Where archives bring old streams, the core must not: its neighbors would take them for new.
+            // If archives supply old streams, the core must not request them: its neighbors would mistake
+            // them for new.
             if !self.progress.is_open() && !is_archived {
                 core.want_since(now, self.channels.clone(), self.progress.live_since_ms());
             }
             let cut = cut(core);
-            // Before the core can move on.
+            // Under the core's lock, so that the core cannot advance first.
             inlet.end_history_at(&cut);
             cut
         })
     }
 
-    /// Keeps live messages behind the holes that wait for an archive. `false` if one is already past its hole.
+    /// Parks the streams whose hole waits for an archive. Returns `false` if live delivery has already passed
+    /// such a hole.
     fn park_unfinished(&self, inlet: &Inlet) -> bool {
         self.progress.unfinished().all(|(stream, read, end)| inlet.park(stream, read, end))
     }
 
-    /// Yields what this node's own archive has.
+    /// Replays the history from this node's own archive only.
     async fn replay_alone(&mut self) -> Result<(), Left> {
         let (mut survey, cut) = (self.survey(self.progress.recent(), &[]).await, Cut::new());
         if let Some(latest) = self.latest.as_mut().filter(|latest| !latest.is_resumed()) {
@@ -243,10 +248,10 @@ impl Replay {
         self.list_expired_values().await
     }
 
-    /// Reads page after page from the archives, until none has more.
+    /// Reads the archives page by page until none has more.
     async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
         let (cut, mut recall, mut stalls) = (Cut::new(), Recall::Nothing, Stalls::default());
-        // The next pass only finishes the last one, so that a checkpoint can follow.
+        // Set when the next pass only finishes the previous one, so that a checkpoint can follow.
         let mut is_finishing = false;
         loop {
             let is_thorough = recall != Recall::Nothing;
@@ -272,7 +277,7 @@ impl Replay {
                 draft.repeat_page();
             }
             let has_more = survey.more_since_ms().is_some() || is_finishing;
-            // A finishing pass cannot read a predecessor, so it does not count as a wait for one.
+            // A finishing pass cannot read a predecessor, so it does not count towards the wait for one.
             let overdue = if is_finishing { HashSet::new() } else { stalls.overdue() };
             let missing =
                 if missing == Missing::Retry && !overdue.is_empty() { Missing::Gap } else { missing };
@@ -288,7 +293,7 @@ impl Replay {
         }
     }
 
-    /// Makes a pass without a live queue. Returns whether a stream waits for the lookup of its predecessor.
+    /// Runs a pass without a live queue. Returns whether a stream waits for the lookup of its predecessor.
     async fn read_stored(
         &mut self,
         survey: &Survey,
@@ -322,8 +327,8 @@ impl Replay {
         Ok(needs_lookup)
     }
 
-    /// Plans a pass; `None` if a backlog comes first. The first one also yields the latest values and the starting
-    /// position.
+    /// Plans a pass, or returns `None` if a backlog must be read first. The first plan also yields the latest
+    /// values and the starting position.
     async fn plan(&mut self, cut: &Cut) -> Result<Option<Plan>, Left> {
         let (mut pauses, mut recall) = (RETRY_PAUSES.into_iter(), None);
         let (survey, is_unanswered, value_sources, draft) = loop {
@@ -335,7 +340,8 @@ impl Replay {
                 self.progress.begin_backlog(since_ms);
                 return Ok(None);
             }
-            // As the core does for the histories that it gathers. Listing archives twice would be costly.
+            // Matches how the core gathers histories. Skipped with archives, because listing them twice is
+            // costly.
             let ends_at_cut = self.channels.name().is_some() && !survey.may_be_archived();
             if ends_at_cut && self.progress.widen(&survey, cut, &self.arrivals.beginnings()) {
                 continue;
@@ -383,7 +389,7 @@ impl Replay {
         }))
     }
 
-    /// Adds to the arrivals from before a survey those that need no lookup in an archive to be placed.
+    /// Extends the arrivals from before a survey with the later ones whose position needs no archive lookup.
     fn arrivals_since(&self, mut earlier: Cut) -> Cut {
         let later = self.arrivals.beginnings().into_iter();
         earlier.extend(later.filter(|(stream, before)| {
@@ -397,7 +403,8 @@ impl Replay {
         self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
     }
 
-    /// Lists the latest values before the start. Returns the last one, which is not sent yet.
+    /// Yields the latest values if the replay has not started yet. Returns the last value instead of sending
+    /// it.
     async fn list_values(&mut self, sources: Vec<Source>) -> Result<Vec<Incoming>, Left> {
         let Some(latest) = self.latest.as_mut().filter(|_| !self.started) else { return Ok(Vec::new()) };
         let comes_later = |stream: &StreamId, sequence: Sequence| {
@@ -414,7 +421,7 @@ impl Replay {
         latest.list_unread(&self.host, &mut self.output, &comes_later).await
     }
 
-    /// Tells the reader where a plan begins.
+    /// Sends a plan's starting positions to the reader.
     async fn start(&mut self, naming: &Naming, last_value: Vec<Incoming>) {
         if std::mem::replace(&mut self.started, true) {
             return self.sender.send(Step::Checkpoint(self.progress.named(naming))).await;
@@ -423,7 +430,7 @@ impl Replay {
         self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
     }
 
-    /// `known` has the ends of streams that the sources may not list.
+    /// Surveys the sources. `known` holds the ends of streams that the sources may not list.
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
         let _turn = self.output.turn().await;
         let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);

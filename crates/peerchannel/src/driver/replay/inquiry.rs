@@ -1,7 +1,7 @@
-//! Asks every source at once which streams it holds, and makes a [`Survey`] of the answers.
+//! Asks all sources concurrently which streams they hold, and collects the answers in a [`Survey`].
 //!
-//! An archive lists only what grew since its watermark, so a second step looks up there the streams that other
-//! sources have named.
+//! An archive lists only the streams that grew since its watermark, so a second step looks up in each archive
+//! the streams that other sources listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -26,27 +26,27 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::StreamError;
 
-/// How long silent sources are waited for once a good one has answered: a crashed member is not known as
-/// such for some seconds.
+/// How long to wait for silent sources once an archive or custodian has answered. A crashed member takes some
+/// seconds to be detected.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Frames between the sources and the survey.
+/// Capacity of the frame channel from the sources to the survey.
 const FRAMES_MAX: usize = 256;
 
-/// The pause after a page that promises more and has brought nothing, so that no archive keeps a reader busy.
+/// Delay after an empty page that announces more pages, so that an archive cannot make a reader spin.
 const IDLE_PAGE_PAUSE: Duration = Duration::from_millis(250);
 
-/// Most publishers that are asked for their own messages (a guess).
+/// Maximum number of publishers that are asked for their own messages (a guess).
 const PUBLISHERS_MAX: usize = 8;
 
-/// What to ask.
+/// The parameters of a survey.
 #[derive(Debug)]
 pub(super) struct Inquiry {
     pub(super) query: ReplayQuery,
     pub(super) recall: Recall,
-    /// Where the scan of each store resumes. `None` has every stream listed.
+    /// The watermark at which each store's scan resumes. `None` requests a listing of all streams.
     pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
-    /// The stores that need not list unchanged streams. `None` stands for all.
+    /// The stores that may omit unchanged streams. `None` means all stores.
     pub(super) known: Option<BTreeSet<NonZeroU64>>,
     /// Replaces the query's window in scans of archives.
     pub(super) scan_window: Window,
@@ -54,20 +54,20 @@ pub(super) struct Inquiry {
     pub(super) age_ms: Option<u64>,
 }
 
-/// What is asked of memory.
+/// The messages to list from members' memory, as opposed to archives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Recall {
     Nothing,
-    /// This window, if an archive keeps all of the channels; otherwise everything.
+    /// Only this window if an archive stores all of the channels; otherwise everything.
     Recent(Window),
-    /// Everything, also of these publishers if they are alive.
+    /// Everything. These publishers are also queried directly if they are alive.
     All(BTreeSet<NodeId>),
 }
 
 type Frame = (usize, Result<ReplayReply, SessionError>);
 
 impl Survey {
-    /// Lists every stream of every source. `matters` says which to keep once there are too many for all.
+    /// Lists every stream of every source. `matters` selects the streams to keep when there are too many.
     pub(crate) async fn take(
         host: &Arc<Host>,
         query: &ReplayQuery,
@@ -86,7 +86,7 @@ impl Survey {
     }
 }
 
-/// Surveys the sources of a subscription. `known` has the ends of streams that they may not list.
+/// Surveys the sources of a subscription. `known` holds the ends of streams that the sources may not list.
 pub(super) async fn survey(
     host: &Arc<Host>,
     progress: &mut Progress,
@@ -99,7 +99,7 @@ pub(super) async fn survey(
             .run(host, |listed| progress.matters(listed), |survey| progress.wanted(survey, known))
             .await;
         progress.review(&survey, host.now_ms());
-        // The first archive's clock may correct the start of a cursor, which happens once.
+        // The first archive's clock may shift the cursor's start, which requires one more survey.
         if progress.window() == inquiry.query.window {
             return survey;
         }
@@ -107,7 +107,7 @@ pub(super) async fn survey(
 }
 
 impl Inquiry {
-    /// `wanted` names the streams of which the survey must know what each archive holds.
+    /// Runs the survey. `wanted` selects the streams to look up in every archive that did not list them.
     pub(super) async fn run(
         &self,
         host: &Arc<Host>,
@@ -187,8 +187,8 @@ impl Inquiry {
         ReplayRequest::Scan(tier, Box::new(scan))
     }
 
-    /// Counts an archive as silent if its page is of another store, or does not move on. Returns whether all further
-    /// pages are worth asking for at once.
+    /// Treats an archive as silent if its page belongs to another store or makes no progress. Returns whether
+    /// the next pages should be requested without delay.
     fn check_pages(&self, survey: &mut Survey, store_of: impl Fn(Source) -> Option<NonZeroU64>) -> bool {
         let mut is_productive = true;
         for source in 0..survey.sources.len() {
@@ -207,7 +207,7 @@ impl Inquiry {
         is_productive
     }
 
-    /// Requests for the streams that a source may have left out of its page.
+    /// Builds lookup requests for the streams that a source may have omitted from its page.
     fn lookups(&self, survey: &Survey, source: usize, streams: &[StreamId]) -> Vec<ReplayRequest> {
         let Some(page) = survey.page(source).filter(|page| !page.is_exhaustive) else { return Vec::new() };
         let unlisted: Vec<_> =
@@ -221,7 +221,8 @@ impl Inquiry {
         unlisted.chunks(SCAN_STREAMS_MAX).map(lookup).collect()
     }
 
-    /// Makes each source's requests in turn. One that does not answer all of them counts as silent.
+    /// Sends each source's requests in sequence and records the answers. A source that does not answer all of
+    /// them counts as silent.
     async fn gather(
         &self,
         host: &Arc<Host>,
@@ -278,7 +279,7 @@ impl Inquiry {
     }
 }
 
-/// The store that an archive's record names.
+/// Returns the store id that an archive advertises, or this node's if `member` is `None`.
 pub(super) fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>) -> Option<NonZeroU64> {
     match member {
         Some(node) => archives.live(&Channels::All).find(|archive| archive.node() == node)?.store(),
@@ -286,7 +287,8 @@ pub(super) fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>)
     }
 }
 
-/// Passes on the frames of some listings, and the end of the last. The requests were made at `began`.
+/// Forwards the frames of a source's listings, with only the final `End` frame. The requests were built at
+/// `began`.
 async fn list(
     host: &Arc<Host>,
     (index, source): (usize, Source),
@@ -295,7 +297,8 @@ async fn list(
 ) -> Result<(), SessionError> {
     let mut last = None;
     for mut request in requests {
-        // The archive counts back from when it gets the request. A dial can take seconds.
+        // The archive measures the age from when it receives the request, so add the dial time, which can be
+        // seconds.
         let aged = |round_trip| {
             if let ReplayRequest::Scan(_, scan) = &mut request {
                 let delay_ms = millis(began.elapsed() + round_trip);

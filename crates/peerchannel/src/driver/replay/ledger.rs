@@ -1,13 +1,15 @@
-//! Keeps a cursor small: decides which positions the watermarks of the archives can stand for. No I/O.
+//! Compacts a cursor by deciding which positions the archives' watermarks can replace. No I/O.
 //!
-//! A watermark says that everything its archive had stored by then was read. So the position of a stream can be
-//! dropped once it is that stream's end at a watermark, and is looked up there if the stream turns up again.
+//! A watermark means that everything its archive had stored up to that point was read. A stream's position
+//! can therefore be dropped once it equals the stream's end at a watermark, and is looked up in the archive
+//! if the stream reappears.
 //!
 //! # Invariants
 //! * A watermark is saved only when everything before it was read, so no message is skipped.
-//! * A dropped stream is no newer than the *horizon*. An archive that lacked it is *blind* up to its time.
-//!   That ends when it has copied another archive that had the stream.
-//! * So an archive alone can tell whether a message was read if the message is newer than its blind time.
+//! * A dropped stream is no newer than the *horizon*. An archive that lacked a dropped stream is *blind* up
+//!   to that stream's time, until it has copied another archive that had the stream.
+//! * A single archive can therefore determine whether a message was read if the message is newer than the
+//!   archive's blind time.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroU64;
@@ -18,23 +20,23 @@ use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark
 
 use super::survey::Survey;
 
-/// Most streams that keep their position although every archive covers them. A cursor that has dropped none
-/// does not depend on particular archives.
+/// Maximum number of streams that keep their position although every archive covers them. A cursor that has
+/// dropped no position does not depend on particular archives.
 pub(super) const NAMED_MAX: usize = 256;
 
-/// Most streams that keep their position until the last archive has them too.
+/// Maximum number of streams that keep their position until all archives have stored them.
 const UNSETTLED_MAX: usize = 1024;
 
-/// Most watermarks, 7 kB of a cursor.
+/// Maximum number of watermarks, which take 7 kB in a cursor.
 pub(super) const ARCHIVES_MAX: usize = 96;
 
-/// A stream that has lasted this long keeps its position while its publisher is a member.
+/// Minimum lifetime of a stream that keeps its position while its publisher is a member.
 const LONG_LIVED_MS: u64 = 60_000;
 
-/// Later times are lies, and must not overflow a cursor.
+/// Upper bound for reported times. Later ones are bogus and could overflow a cursor.
 const TIME_MAX_MS: u64 = 1 << 52;
 
-/// Stands for the stores whose watermarks were lost. It never answers.
+/// Placeholder id for the stores whose watermarks were lost. No archive answers under it.
 const LOST: NonZeroU64 = NonZeroU64::MAX;
 
 type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
@@ -43,24 +45,28 @@ type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
 pub(super) struct Ledger {
     /// The watermarks of the cursor, with their blind times.
     saved: Marks,
-    /// Where the next scans begin. Everything before was read, or is in a plan.
+    /// The watermarks at which the next scans begin. All earlier messages were read or are in a plan.
     scanned: BTreeMap<NonZeroU64, Watermark>,
     /// The channels of the stores that answered the last survey.
     answering: BTreeMap<NonZeroU64, Vec<Channels>>,
-    /// The channels of the archives that cannot scan. They would offer a dropped stream for as long as they hold it.
+    /// The channels of the archives that cannot scan. Such an archive would offer a dropped stream for as
+    /// long as it holds the stream.
     unscanned: Vec<Channels>,
     /// The stores that have answered in this run.
     known: BTreeSet<NonZeroU64>,
-    /// Of each blind store: the saved watermarks of when it last fell behind. Copying one of them makes it as good.
+    /// Per blind store, the saved watermarks from when it last fell behind. Once it has copied another store
+    /// up to that store's watermark, it is no blinder than that store.
     owed: BTreeMap<NonZeroU64, Arc<Marks>>,
-    /// Each store with how far it had copied another one, before its scanned watermark.
+    /// Pairs of a store and the watermark up to which it had copied another store, as of its own scanned
+    /// watermark.
     copies: Vec<(NonZeroU64, Watermark)>,
     streams: HashMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
-    /// An archive has too many streams to list them all. A later run would not learn that a position is covered.
+    /// Whether an archive has too many streams to list them all. A later run would then not learn that a
+    /// position is covered.
     is_crowded: bool,
-    /// The slowest clock of an archive, in ms since 1970.
+    /// The earliest current time reported by an archive, in ms since 1970.
     now_ms: u64,
 }
 
@@ -71,7 +77,7 @@ struct Ends {
     time_ms: u64,
 }
 
-/// The ledger's share of a survey, until a plan is made of it.
+/// The scan progress from a survey, which the ledger applies when the plan is adopted.
 #[derive(Debug, Default)]
 pub(super) struct Advance {
     watermarks: Vec<Watermark>,
@@ -79,21 +85,21 @@ pub(super) struct Advance {
     ends: Vec<(StreamId, NonZeroU64, Sequence, u64)>,
 }
 
-/// Which messages the archives that answered cannot classify as read or unread.
+/// The messages that the answering archives cannot classify as read or unread.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Doubt {
-    /// Those up to this time, in ms since 1970; zero if there are none.
+    /// The time of the newest such message, in ms since 1970, or zero if there are none.
     pub(super) until_ms: u64,
     pub(super) outlook: Outlook,
 }
 
-/// Whether an archive that can tell may return.
+/// Whether an archive that could resolve a doubt may come back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outlook {
-    /// Its store was restored from a backup, or its node runs a release that cannot scan.
+    /// The archive's store was restored from a backup, or its node runs a release that cannot scan.
     #[default]
     Lost,
-    /// It is not in the member table.
+    /// The archive is not in the member table.
     Unknown,
     Expected,
 }
@@ -109,7 +115,7 @@ impl Ledger {
         }
     }
 
-    /// Notes which archives have answered, and which no longer recognize their watermark.
+    /// Records which archives answered a survey, and which no longer recognize their watermark.
     pub(super) fn review(&mut self, survey: &Survey) {
         self.answering.clear();
         for page in survey.pages() {
@@ -124,7 +130,7 @@ impl Ledger {
         self.unscanned = survey.unscanned().to_vec();
     }
 
-    /// What the archives of the [reviewed](Self::review) survey cannot tell.
+    /// Returns the messages that the archives of the [reviewed](Self::review) survey cannot classify.
     pub(super) fn doubt(&self, survey: &Survey) -> Doubt {
         let outlook = |store: &NonZeroU64| match *store {
             LOST => Outlook::Lost,
@@ -138,7 +144,7 @@ impl Ledger {
         Doubt { until_ms: blind.map(|(_, (_, blind_ms))| *blind_ms).fold(self.horizon_ms, u64::min), outlook }
     }
 
-    /// The time up to which a store cannot tell what was read.
+    /// Returns the time up to which a store cannot determine what was read.
     pub(super) fn blind_ms(&self, store: NonZeroU64) -> u64 {
         self.saved.get(&store).map_or(self.horizon_ms, |(_, blind_ms)| *blind_ms)
     }
@@ -159,7 +165,8 @@ impl Ledger {
         advance
     }
 
-    /// Everything in a survey is read, or in a plan. Only the streams that `has_position` selects are remembered.
+    /// Advances the scans once everything in a survey is read or planned. Tracks only the streams selected by
+    /// `has_position`.
     pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
         self.copies = advance.copies;
         for watermark in advance.watermarks {
@@ -177,8 +184,8 @@ impl Ledger {
         }
     }
 
-    /// Saves the scanned watermarks: call it when all plans are read. Returns the positions that they stand for,
-    /// once more than `named_max` are covered. `now_ms` is this node's clock.
+    /// Saves the scanned watermarks. Call only when all plans have been read. Returns the positions that the
+    /// watermarks replace, once more than `named_max` are covered. `now_ms` is this node's clock.
     pub(super) fn commit(
         &mut self,
         position: impl Fn(&StreamId) -> Option<Sequence>,
@@ -204,7 +211,8 @@ impl Ledger {
         let candidates = self.streams.iter().filter(|(stream, ends)| is_droppable(stream, ends));
         let candidates: Vec<_> =
             candidates.filter_map(|(stream, _)| Some((stream.clone(), position(stream)?))).collect();
-        // A publisher with a fast clock must not make everything look as if it may have been read.
+        // Cap the horizon, so that a publisher with a fast clock cannot make every message look possibly
+        // read.
         let latest_ms = now_ms.max(self.now_ms).saturating_add(CLOCKS_DIFFER_MS);
         let (mut dropped, unsettled): (Vec<_>, Vec<_>) =
             candidates.into_iter().partition(|(stream, read)| self.is_settled(stream, *read, latest_ms));
@@ -217,7 +225,8 @@ impl Ledger {
 
     fn save_watermarks(&mut self) {
         let mut before = self.saved.clone();
-        // Copies are reported in an archive's current era, and offsets of different eras do not compare.
+        // Copy progress is reported in an archive's current era, and offsets of different eras are not
+        // comparable.
         for (store, (saved, _)) in &mut before {
             if let Some(scanned) = self.scanned.get(store).filter(|scanned| scanned.era != saved.era) {
                 *saved = *scanned;
@@ -241,7 +250,8 @@ impl Ledger {
         }
     }
 
-    /// Whether dropping a position would make no answering archive blind, and the horizon no later than a time.
+    /// Returns whether a position can be dropped without making an answering archive blind or moving the
+    /// horizon past `latest_ms`.
     fn is_settled(&self, stream: &StreamId, read: Sequence, latest_ms: u64) -> bool {
         let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
         self.streams.get(stream).is_some_and(|ends| {
@@ -281,7 +291,7 @@ impl Ledger {
         }
     }
 
-    /// Streams up to this time were dropped without a watermark that is known to cover them.
+    /// Records that streams up to `time_ms` were dropped without a watermark known to cover them.
     pub(super) fn raise_horizon(&mut self, time_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(time_ms);
     }
@@ -306,7 +316,7 @@ impl Ledger {
         &self.known
     }
 
-    /// The streams whose position may yet be dropped.
+    /// Returns the streams whose position may still be dropped.
     pub(super) fn streams(&self) -> impl ExactSizeIterator<Item = &StreamId> {
         self.streams.keys()
     }

@@ -12,16 +12,16 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::platform::wall_ms;
 
-/// Entries per hold of the core's lock: well under a millisecond (a guess).
+/// Maximum number of entries read per acquisition of the core's lock: well under a millisecond (a guess).
 const PAGE_ENTRIES: usize = 256;
 
-/// A page of values ends after so many bytes, like one of the store.
+/// Size in bytes at which a page of values ends, as in the store.
 const PAGE_BYTES: usize = 512 << 10;
 
 pub(super) struct Memory<'a>(pub(super) &'a SharedCore, pub(super) &'a Host);
 
 impl Memory<'_> {
-    /// The retained or offered batch that holds a message, or else the next one.
+    /// Returns the retained or offered batch that contains a message, or else the next batch.
     fn next_batch(&self, stream: &StreamId, sequence: Sequence) -> Option<Arc<Batch>> {
         self.0.with_offers(|core, offers| {
             let batches =
@@ -35,7 +35,7 @@ impl Memory<'_> {
     }
 }
 
-/// The present record of a member, or of this node.
+/// Returns the current record of a member or of this node.
 pub(crate) fn record_of(core: &Node, node: NodeId) -> Option<PublisherRecord> {
     let own = || core.own_record().filter(|record| record.facts().node == node);
     let record = core.record_of(node).or_else(own)?.clone();
@@ -84,7 +84,8 @@ impl Log for Memory<'_> {
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
-        // Writers compare this date with storage times. Certificates are checked by the system clock.
+        // Writers of values compare this time with storage times, but certificates are checked against the
+        // system clock.
         let seen_ms = if self.1.certification.is_some() { wall_ms() } else { self.1.now_ms() };
         let publisher = self.0.with(|core, _| record_of(core, stream.origin));
         let dated = publisher.map(|publisher| PublisherRecord { seen_ms, ..publisher });

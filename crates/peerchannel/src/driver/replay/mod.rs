@@ -1,4 +1,5 @@
-//! Replay: reading what other members retain or archive, and serving the same (docs/protocol.md section 9).
+//! Replay: reading the messages that other members retain or archive, and serving this node's to them
+//! (docs/protocol.md section 9).
 //!
 //! ```text
 //!  subscription ◄─ history ─ plan ◄─ survey ─┐            ┌─ memory: the core's retention
@@ -6,13 +7,14 @@
 //!                                                         └─ archive: the message store
 //! ```
 //!
-//! `follow` repeats the passes of `history` for as long as the subscription runs. `inquiry` makes a `survey`. `plan`
-//! asks `placement` where a stream without a position stands, and `ledger` which positions it may drop.
+//! `follow` repeats the passes of `history` for as long as the subscription runs. `inquiry` produces a
+//! `survey`. `plan` uses `placement` to find the start of a stream without a position, and `ledger` to decide
+//! which positions to drop.
 //!
 //! # Invariants
 //! * Nothing from a source is yielded or stored before its signature is verified here.
-//! * Memory depends on the number of streams, which is bounded, and not on the number of messages.
-//! * A source that fails costs time, and never a message without a report.
+//! * Memory use grows with the number of streams, which is bounded, and not with the number of messages.
+//! * A failing source causes delay, but never unreported message loss.
 
 mod awaited;
 mod draft;

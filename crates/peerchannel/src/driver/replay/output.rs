@@ -1,4 +1,4 @@
-//! What a replay yields to its subscription, and the turns that it takes with other replays.
+//! Delivers a replay's items to its subscription, and shares session slots (*turns*) with other replays.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,24 +17,26 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::{Gap, Incoming, Incomplete, Message};
 
-/// While other replays wait for a turn: how long one may wait for its reader, and keep its turn.
+/// While other replays wait for a turn, a replay may wait at most `STALL_MAX` for its reader, and keep its
+/// turn for at most `TURN_MAX`.
 const STALL_MAX: Duration = Duration::from_millis(100);
 const TURN_MAX: Duration = Duration::from_secs(2);
 
-/// Where items go.
+/// The destination of replayed items.
 pub(super) enum Target {
-    /// Ahead of the live queue.
+    /// The prelude, which is read before the live queue.
     Prelude(Arc<PreludeSender<Incoming>>),
-    /// Into the queue of a running subscription. Only one that asked for history gets items marked as such.
+    /// The queue of a running subscription. Items are marked as history only if the subscription requested
+    /// history.
     Live { inlet: Arc<Inlet>, has_history: bool },
 }
 
 pub(super) struct Output {
     host: Arc<Host>,
-    /// Limits the replays of this node that have sessions open.
+    /// Limits the number of this node's replays with open sessions.
     turns: Arc<Semaphore>,
     target: Target,
-    /// Items of the last batch that wait for room in a live queue.
+    /// Items of the last batch that are waiting for capacity in a live queue.
     pending: VecDeque<Incoming>,
     reported: Vec<IncompleteReason>,
     steps: u64,
@@ -58,7 +60,7 @@ impl Output {
         self.put(items).await;
     }
 
-    /// Sends latest values, which stand outside the order of their streams.
+    /// Sends latest values, which bypass the ordering of their streams.
     pub(super) async fn send_values(&mut self, values: Vec<Incoming>) {
         match &self.target {
             Target::Prelude(_) => self.send(values).await,
@@ -83,12 +85,12 @@ impl Output {
         }
     }
 
-    /// The subscription is live from here on.
+    /// Redirects all further output to the live queue.
     pub(super) fn go_live(&mut self, inlet: Arc<Inlet>) {
         self.target = Target::Live { inlet, has_history: true };
     }
 
-    /// Has a reason reported again the next time.
+    /// Allows a reason to be reported again.
     pub(super) fn rearm(&mut self, reason: IncompleteReason) {
         self.reported.retain(|other| *other != reason);
     }
@@ -99,7 +101,7 @@ impl Output {
         self.report(channels, reason).await;
     }
 
-    /// Reports each reason once.
+    /// Reports a reason, unless it was already reported.
     pub(super) async fn report(&mut self, channels: &Channels, reason: IncompleteReason) {
         if !self.reported.contains(&reason) {
             self.reported.push(reason);
@@ -107,17 +109,17 @@ impl Output {
         }
     }
 
-    /// How often something was sent: a measure of progress.
+    /// Returns the number of sends so far, as a measure of progress.
     pub(super) const fn steps(&self) -> u64 {
         self.steps
     }
 
-    /// Waits for the right to open sessions. The semaphore is never closed.
+    /// Acquires a permit to open sessions. The semaphore is never closed.
     pub(super) async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         self.turns.clone().acquire_owned().await.ok()
     }
 
-    /// Waits until the reader has all that was sent, and room for more. Cancel safe.
+    /// Flushes the pending items, and waits until the reader has capacity for more. Cancel safe.
     pub(super) async fn room(&mut self) {
         let inlet = match &self.target {
             Target::Prelude(sender) => return sender.room().await,
@@ -133,7 +135,8 @@ impl Output {
         }
     }
 
-    /// Waits until the reader has room, unless the sessions should be closed first.
+    /// Waits until the reader has capacity. Returns `false` if the replay should close its sessions and give
+    /// up its turn.
     pub(super) async fn keeps_turn(&mut self, began: Instant) -> bool {
         let stalled_since = Instant::now();
         loop {
@@ -148,7 +151,8 @@ impl Output {
         }
     }
 
-    /// What a subscription gets of some messages of a batch.
+    /// Converts the messages `first..=last` of a batch into subscription items, applying the filter's
+    /// verdicts.
     pub(super) fn items(
         &self,
         logged: &LoggedBatch,

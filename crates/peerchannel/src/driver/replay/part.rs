@@ -7,26 +7,27 @@ use peerchannel_wire::{LoggedBatch, Sequence, SequenceSet, StreamId, Tier};
 use super::awaited::Damage;
 use super::survey::{Offer, Survey};
 
-/// What is left to read of one stream.
+/// The unread range of one stream, and the sources that offer it.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) stream: StreamId,
     pub(super) read: Sequence,
     pub(super) end: Sequence,
-    /// Up to here messages exist for certain, or by the word of an archive.
+    /// The last sequence that is known to exist, or that an archive lists.
     pub(super) proven: Sequence,
     pub(super) offers: Vec<Offer>,
-    /// Until a message is read: batches from before this time, in ms since 1970, are skipped.
+    /// Batches from before this time, in ms since 1970, are skipped. Cleared at the first batch that is not
+    /// skipped.
     pub(super) floor_ms: Option<u64>,
-    /// Later messages are not marked as history.
+    /// Messages after this sequence are not marked as history.
     pub(super) live_after: Option<Sequence>,
-    /// Live delivery will not bring the next message.
+    /// Whether the next message is in a hole, which live delivery will not fill.
     pub(super) is_blocked: bool,
     pub(super) damage: Damage,
 }
 
 impl Part {
-    /// Messages are `known` to exist up to there.
+    /// Creates a part for `span`. `known` is the last sequence that is known to exist.
     pub(super) fn new(
         stream: StreamId,
         span: Range<Sequence>,
@@ -50,8 +51,8 @@ impl Part {
         }
     }
 
-    /// Whether a batch predates the subscription, by the clocks of both its archive and its publisher. A
-    /// publish time in the future proves nothing.
+    /// Returns whether a batch predates the subscription by both its archive's and its publisher's clock. A
+    /// publish time in the future is ignored.
     pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
         let is_old = |floor: &u64| {
             logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())
@@ -60,7 +61,7 @@ impl Part {
         self.floor_ms.is_some()
     }
 
-    /// The last message that a source can give from here on without a hole.
+    /// Returns the last sequence that a source can supply contiguously from the read position.
     pub(super) fn run_of(&self, source: usize) -> Option<Sequence> {
         self.run(self.offers.iter().position(|offer| offer.source == source)?, self.read)
     }
@@ -70,14 +71,14 @@ impl Part {
         (first == after.next() && after < self.end).then(|| last.min(self.end))
     }
 
-    /// The last of the next messages if no source has them.
+    /// Returns the end of the hole at the read position, if no source has the next message.
     pub(super) fn hole(&self) -> Option<Sequence> {
         let next = self.offers.iter().filter_map(|offer| offer.held.run_from(self.read.next())).min();
         let last = next.map_or(self.end, |(first, _)| first.previous().min(self.end));
         (last > self.read).then_some(last)
     }
 
-    /// A source turned out not to have the next messages.
+    /// Removes the messages up to `through` from a source's offer, after the source failed to supply them.
     pub(super) fn withdraw(&mut self, source: usize, through: Sequence) {
         for offer in self.offers.iter_mut().filter(|offer| offer.source == source) {
             offer.held.remove(Sequence::ZERO, through);
@@ -85,7 +86,7 @@ impl Part {
     }
 }
 
-/// Takes out of each offer what it may lack and another one has for certain.
+/// Removes from each offer the doubtful ranges that another offer holds for certain.
 pub(super) fn prefer_certain(offers: &mut [Offer]) {
     if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
         let certain: SequenceSet = offers

@@ -1,7 +1,8 @@
-//! Where a stream without a position stands, by what the sources say of it. No I/O.
+//! Derives the read position of a stream that has none from the sources' listings. No I/O.
 //!
-//! Watermarks tell what was read. Of the rest, a message is left out only if it predates the subscription by its
-//! publisher's clock and by every archive's, and no archive got it live since.
+//! Watermarks show which messages were read. Any other message is skipped only if it predates the
+//! subscription by its publisher's clock and by every archive's, and no archive has received it live since
+//! then.
 
 use std::collections::HashMap;
 
@@ -11,26 +12,26 @@ use peerchannel_wire::{Growth, Sequence, StreamId, Window};
 use super::plan::Cut;
 use super::survey::{Offer, Survey};
 
-/// The rule for a subscription with a cursor.
+/// The placement rule for a subscription with a cursor.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resumption {
     /// Messages from this time on are wanted, in ms since 1970.
     pub(super) floor_ms: u64,
     /// See [`Coverage::history_ms`](peerchannel_wire::Coverage::history_ms).
     pub(super) history_ms: u64,
-    /// Positions were dropped, so a watermark may be all that knows of one.
+    /// Whether positions were dropped, so that a watermark may be the only record of a position.
     pub(super) is_compacted: bool,
 }
 
 impl Resumption {
-    /// How far a stream counts as read.
+    /// Returns the sequence up to which a stream counts as read.
     pub(super) fn position(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
         let listed = || offers.iter().map(Offer::end).max().unwrap_or_default();
         let unwanted = self.unwanted(stream, offers).unwrap_or_else(listed);
         unwanted.max(covered(offers, self.is_compacted)).max(self.before_history(stream, offers))
     }
 
-    /// The last message from before the subscription; `None` is all that is listed.
+    /// Returns the last message that predates the subscription, or `None` if all listed messages do.
     fn unwanted(self, stream: &StreamId, offers: &[Offer]) -> Option<Sequence> {
         if stream.epoch.get() >= self.floor_ms {
             return Some(Sequence::ZERO);
@@ -42,14 +43,14 @@ impl Resumption {
         }
         let start =
             offers.iter().filter_map(|offer| offer.start).map(|(first, _)| first).chain(arrived).min();
-        // Without an older message as evidence, a gap too many is better than a silent loss.
+        // Without an older message as evidence, prefer a spurious gap to a silent loss.
         let has_older = |start: &Sequence| {
             offers.iter().filter_map(|offer| offer.held.first()).any(|first| first < *start)
         };
         Some(start.filter(has_older).map_or(Sequence::ZERO, Sequence::previous))
     }
 
-    /// The messages that were already gone when the history began.
+    /// Returns the last sequence that had already expired when the history began.
     fn before_history(self, stream: &StreamId, offers: &[Offer]) -> Sequence {
         let is_old = |growth: Growth| {
             (if growth.first_ms == 0 { growth.through_ms } else { growth.first_ms }) < self.history_ms
@@ -69,11 +70,11 @@ impl Resumption {
     }
 }
 
-/// Converts the start of a cursor that no archive has seen from this node's clock to an archive's. Both clocks
-/// were read just now.
+/// Converts the start time of a cursor that no archive has seen from this node's clock to an archive's.
+/// `now_ms` and `archive_ms` are current readings of the two clocks.
 pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u64 {
     if began_ms > now_ms.saturating_add(CLOCKS_DIFFER_MS) {
-        // The clock was set back since, so any message may be new.
+        // The clock was set back after the cursor was created, so any message may be new.
         0
     } else if now_ms > archive_ms.saturating_add(CLOCKS_DIFFER_MS) {
         began_ms.saturating_sub(now_ms - archive_ms)
@@ -82,20 +83,21 @@ pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u
     }
 }
 
-/// How far the watermarks say that a stream was read, or was not wanted.
+/// Returns the sequence up to which the watermarks show a stream as read or unwanted.
 pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     let covered = growths(offers).map(|growth| growth.before).max().unwrap_or_default();
-    // A copy in another archive may have been taken for old, by clocks that were wrong.
+    // Skewed clocks may have caused another archive's copy to be skipped as old.
     let live = growths(offers).filter_map(|growth| growth.live_since).min().filter(|_| !is_compacted);
     live.map_or(covered, |live| covered.min(live.previous()))
 }
 
-/// Whether an archive has let a stream expire past its watermark, and so cannot tell how far it was read.
+/// Returns whether a stream expired past an archive's watermark, so that the archive cannot determine how far
+/// it was read.
 pub(super) fn is_forgotten(offer: &Offer) -> bool {
     offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
 }
 
-/// Whether the message after `read` may be no newer than a time.
+/// Returns whether the message after `read` may date from `time_ms` or earlier.
 pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], time_ms: u64) -> bool {
     let is_newer = |offer: &Offer| {
         offer.growth.is_some_and(|growth| growth.before == read && growth.first_ms > time_ms)
@@ -104,11 +106,12 @@ pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], t
     stream.epoch.get() <= time_ms && !offers.iter().any(is_newer)
 }
 
-/// The last message before a subscription without history began, at this time and age, by the archives that have scanned
-/// the stream. `None` if all of them did.
+/// Returns the last message before the start of a subscription without history, according to the archives
+/// that scanned the stream. Returns `None` if all messages predate the start.
 ///
-/// A message is new if an archive got it live since, or if its date says so and is supported: by an archive that
-/// stored it since, or by a last date that is not in the future. So one wrong clock loses nothing.
+/// A message is new if an archive received it live after the start. It is also new if its timestamp is after
+/// the start and is corroborated, either by an archive that stored it after the start or by a final timestamp
+/// that is not in the future. A single wrong clock therefore loses no message.
 pub(super) fn before_start(
     offers: &[Offer],
     survey: &Survey,
@@ -117,10 +120,11 @@ pub(super) fn before_start(
     let first = |offer: &Offer| {
         let growth = offer.growth?;
         if offer.held.first().is_none() && growth.through > growth.before && growth.through_ms >= began_ms {
-            // It has expired whole, which is a gap.
+            // The new messages have all expired, which must be reported as a gap.
             return Some(growth.before.next());
         }
-        // What an archive has fetched may be old. Its date must fit this node's clock, or else the archive's.
+        // A message that an archive fetched may be old, so its timestamp must be new by this node's or the
+        // archive's clock.
         let floor_ms = survey.page(offer.source).map(|page| page.now_ms.saturating_sub(age_ms));
         let fits_archive = floor_ms.is_some_and(|floor_ms| offer.last_ms >= floor_ms);
         let dated = offer.start.filter(|(_, start_ms)| *start_ms >= began_ms).map(|(first, _)| first);
@@ -134,16 +138,16 @@ pub(super) fn before_start(
     offers.iter().filter_map(first).min().map(Sequence::previous)
 }
 
-/// Whether an archive has held the beginning of what it has of a stream for longer than the age of the scan, so
-/// that it is no longer fetching what came before.
+/// Returns whether an archive has held its first message of a stream for longer than the scan's age, and so
+/// is no longer fetching earlier ones.
 pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
     let is_settled =
         |offer: &Offer| offer.growth.is_none_or(|growth| growth.stored_since != offer.held.first());
     offers.iter().any(|offer| survey.is_archive(offer.source) && is_settled(offer))
 }
 
-/// The source whose choice of the last messages counts, and the time of the oldest of them. No source
-/// leads if none has enough.
+/// Picks the source whose selection of the last `count` messages is used, and returns it with the time of the
+/// oldest selected message. No source is picked if none has `count` messages.
 pub(super) fn choose_leader(
     streams: &HashMap<StreamId, Vec<Offer>>,
     sources: usize,
@@ -152,7 +156,7 @@ pub(super) fn choose_leader(
     if count == 0 {
         return (None, u64::MAX);
     }
-    // Messages, the newest time and the oldest time of each source's choice.
+    // Per source: the number of selected messages, and their newest and oldest time.
     let mut choices = vec![(0_u64, 0, u64::MAX); sources];
     for offer in streams.values().flatten() {
         let Some((start, start_ms)) = offer.start else { continue };
@@ -162,13 +166,13 @@ pub(super) fn choose_leader(
         *messages = chosen.fold(*messages, u64::saturating_add);
         (*newest, *oldest) = (offer.last_ms.max(*newest), start_ms.min(*oldest));
     }
-    // Of two full choices, the one with the later beginning has seen more of the newest messages.
+    // Of two full selections, the one that starts later contains more of the newest messages.
     let full = choices.into_iter().enumerate().filter(|(_, (messages, ..))| *messages >= u64::from(count));
     let best = full.max_by_key(|(_, (_, newest, oldest))| (*oldest, *newest));
     best.map_or((None, 0), |(source, (.., oldest))| (Some(source), oldest))
 }
 
-/// The last message before a window; `None` if the stream has nothing in it.
+/// Returns the last message before the window, or `None` if the stream has no message in the window.
 pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Sequence> {
     if let Some(offer) = offers.iter().find(|offer| Some(offer.source) == leader) {
         return Some(offer.start.map_or(offer.end(), |(first, _)| first.previous()));
@@ -177,7 +181,8 @@ pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> O
     starts.map(|(first, _)| first.previous()).min()
 }
 
-/// The last message of a stream that cannot be in a window, whatever an archive may yet offer.
+/// Returns the last message of a stream that is certainly before the window, whatever an archive offers
+/// later.
 pub(super) fn earliest(
     window: Window,
     stream: &StreamId,
@@ -191,7 +196,8 @@ pub(super) fn earliest(
     Some(offers.iter().map(|offer| offer.expired).fold(earliest, Sequence::max))
 }
 
-/// The last message that every archive has let expire. A new history begins after it, whatever members still retain.
+/// Returns the last message that has expired in every archive. A new history begins after it, even if members
+/// retain older ones.
 pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
     let stored = offers.iter().filter(|offer| survey.is_archive(offer.source));
     stored.map(|offer| offer.expired).min().filter(|_| !survey.has_silent_archive()).unwrap_or_default()
@@ -202,7 +208,7 @@ pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
     offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }
 
-/// The last message of a stream before those that the core delivers to the subscription.
+/// Returns the last message of a stream before live delivery to the subscription began.
 pub(super) fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
     cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
 }

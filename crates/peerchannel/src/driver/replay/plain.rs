@@ -1,4 +1,4 @@
-//! Where a subscription without history begins in the streams that it catches up with. No I/O.
+//! Finds where a subscription without history starts in the streams that it catches up on. No I/O.
 
 use std::collections::HashSet;
 
@@ -17,11 +17,13 @@ pub(super) struct Plain {
     began_ms: u64,
     /// Streams without a position are read only from this time on, in ms since 1970.
     floor_ms: u64,
-    /// The streams in which catch-up may not have reached that time yet.
+    /// The streams in which catch-up may not have reached `floor_ms` yet.
     approaching: HashSet<StreamId>,
-    /// The streams with a hole whose next message an archive got live since the start. Only one scan says so.
+    /// The streams with a hole whose next message an archive received live after the start. Remembered
+    /// because only one scan reports it.
     dated: HashSet<StreamId>,
-    /// Where the core's streams stood at the start, if that is known. Later it may skip what it cannot date.
+    /// The core's stream positions at the start, if known. Later positions may skip messages that the core
+    /// cannot date.
     start: Cut,
 }
 
@@ -30,8 +32,9 @@ impl Plain {
         Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), dated: HashSet::new(), start }
     }
 
-    /// The message before the first wanted one of a stream that live delivery has not brought, by what archives
-    /// offer. With it comes the time before which batches must still be skipped, if an archive cannot scan.
+    /// Returns the sequence before the first wanted message of a stream that has not been delivered live,
+    /// based on the archives' offers. If an archive cannot scan, also returns the time before which batches
+    /// must be skipped.
     pub(super) fn start(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -53,8 +56,8 @@ impl Plain {
         Some((if is_whole { Sequence::ZERO } else { start }.max(known.unwrap_or_default()), None))
     }
 
-    /// How far a stream with a hole counts as read, if none of its messages was delivered. The core takes old messages
-    /// for new ones if its neighbors heard of them late.
+    /// Returns how far a stream with a hole and no delivered message counts as read. The hole may be history:
+    /// the core mistakes old messages for new ones if its neighbors learned of them late.
     pub(super) fn skip_history(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -63,7 +66,8 @@ impl Plain {
         age_ms: u64,
     ) -> Sequence {
         let stored = || offers.iter().filter(|offer| survey.is_archive(offer.source));
-        // A scan dates what follows its watermark. Earlier messages are only known to be no newer than its last one.
+        // A scan dates only the messages after its watermark. Earlier ones are known only to be no newer than
+        // its last message.
         let is_dated = |offer: &Offer| {
             let floor_ms =
                 survey.page(offer.source).map_or(0, |page| page.now_ms.saturating_sub(self.age_ms(age_ms)));
@@ -83,15 +87,15 @@ impl Plain {
         start.map_or(old, |start| start.min(old)).max(read)
     }
 
-    /// The core has dated a stream's beginning before the node's join. That outweighs an archive which got these
-    /// messages only now, as after a pause.
+    /// Records that the core dates a stream up to `through` before the node's join. This overrides an archive
+    /// that received those messages late, for example after a pause.
     pub(super) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
         if through > self.position_at_start(stream) && self.start.len() < WIDE_CURSOR_STREAMS_MAX {
             self.start.insert(stream.clone(), through);
         }
     }
 
-    /// Follows a step of this node's clock, by which the subscription began at this time. Returns the new floor.
+    /// Moves the start to `began_ms` after a step of this node's clock. Returns the new floor.
     pub(super) const fn redate(&mut self, began_ms: u64) -> u64 {
         self.floor_ms = began_ms.saturating_add(self.floor_ms.saturating_sub(self.began_ms));
         self.began_ms = began_ms;
@@ -102,12 +106,13 @@ impl Plain {
         self.floor_ms
     }
 
-    /// How long ago the floor was, for a subscription of this age.
+    /// Converts the subscription's age into the time elapsed since the floor.
     pub(super) const fn age_ms(&self, age_ms: u64) -> u64 {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
     }
 
-    /// The gate has dropped positions of streams that were idle since this time. Returns the new floor, if it moves.
+    /// Raises the floor after the gate evicted the positions of streams idle since `forgotten_ms`. Returns
+    /// the new floor if it moved.
     pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
         // An archive stores a message a little after its delivery.
         let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);
@@ -130,7 +135,7 @@ impl Plain {
             .extend(parts.iter().filter(|part| part.floor_ms.is_some()).map(|part| part.stream.clone()));
     }
 
-    /// How far a stream had come when the subscription began, as far as the core knew.
+    /// Returns the core's position in a stream when the subscription began.
     pub(super) fn position_at_start(&self, stream: &StreamId) -> Sequence {
         self.start.get(stream).copied().unwrap_or_default()
     }

@@ -1,7 +1,7 @@
 //! Decides what a replay reads of each stream, and from which source. No I/O.
 //!
-//! The first plan turns what was asked for into a position per stream and a time. From then on the rule is
-//! that of a cursor: a stream without a position is unread from that time on, except what watermarks cover.
+//! The first plan turns the requested history into a position per stream and a start time. Later plans treat
+//! these as a cursor: a stream without a position is unread from that time on, unless a watermark covers it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -25,19 +25,19 @@ use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
 
-/// Most covered streams that a subscription without a cursor keeps a position for. They cost only memory.
+/// Maximum number of covered positions kept for a subscription without a cursor. They cost only memory.
 const PLAIN_NAMED_MAX: usize = 4096;
 
-/// How old a stream must be to lose its position because no source has it (a guess: partitions heal sooner).
+/// Minimum age at which a stream that no source has loses its position (a guess: partitions heal sooner).
 const PURGE_AFTER_MS: u64 = 24 * 3600 * 1000;
 
-/// Where the core's streams stood when the live queue was opened. Later messages arrive there.
+/// The core's stream positions when the live queue was attached. Later messages arrive in that queue.
 pub(super) type Cut = HashMap<StreamId, Sequence>;
 
-/// How far a replay has come.
+/// The read state of one subscription's replay.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// Until the first plan, unless it began with a cursor.
+    /// The requested history window. `None` after the first plan, and when resuming a cursor.
     window: Option<Window>,
     positions: Positions,
     ledger: Ledger,
@@ -47,15 +47,15 @@ pub(super) struct Progress {
     plain: Option<Plain>,
     predecessors: Predecessors,
     is_widened: bool,
-    /// A window of the last messages that the sources could not fill, until an archive has answered.
+    /// A last-N window that the sources could not fill. Kept until an archive has answered.
     unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
-    /// A history expects an archive, and none has answered yet.
+    /// Whether the history expects an archive and none has answered yet.
     is_unsurveyed: bool,
-    /// That time was compared with the clock of an archive.
+    /// Whether `began_ms` was checked against an archive's clock.
     is_calibrated: bool,
-    /// How many positions that no archive covers call for a purge.
+    /// Number of positions not covered by an archive above which a purge is due.
     purge_above: usize,
 }
 
@@ -85,14 +85,14 @@ impl Progress {
         }
     }
 
-    /// The progress of a subscription without history, which began at this time and at this cut.
+    /// Creates the state of a subscription without history that began at `began_ms` and the cut `start`.
     pub(super) fn live(began_ms: u64, start: Cut) -> Self {
         let name = ChannelName::new("#").expect("a valid name");
         let plain = Some(Plain::new(began_ms, start));
         Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
-    /// Dates the start of a subscription without history by this node's clock as it is now.
+    /// Recomputes the start time of a subscription without history, in case this node's clock has stepped.
     pub(super) fn redate(&mut self, now_ms: u64, age_ms: u64) {
         if let Some(plain) = &mut self.plain {
             self.began_ms = now_ms.saturating_sub(age_ms);
@@ -100,14 +100,14 @@ impl Progress {
         }
     }
 
-    /// Tells a subscription without history where the core's streams stood at the node's join.
+    /// Records the core's positions at the node's join, for a subscription without history.
     pub(super) fn note_history(&mut self, cut: &Cut, at_join: impl Fn(&StreamId) -> Sequence) {
         if let Some(plain) = &mut self.plain {
             cut.keys().for_each(|stream| plain.note_history(stream, at_join(stream)));
         }
     }
 
-    /// What to ask the sources. `age_ms` is that of the subscription.
+    /// Builds the inquiry for the next survey. `age_ms` is the subscription's age.
     pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
         Inquiry {
             query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
@@ -126,17 +126,17 @@ impl Progress {
         self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
-    /// What memory is asked for beside an archive: what that may not have yet.
+    /// Returns the window to list from memory: the recent messages that an archive may still lack.
     pub(super) fn recent(&self) -> Recall {
         Recall::Recent(self.window.unwrap_or(Window::Since(self.live_since_ms())))
     }
 
-    /// From when on streams without a position are unread.
+    /// Returns the time from which streams without a position are unread.
     const fn unread_since_ms(&self) -> u64 {
         self.positions.cursor().since_ms.saturating_sub(CLOCKS_DIFFER_MS)
     }
 
-    /// From when on they are unread whatever the archives say.
+    /// Returns the time from which streams without a position are unread regardless of watermarks.
     pub(super) fn live_since_ms(&self) -> u64 {
         self.unread_since_ms().max(self.ledger.horizon_ms())
     }
@@ -174,8 +174,8 @@ impl Progress {
         }
     }
 
-    /// The streams to look up in every archive: those that one has scanned, and those with something to read.
-    /// `known` has ends that the survey may lack.
+    /// Returns the streams to look up in every archive: those that any archive scanned, and those with unread
+    /// messages. `known` holds stream ends that the survey may lack.
     pub(super) fn wanted(&self, survey: &Survey, known: &[&Cut]) -> Vec<StreamId> {
         let is_unread = |stream: &StreamId, end: Sequence| self.position(stream) < Some(end);
         let listed = survey.streams.iter().filter(|(stream, offers)| {
@@ -207,13 +207,13 @@ impl Progress {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
-    /// Leaves only the unfinished streams in a survey, after taking note of its lookups.
+    /// Records a survey's lookups, then removes all but the unfinished streams from it.
     pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
         self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
-    /// The predecessor of a batch, unless the subscription is known to have got it. Later plans will place it.
+    /// Returns a batch's predecessor unless it is known to be read, and registers it for later plans.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
@@ -233,12 +233,12 @@ impl Progress {
         self.position(stream).or_else(|| self.predecessors.dropped(stream)) >= Some(*contiguous)
     }
 
-    /// Whether the last plan has yet to be read to its end in a stream.
+    /// Returns whether a stream has not been read to the end set by the last plan.
     pub(super) fn is_unfinished(&self, stream: &StreamId) -> bool {
         self.positions.end(stream).is_some()
     }
 
-    /// A message exists, by its signature or by the word of an archive.
+    /// Records that a message exists, as proven by its signature or an archive's listing.
     pub(super) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
         self.positions.prove(stream, sequence);
     }
@@ -247,13 +247,13 @@ impl Progress {
         self.positions.advance(stream, through);
     }
 
-    /// The streams of the last plan that are not read to their end, with their position and that end.
+    /// Returns each stream of the last plan that is not fully read, with its position and planned end.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
         self.positions.unfinished()
     }
 
-    /// Takes note of a survey, before a plan is drafted from it. `now_ms` is this node's clock. If this changes the
-    /// [`window`](Self::window), the survey has to be repeated.
+    /// Records a survey before a plan is drafted from it. `now_ms` is this node's clock. If this changes the
+    /// [`window`](Self::window), the survey must be repeated.
     pub(super) fn review(&mut self, survey: &Survey, now_ms: u64) {
         let is_first = self.has_cursor() && self.ledger.scanned().is_empty() && !self.relies_on_archive();
         let is_expected = !survey.has_archive() && (survey.may_be_archived() || self.relies_on_archive());
@@ -272,7 +272,7 @@ impl Progress {
         self.is_calibrated = true;
     }
 
-    /// Turns a window that takes several pages into the time at which it begins.
+    /// Replaces a window that spans several pages with its start time.
     pub(super) fn begin_backlog(&mut self, since_ms: u64) {
         if self.window.take().is_some() {
             self.positions.cursor_mut().since_ms =
@@ -283,8 +283,8 @@ impl Progress {
         }
     }
 
-    /// Extends a window of the last messages by those that were published since the subscription began, which
-    /// would otherwise take their place. Returns whether to survey again, which is once at most.
+    /// Extends a last-N window by the messages published since the subscription began, which would otherwise
+    /// displace history. Returns whether to survey again, which happens at most once.
     pub(super) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
         let Some(Window::Last(count @ 1..)) = self.window.filter(|_| !self.is_widened) else {
             return false;
@@ -297,8 +297,8 @@ impl Progress {
         self.is_widened
     }
 
-    /// What is to be read, the oldest first. Changes nothing, so that it can be tried on a later survey.
-    /// `arrivals` tells where live delivery began since the subscription was made.
+    /// Drafts the ranges to read, oldest first. Changes no state, so it can be repeated with a later survey.
+    /// `arrivals` holds the positions at which live delivery to the subscription began.
     pub(super) fn draft(&self, survey: &mut Survey, cut: &Cut, arrivals: &Cut) -> Draft {
         let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
         let mut streams = std::mem::take(&mut survey.streams);
@@ -321,7 +321,7 @@ impl Progress {
                     read if read < end && draft.doubts(&stream, read, &offers) => continue,
                     read => read,
                 },
-                // What was delivered since, or follows the cut, was published after the subscription began.
+                // Messages delivered live, or after the cut, were published after the subscription began.
                 None => {
                     let windowed = begin(&offers, leader, since_ms).unwrap_or(end);
                     let windowed = windowed.max(placement::expired(&offers, survey));
@@ -337,14 +337,14 @@ impl Progress {
                 }
             };
             tracing::trace!(?stream, ?known, %read, %end, ?offers, "history placed a stream");
-            // An archive may be ahead of the core with old messages too.
+            // An archive may also be ahead of the core with old messages.
             let live_after = live_after.filter(|_| !survey.may_be_archived());
             draft.push(Part { live_after, ..Part::new(stream, read..end, known, offers, survey) });
         }
         draft.finish(since_ms)
     }
 
-    /// Fixes the positions of a draft. Returns what is unread.
+    /// Applies the positions of a draft. Returns the unread parts and the streams to add to the cursor.
     pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, Naming) {
         let (mut parts, since_ms, advance) = draft.into_parts();
         let is_first = self.is_open();
@@ -360,11 +360,11 @@ impl Progress {
             }
             self.prove(&part.stream, part.proven);
             let (stream, is_known) = (&part.stream, self.position(&part.stream).is_some());
-            // Live delivery is about to repeat what an archive was ahead with.
+            // If an archive is ahead of the core, live delivery is about to repeat those messages.
             let is_ahead = cut.get(stream).is_some_and(|known| part.read > *known);
             let is_named = !is_known && (names_all || is_ahead || !self.implies(part, cut));
             if is_named {
-                // It may be about to arrive here, all of it newer than the subscription.
+                // Unverified if the core lacks the stream: all of it may be new and about to arrive.
                 naming.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));
             }
             let is_needed = cut.contains_key(stream) || self.predecessors.contains(stream);
@@ -385,17 +385,17 @@ impl Progress {
         is_covered || (is_plausible && self.resumption().position(stream, offers) == *read)
     }
 
-    /// A reader that stands before the first plan.
+    /// Returns a reader positioned at the start of the first plan.
     pub(super) fn reader(&self, naming: &Naming) -> Reader {
         naming.reader(&self.positions)
     }
 
-    /// What a reader has to learn of a later plan.
+    /// Returns the checkpoint that adds a later plan's new streams to the reader's cursor.
     pub(super) fn named(&self, naming: &Naming) -> Checkpoint {
         naming.checkpoint(&self.positions)
     }
 
-    /// Limits the old streams of an archive that has turned up late to the number of messages that was asked for.
+    /// Limits the old streams of a late-appearing archive to the requested number of messages.
     pub(super) fn fill_window(&mut self, survey: &Survey) {
         if self.unfilled.is_some() && survey.more_since_ms().is_some() {
             self.unfilled = None;
@@ -412,7 +412,7 @@ impl Progress {
         self.unfilled.take_if(|_| survey.is_archived());
     }
 
-    /// What a running subscription has missed.
+    /// Drafts a plan for the messages that a running subscription has missed.
     pub(super) fn missed(&self, survey: &mut Survey, live: &Live<'_>) -> Draft {
         let mut draft = Draft::of(survey, &self.ledger, self.unread_since_ms());
         let (mut streams, holes) = (std::mem::take(&mut survey.streams), &live.standing.holes);
@@ -427,12 +427,12 @@ impl Progress {
                 .copied()
                 .max(self.positions.end(&stream))
                 .filter(|end| position < Some(*end));
-            // What only memory has arrives live, or becomes a hole.
+            // Messages that exist only in memory arrive live or become a hole.
             let stored = offers.iter().filter(|offer| survey.is_archive(offer.source)).map(Offer::end);
             let Some(end) = stored.chain(hole).max() else { continue };
             let is_awaited = self.predecessors.contains(&stream);
             let (read, floor_ms) = match (&self.plain, position) {
-                // Its successor has shown it to be recent, whatever its dates say.
+                // The stream's successor shows that it is recent, regardless of its timestamps.
                 (Some(plain), None) if is_awaited && hole.is_none() && has_scans(&offers, survey) => {
                     let dropped = (!self.can_place(&stream)).then(|| placement::covered(&offers, true));
                     (plain.position_at_start(&stream).max(dropped.unwrap_or_default()), None)
@@ -440,7 +440,7 @@ impl Progress {
                 (Some(plain), _)
                     if hole.is_none() && position.is_none_or(|_| plain.is_approaching(&stream)) =>
                 {
-                    // Only archives tell when they got a batch.
+                    // Only archives report when they received a batch.
                     let memory: Vec<_> =
                         offers.extract_if(.., |offer| !survey.is_archive(offer.source)).collect();
                     let Some((start, floor_ms)) = plain.start((&stream, &offers), position, survey, live)
@@ -483,7 +483,7 @@ impl Progress {
         draft.finish(u64::MAX)
     }
 
-    /// Takes over the positions that live delivery has reached.
+    /// Adopts the positions that live delivery has reached.
     pub(super) fn follow(&mut self, standing: &Standing) {
         if let Some(floor_ms) =
             self.plain.as_mut().and_then(|plain| plain.skip_forgotten(standing.forgotten_ms))
@@ -493,7 +493,7 @@ impl Progress {
             self.positions.cursor_mut().since_ms = floor_ms;
         }
         if self.positions.len() > 2 * WIDE_CURSOR_STREAMS_MAX {
-            // The gate and the cursor still keep recent messages from being repeated.
+            // The gate and the cursor still deduplicate recent messages.
             self.positions.forget_finished();
         }
         for (stream, read) in &standing.read {
@@ -503,7 +503,7 @@ impl Progress {
         }
     }
 
-    /// Starts on what [`missed`](Self::missed) has found.
+    /// Adopts a draft from [`missed`](Self::missed), and returns its unread parts.
     pub(super) fn pursue(&mut self, draft: Draft) -> Vec<Part> {
         let (mut parts, _, advance) = draft.into_parts();
         parts.iter().for_each(|part| self.positions.advance(&part.stream, part.read));
@@ -524,13 +524,13 @@ impl Progress {
         }
     }
 
-    /// Stops waiting for the archives that could settle a doubt: the messages count as read.
+    /// Stops waiting for the archives that could resolve a doubt, and counts the doubted messages as read.
     pub(super) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
-    /// Moves the watermarks, if every plan was read. Also returns the positions that are dropped.
+    /// Advances the watermarks if every plan was read. Returns the checkpoint and the dropped positions.
     pub(super) fn checkpoint(
         &mut self,
         now_ms: u64,
@@ -551,13 +551,13 @@ impl Progress {
         Some((checkpoint, dropped))
     }
 
-    /// Whether many positions will never be dropped for a watermark.
+    /// Returns whether too many positions have accumulated that no watermark will replace.
     pub(super) fn wants_purge(&self) -> bool {
         self.positions.len().saturating_sub(self.ledger.streams().len()) > self.purge_above
     }
 
-    /// Drops the positions of old streams that neither the core nor a complete survey of memory knows. This moves no
-    /// time, so it skips nothing.
+    /// Drops the positions of old streams that neither the core nor a complete survey of memory knows. The
+    /// cursor's time is unchanged, so no message is skipped.
     pub(super) fn purge(&mut self, survey: &Survey, cut: &Cut, now_ms: u64) -> Checkpoint {
         let before_ms = now_ms.saturating_sub(PURGE_AFTER_MS);
         let unfinished = self.positions.unfinished().map(|(stream, ..)| stream);
@@ -575,7 +575,7 @@ impl Progress {
         checkpoint
     }
 
-    /// The archives to wait for before a message that no source has becomes a gap.
+    /// Returns the archives to wait for before a message that no source has becomes a gap.
     pub(super) fn awaited(&self, survey: &Survey) -> Awaited {
         if self.misses_archive(survey) { Awaited::everything() } else { survey.unanswered().clone() }
     }

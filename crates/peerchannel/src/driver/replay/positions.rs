@@ -1,4 +1,4 @@
-//! How far a subscription has read each stream that it names, and how far it has to. No I/O.
+//! A subscription's read position and planned end in each tracked stream. No I/O.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,12 +9,12 @@ use crate::dispatch::{Checkpoint, CursorKey};
 
 #[derive(Debug)]
 pub(super) struct Positions {
-    /// What the subscription began with. The cursor of a pattern has only hashes of its streams.
+    /// The cursor that the subscription began with. A pattern's cursor has only hashes of its streams.
     cursor: Cursor,
     read: HashMap<StreamId, Sequence>,
-    /// The ends that the last plan aimed for. Their sources may be gone since.
+    /// The stream ends of the last plan. Their sources may have disappeared since.
     ends: HashMap<StreamId, Sequence>,
-    /// Of streams in which only a neighbor's listing supports the end: up to where messages exist for certain.
+    /// For streams whose end rests only on a neighbor's listing: the last sequence known to exist.
     certain: HashMap<StreamId, Sequence>,
 }
 
@@ -35,7 +35,8 @@ impl Positions {
         self.read.insert(stream.clone(), through);
     }
 
-    /// Takes over a position of live delivery. A false listing must not hide later holes.
+    /// Adopts a position from live delivery. Unverified progress is discarded, so that a false listing cannot
+    /// hide later holes.
     pub(super) fn follow(&mut self, stream: &StreamId, delivered: Sequence) {
         let position = self.get(stream).unwrap_or_default();
         self.advance(
@@ -44,12 +45,12 @@ impl Positions {
         );
     }
 
-    /// A message exists, by its signature or by the word of an archive.
+    /// Records that a message exists, as proven by its signature or an archive's listing.
     pub(super) fn prove(&mut self, stream: &StreamId, sequence: Sequence) {
         self.certain.get_mut(stream).into_iter().for_each(|certain| *certain = sequence.max(*certain));
     }
 
-    /// From here on, only a neighbor's listing supports a stream's position.
+    /// Marks further progress in a stream as unverified, because it rests only on a neighbor's listing.
     pub(super) fn distrust(&mut self, stream: &StreamId) {
         let before = self.get(stream).unwrap_or_default();
         self.certain.entry(stream.clone()).or_insert(before);
@@ -59,23 +60,23 @@ impl Positions {
         self.certain.get(stream).copied()
     }
 
-    /// Replaces the ends with those of a plan.
+    /// Replaces the planned ends with those of `parts`.
     pub(super) fn aim_for(&mut self, parts: &[Part]) {
         self.ends = parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
     }
 
-    /// The end of a stream that is not read up to it.
+    /// Returns a stream's planned end, if it has not been reached.
     pub(super) fn end(&self, stream: &StreamId) -> Option<Sequence> {
         self.ends.get(stream).copied().filter(|end| self.get(stream) < Some(*end))
     }
 
-    /// The streams of the last plan that are not read to their end, with their position and that end.
+    /// Returns each stream of the last plan that is not fully read, with its position and planned end.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (&StreamId, Sequence, Sequence)> {
         let streams = self.ends.iter().filter_map(|(stream, end)| Some((stream, self.get(stream)?, *end)));
         streams.filter(|(_, read, end)| read < end)
     }
 
-    /// Drops what a checkpoint drops from the subscription's cursor.
+    /// Drops the same positions that a checkpoint drops from the subscription's cursor.
     pub(super) fn apply(&mut self, checkpoint: &Checkpoint) {
         if checkpoint.covered.is_empty() && checkpoint.purge.is_none() {
             return;
@@ -99,7 +100,7 @@ impl Positions {
         self.ends.retain(|stream, _| self.read.contains_key(stream));
     }
 
-    /// How many streams have a position, at most.
+    /// Returns the larger of the two position counts, in this run and in the initial cursor.
     pub(super) fn len(&self) -> usize {
         self.read.len().max(self.cursor.positions.len())
     }

@@ -1,6 +1,7 @@
-//! The earlier runs of outboxes that a subscription waits for before it delivers a later one. No I/O.
+//! Tracks the earlier outbox runs that a subscription must read before it delivers a later run. No I/O.
 //!
-//! The publisher's clock may be behind, so a run is also dated relative to the batch that names it.
+//! The publisher's clock may be behind, so a run is also dated relative to the batch that names it as
+//! predecessor.
 
 use std::collections::HashMap;
 
@@ -10,20 +11,21 @@ use super::placement;
 use super::positions::Positions;
 use super::survey::Survey;
 
-/// Most predecessors that are awaited at once: one lookup.
+/// Maximum number of predecessors awaited at once, which fit in one lookup.
 const AWAITED_MAX: usize = 1024;
 
-/// The present by both of this node's clocks.
+/// The current time by this node's wall clock and monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
-    /// In ms since 1970. It may have stepped since the subscription's start was dated.
+    /// The wall clock in ms since 1970. It may have stepped since the subscription's start was recorded.
     pub(super) wall_ms: u64,
     /// The age of the subscription, by the monotonic clock.
     pub(super) age_ms: u64,
 }
 
 impl Now {
-    /// How long ago a subscription began. Only the wall clock reaches back to earlier runs with its cursor.
+    /// Returns the ms since a subscription began. With a cursor this includes earlier runs, which only the
+    /// wall clock can measure.
     pub(super) fn since(self, began_ms: u64, has_cursor: bool) -> u64 {
         self.age_ms.max(if has_cursor { self.wall_ms.saturating_sub(began_ms) } else { 0 })
     }
@@ -33,19 +35,22 @@ impl Now {
 pub(super) struct Predecessors {
     /// Each awaited stream, with the start of the subscription by its publisher's clock, in ms since 1970.
     awaited: HashMap<StreamId, u64>,
-    /// The positions that were dropped last, or looked up since. In a backlog, the next page names them.
+    /// The most recently dropped positions, and those looked up since. In a backlog, the next page refers to
+    /// them as predecessors.
     dropped: HashMap<StreamId, Sequence>,
 }
 
 impl Predecessors {
-    /// When a subscription of this age began, by the clock of a batch's publisher. A batch is taken to be new,
-    /// unless it was itself awaited: otherwise each run would make the one before it look recent.
+    /// Returns the start time of a subscription of this age by the clock of a batch's publisher. The batch is
+    /// assumed to be new unless it was itself awaited; otherwise each run would make its predecessor look
+    /// recent.
     pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
         let inherited = self.awaited.get(&logged.stream).copied().unwrap_or_default();
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
     }
 
-    /// At the limit, the streams that have a position are forgotten first: they need no lookup.
+    /// Adds an awaited stream. At the limit, streams with a position are evicted first, because they need no
+    /// lookup.
     pub(super) fn insert(&mut self, stream: StreamId, start_ms: u64, positions: &Positions) {
         if self.awaited.len() >= AWAITED_MAX {
             self.awaited.retain(|other, _| positions.get(other).is_none());
@@ -62,7 +67,7 @@ impl Predecessors {
         }
     }
 
-    /// Notes how far the watermarks cover the awaited streams that have no position.
+    /// Records how far the watermarks cover the awaited streams that have no position.
     pub(super) fn note_lookups(&mut self, survey: &Survey, positions: &Positions) {
         for stream in self.awaited.keys().filter(|stream| positions.get(stream).is_none()) {
             let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));
@@ -70,7 +75,7 @@ impl Predecessors {
         }
     }
 
-    /// How far a stream without a position is known to be read.
+    /// Returns how far a stream without a position is known to be read.
     pub(super) fn dropped(&self, stream: &StreamId) -> Option<Sequence> {
         self.dropped.get(stream).copied()
     }

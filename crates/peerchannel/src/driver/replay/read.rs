@@ -1,4 +1,4 @@
-//! Reads the parts of a plan, each time from the source that has the most in one piece.
+//! Reads the parts of a plan, always from the source with the most contiguous messages.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -20,29 +20,29 @@ use super::verify::Verifier;
 use crate::driver::host::Host;
 use crate::types::{Gap, Incoming, Left};
 
-/// What a pass does about messages that no source has.
+/// How a pass handles messages that no source has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Missing {
-    /// A gap, unless a source had less than it listed: then the pass ends.
+    /// Report a gap, unless a source supplied less than it listed: then end the pass and survey again.
     Retry,
     Gap,
-    /// A gap, although an archive that did not answer may have them.
+    /// Report a gap, even if an archive that did not answer may have the messages.
     Abandon,
-    /// The stream stops there, because no other member was asked yet.
+    /// Stop the stream at the hole, because no other member was queried yet.
     Stop,
 }
 
-/// The reading of one pass.
+/// One read pass over the parts of a plan.
 pub(super) struct Pass<'a> {
     host: &'a Arc<Host>,
     progress: &'a mut Progress,
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Awaited,
-    /// Streams that wait for their predecessor, with the last message that was passed over.
+    /// Streams that wait for their predecessor, each with the predecessor and the last skipped sequence.
     deferred: HashMap<StreamId, (Position, Sequence)>,
     needs_lookup: bool,
-    /// Set if another pass follows in a backlog. Streams that are not in it wait for their predecessor.
+    /// Set if another backlog pass follows. Streams outside this set keep waiting for their predecessor.
     overdue: Option<HashSet<StreamId>>,
 }
 
@@ -75,7 +75,7 @@ impl<'a> Pass<'a> {
         Self { overdue, ..self }
     }
 
-    /// Returns `false` if the sources must be surveyed again.
+    /// Reads all parts. Returns `false` if the sources must be surveyed again.
     pub(super) async fn read(
         &mut self,
         sources: &[Source],
@@ -92,7 +92,7 @@ impl<'a> Pass<'a> {
             active.retain(|part| part.read < part.end);
             aside.extend(active.extract_if(.., |part| self.deferred.contains_key(&part.stream)));
             if self.deferred.values().any(|(predecessor, _)| self.progress.has_read(predecessor)) {
-                // All of them, because each run of an outbox waits for the one before.
+                // Retry all deferred streams, because each run of an outbox waits for the previous one.
                 self.deferred.clear();
                 aside.drain(..).rev().for_each(|part| waiting.push_front(part));
             }
@@ -105,7 +105,8 @@ impl<'a> Pass<'a> {
                     active.iter().filter_map(|part| Some(part.run_of(*source)?.get() - part.read.get()));
                 runs.fold(0, u64::saturating_add)
             };
-            // The last of equals wins, and the cheapest source is the first.
+            // Reversed, because `max_by_key` picks the last of equal elements and the cheapest source is
+            // first.
             let Some(best) = (0..sources.len()).rev().max_by_key(offered).filter(|_| !active.is_empty())
             else {
                 return Ok(true);
@@ -130,8 +131,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Reports a gap, or stops, in each part that is at a hole. Returns whether there was a gap, which may have
-    /// covered only the beginning of its hole.
+    /// Reports a gap for each part that is at a hole, or stops the part there. Returns whether a gap was
+    /// reported, which may cover only the start of its hole.
     async fn pass_holes(&mut self, parts: &mut [Part], missing: Missing) -> Result<bool, Left> {
         let mut gaps = Vec::new();
         for part in parts {
@@ -163,15 +164,16 @@ impl<'a> Pass<'a> {
         Ok(true)
     }
 
-    /// The message of an earlier run that has to come before a batch. Only the publisher says that it exists, so it
-    /// delays no other stream and never becomes a gap.
+    /// Returns the message of an earlier run that must be delivered before a batch, if the batch has to wait.
+    /// Only the publisher claims that this message exists, so it delays no other stream and never becomes a
+    /// gap.
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
         let has_time = self.overdue.as_ref().is_some_and(|overdue| !overdue.contains(&logged.stream));
         let missing = if has_time { Missing::Retry } else { missing };
         self.needs_lookup |= needs_lookup && missing == Missing::Retry;
-        // This pass ends with it read or reported. The epochs rule out a cycle.
+        // A planned predecessor is read or reported within this pass. Comparing epochs rules out a cycle.
         let is_planned = predecessor.stream.epoch < logged.stream.epoch
             && self.progress.is_unfinished(&predecessor.stream);
         let waits = match missing {
@@ -192,7 +194,7 @@ impl<'a> Pass<'a> {
         self.needs_lookup
     }
 
-    /// Reads what one source has of the parts. Returns whether it had less than it listed.
+    /// Reads the parts from one source for one turn. Returns whether the source supplied less than it listed.
     async fn read_turn(
         &mut self,
         (index, source): (usize, Source),
@@ -249,7 +251,7 @@ impl<'a> Pass<'a> {
             }
             if logged.batch.first() > part.read.next() {
                 part.withdraw(index, logged.batch.first().previous());
-                // Another survey would list damaged messages again.
+                // Do not survey again for damaged messages: the source would list them again.
                 return Ok(logged.batch.first() > part.damage.last().next());
             }
             let checked = self.verifier.check(self.host, &logged)?;

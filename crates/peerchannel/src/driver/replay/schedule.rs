@@ -1,4 +1,4 @@
-//! When a running subscription catches up, and when it stops waiting for an archive. No I/O.
+//! Decides when a running subscription catches up, and when it stops waiting for an archive. No I/O.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use tokio::time::Instant;
 
 use super::read::Missing;
 
-/// The pause after a round that left something open. It doubles up to [`PAUSE_MAX`].
+/// Initial delay after a round that left work unfinished. It doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// How long an archive may be missing before that is reported: after a partition, it takes some seconds to be
-/// listed as alive again.
+/// How long an archive may be missing before the subscription is notified. After a partition, an archive
+/// takes some seconds to be listed as alive again.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a subscription that is not patient holds up a stream for a missing archive (a guess: a reboot).
+/// How long a stream waits for a missing archive unless `is_patient` is set (a guess: a reboot).
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
-/// Rounds without progress after which what a source lists and does not send is a gap.
+/// Number of rounds without progress after which messages that a source lists but does not send become a gap.
 const IDLE_ROUNDS_MAX: u32 = 3;
 
-/// What a round of catching up has achieved.
+/// The outcome of a catch-up round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
     /// An archive has another page.
@@ -29,9 +29,9 @@ pub(super) struct Round {
     pub(super) progressed: bool,
     /// Messages are known to be missing.
     pub(super) has_holes: bool,
-    /// An archive that may have them did not answer.
+    /// An archive that may have the missing messages did not answer.
     pub(super) awaits_archive: bool,
-    /// In some channels no archive answered.
+    /// No archive answered for some of the channels.
     pub(super) lacks_archive: bool,
     /// A live archive did not answer.
     pub(super) has_silent_archive: bool,
@@ -41,15 +41,15 @@ pub(super) struct Round {
 
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// A hole waits for an archive however long that takes, so that no cursor passes it.
+    /// Whether a hole waits indefinitely for an archive, so that the cursor never skips it.
     is_patient: bool,
-    /// This node was offline, and no archive has told it since what it missed.
+    /// Whether this node was offline and no archive has answered since.
     was_offline: bool,
     waiting_since: Option<Instant>,
-    /// The last round needed a lookup.
+    /// Whether the last round needed a lookup.
     needed_lookup: bool,
     idle_rounds: u32,
-    /// Those of them in which every archive answered.
+    /// Number of consecutive idle rounds that left holes although every archive answered.
     fruitless_rounds: u32,
 }
 
@@ -69,7 +69,7 @@ impl Schedule {
         *self = Self { was_offline: true, ..Self::new(self.is_patient) };
     }
 
-    /// Returns the pause before the next round; `None` if nothing is open.
+    /// Records a round, and returns the delay before the next one, or `None` if no work remains.
     pub(super) fn on_round(&mut self, now: Instant, round: Round) -> Option<Duration> {
         self.was_offline &= round.lacks_archive;
         let waits = self.was_offline || (round.has_holes && round.awaits_archive);
@@ -86,7 +86,7 @@ impl Schedule {
         (is_open || round.has_more).then_some(if continues { Duration::ZERO } else { pause })
     }
 
-    /// What the next round does about messages that no source has.
+    /// Returns how the next round handles messages that no source has.
     pub(super) fn missing(&self, now: Instant) -> Missing {
         if !self.is_patient && self.has_waited(now, ABANDON_AFTER) {
             Missing::Abandon
@@ -101,7 +101,7 @@ impl Schedule {
         self.waiting_since.is_some()
     }
 
-    /// Whether the subscription is to be told that an archive does not answer.
+    /// Returns whether it is time to report an unresponsive archive to the subscription.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         self.has_waited(now, REPORT_AFTER)
     }

@@ -16,21 +16,21 @@ use super::source::{LocalAnswer, PATIENCE};
 use crate::driver::durable::Durable;
 use crate::net::MemberStream;
 
-/// Most sessions: one for receipts per connection of the node, which costs little while it is idle.
+/// Maximum number of sessions: one receipt session per connection of the node, which costs little while idle.
 const SESSIONS_MAX: usize = 1024;
 
-/// Most sessions of one member: what its replays, its archive and its receipts use at once.
+/// Maximum number of sessions per member: enough for its concurrent replays, archive sync and receipts.
 const SESSIONS_PER_MEMBER_MAX: usize = 16;
 
-/// Most sessions that are being answered. Each holds a page, and up to 8 MiB of positions.
+/// Maximum number of requests answered concurrently. Each holds a page and up to 8 MiB of positions.
 const ANSWERS_MAX: usize = 64;
 
-/// Most pages that are being read, or written while they exceed [`SMALL_PAGE`]: one may hold a message of
-/// 64 MiB.
+/// Maximum number of pages being read, or being written if larger than [`SMALL_PAGE`]. One page may hold a 64
+/// MiB message.
 const PAGES_MAX: usize = 4;
 const SMALL_PAGE: usize = 2 << 20;
 
-/// How long a listing waits for the sync of recent batches. Readers give a silent archive 3 s.
+/// How long a listing waits for recent batches to be synced. Readers time out a silent archive after 3 s.
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 struct Server {
@@ -39,7 +39,7 @@ struct Server {
     pages: Semaphore,
 }
 
-/// Serves sessions until the mesh is left. One over a limit is closed, and its member tries again.
+/// Serves sessions until the node leaves the mesh. A session over a limit is closed, and its member retries.
 pub(crate) async fn serve(durable: Arc<Durable>, mut sessions: mpsc::Receiver<MemberStream>) {
     let server =
         Arc::new(Server { durable, answers: Semaphore::new(ANSWERS_MAX), pages: Semaphore::new(PAGES_MAX) });
@@ -73,7 +73,7 @@ impl Server {
             ReplayReply::Failed(why).encode_into(&mut frame);
             let _ = write_frames(stream, &frame).await;
         }
-        // A reader that is slower than this opens a new session for the rest.
+        // A reader that misses this timeout opens a new session for the rest.
         let _ = timeout(3 * PATIENCE, stream.finish()).await;
     }
 
@@ -95,7 +95,7 @@ impl Server {
             page.into_iter().for_each(|frame| frame.encode_into(&mut encoded));
             let _permit = (encoded.len() > SMALL_PAGE).then_some(permit);
             if encoded.is_empty() {
-                // A frame of no kind, which shows the reader that a long search goes on.
+                // Send an empty frame as a keepalive during a long search.
                 encoded.push(0);
             }
             write_frames(stream, &encoded).await?;
@@ -106,7 +106,8 @@ impl Server {
     }
 }
 
-/// What the other member is told, if the stream still works. It learns no path of this machine.
+/// Returns the error text for the remote member, if the stream is still usable. The text reveals no local
+/// path.
 fn reason(error: &SessionError) -> Option<String> {
     match error {
         SessionError::Store(StoreError::Full { .. }) => {

@@ -16,13 +16,14 @@ use crate::driver::host::Host;
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::{Left, Printable, StreamError};
 
-/// How long a write may make no progress. A reader that stalls for longer opens a new session.
+/// Timeout for a write that makes no progress. A reader that stalls for longer opens a new session.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes a second at which a frame must arrive: a tenth of what links need.
+/// Minimum rate at which a frame must arrive, in bytes per second: a tenth of the rate that links require.
 const RATE_MIN: usize = 8 << 10;
 
-/// Bytes per read of replies: a full batch. Requests are small, and a server has many sessions.
+/// Read buffer size for replies: a full batch. The request buffer is smaller, because requests are small and
+/// a server has many sessions.
 const REPLY_BUFFER: usize = 64 << 10;
 const REQUEST_BUFFER: usize = 4 << 10;
 
@@ -37,7 +38,7 @@ pub(crate) enum SessionError {
     Frame(#[from] DecodeError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The other member said why.
+    /// The session failed for the stated reason, usually sent by the other member.
     #[error("{}", Printable(.0))]
     Failed(String),
     #[error("protocol violation: {0}")]
@@ -57,7 +58,7 @@ pub(crate) async fn connect(
     connect_with(host, member, |_| request.encode()).await
 }
 
-/// Like [`connect`], but encodes the request when the session is open, given the time of a round trip.
+/// Like [`connect`], but builds the request once the session is open, from the measured round-trip time.
 pub(super) async fn connect_with<T: AsRef<[u8]>>(
     host: &Host,
     member: NodeId,
@@ -98,8 +99,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, decoder: FrameDecoder::new(REPLAY_REQUEST_MAX), buffer: vec![0; REQUEST_BUFFER] }
     }
 
-    /// The next reply, unless nothing arrives for `patience`. Frames of no kind, by which a source shows
-    /// that it is still searching, are accepted for `limit`. Cancel safe.
+    /// Reads the next reply, failing if the stream is idle for `patience`. Keepalive frames, which a source
+    /// sends while it searches, are accepted for up to `limit`. Cancel safe.
     pub(crate) async fn reply(
         &mut self,
         patience: Duration,
@@ -116,7 +117,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next request, unless nothing arrives for `patience`. Cancel safe.
+    /// Reads the next request, failing if the stream is idle for `patience`. Cancel safe.
     pub(crate) async fn request(&mut self, patience: Duration) -> Result<ReplayRequest, SessionError> {
         Ok(ReplayRequest::decode(self.frame(patience).await?)?)
     }

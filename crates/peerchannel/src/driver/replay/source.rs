@@ -1,4 +1,4 @@
-//! The places that history is read from, behind one interface.
+//! A common interface to the sources of history: local or remote, memory or archive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::driver::host::Host;
 use crate::net::MemberStream;
 use crate::platform::blocking_if;
 
-/// How long a member may take to be reached, and then be silent: hole punching takes some seconds.
+/// Connect and idle timeout of a replay session. Hole punching takes some seconds.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How long a source may search its streams or values (a guess).
@@ -25,13 +25,13 @@ pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
 /// The memory or the archive of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Source {
-    /// `None` is this node.
+    /// The member, or `None` for this node.
     pub(crate) member: Option<NodeId>,
     pub(crate) tier: Tier,
 }
 
 impl Source {
-    /// The sources of some channels, the cheapest first.
+    /// Returns the sources for `channels`, cheapest first.
     pub(super) fn all(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
         let mut sources = vec![Self { member: None, tier: Tier::Memory }];
         sources.extend(Self::archives(host, archives, channels));
@@ -43,7 +43,7 @@ impl Source {
         sources
     }
 
-    /// This node's archive, and every live one that may keep some channels.
+    /// Returns this node's archive and every live archive that may store `channels`.
     pub(in crate::driver) fn archives(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
         let own = host.archive.as_ref().map(|_| Self { member: None, tier: Tier::Archive });
         own.into_iter().chain(archives.live(channels).map(Self::of)).collect()
@@ -57,7 +57,7 @@ impl Source {
         self.member.is_some() && self.tier == Tier::Memory
     }
 
-    /// Makes a request of its tier.
+    /// Sends the request that `request` builds for this source's tier.
     pub(crate) async fn ask(
         self,
         host: &Arc<Host>,
@@ -66,7 +66,7 @@ impl Source {
         self.ask_when_open(host, |_| request(self.tier)).await
     }
 
-    /// Makes a request once the session is open, given the time of a round trip.
+    /// Sends a request that is built once the session is open, from the measured round-trip time.
     pub(super) async fn ask_when_open(
         self,
         host: &Arc<Host>,
@@ -89,19 +89,19 @@ impl Source {
     }
 }
 
-/// An answer that is being read.
+/// The reply stream of one request.
 pub(crate) struct Reading(Inner);
 
 enum Inner {
     Local(Box<LocalAnswer>, std::vec::IntoIter<ReplayReply>),
-    /// With how long it may search for its next frame.
+    /// A remote reply, with the time that the source may search for its next frame.
     Remote(Box<FrameReader<MemberStream>>, Duration),
 }
 
 impl Reading {
-    /// The next frame. [`ReplayReply::End`] is the last.
+    /// Returns the next frame. [`ReplayReply::End`] is the last.
     pub(crate) async fn next(&mut self) -> Result<ReplayReply, SessionError> {
-        // Frames can be ready for a long time, and each may cost a signature check.
+        // Yield to the executor: frames may be ready continuously, and each may cost a signature check.
         tokio::task::coop::consume_budget().await;
         match &mut self.0 {
             Inner::Remote(frames, limit) => frames.reply(PATIENCE, *limit).await,
@@ -115,11 +115,11 @@ impl Reading {
     }
 }
 
-/// This node's answer to a request, its own or another member's.
+/// This node's answer to a local or remote request.
 pub(super) struct LocalAnswer {
     host: Arc<Host>,
     tier: Tier,
-    /// Frames before the first page.
+    /// Frames that precede the first page.
     preamble: Vec<ReplayReply>,
     // `None` while a page is being made, and after a failure.
     answer: Option<Answer>,

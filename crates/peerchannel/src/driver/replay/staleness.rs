@@ -1,7 +1,8 @@
 //! Detects when a listing of latest values has become incomplete. No I/O.
 //!
-//! A subscription to latest values skips older messages, because the listing stands for them. An archive that gets
-//! such a message only after the listing may have a value that neither the listing nor a stream will bring.
+//! A latest-value subscription skips older messages, because the listing replaces them. If an archive
+//! receives such a message after the listing, it may hold a value that neither the listing nor a stream
+//! delivers.
 
 use std::collections::HashMap;
 
@@ -11,14 +12,15 @@ use super::plan::Cut;
 use super::source::Source;
 use super::survey::{Offer, Survey};
 
-/// Most streams with holes. Later surveys show again those that still grow, and `note_survey` detects the others.
+/// Maximum number of tracked streams with holes. After a reset, later surveys list the growing streams again,
+/// and `note_survey` detects the others.
 const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Staleness {
-    /// Where the core's streams stood when the subscription began.
+    /// The core's stream positions when the subscription began.
     skipped: Cut,
-    /// What each archive lacked before the end of a stream. Filling a hole does not show as growth.
+    /// The holes in each archive's copy of a stream. Tracked because filling a hole does not show as growth.
     holes: HashMap<(Source, StreamId), SequenceSet>,
     is_stale: bool,
 }
@@ -31,7 +33,7 @@ impl Staleness {
     pub(super) fn note_survey(&mut self, survey: &Survey) {
         self.is_stale |= self.note_holes(survey);
         self.is_stale |= scanned(survey).any(|(stream, offer, growth)| {
-            // Such a page lists only the streams that have had an arrival.
+            // A resumed, non-exhaustive page lists only the streams that received messages.
             let has_arrival = !offer.is_lookup
                 && survey.page(offer.source).is_some_and(|page| page.is_resumed && !page.is_exhaustive);
             self.may_be_skipped(stream, growth) || (has_arrival && growth.through == growth.before)
@@ -56,12 +58,13 @@ impl Staleness {
         is_filled
     }
 
-    /// Whether the values have to be listed again. The caller does that.
+    /// Returns whether the values must be listed again, and resets the flag.
     pub(super) fn take(&mut self) -> bool {
         std::mem::take(&mut self.is_stale)
     }
 
-    /// What an archive got live follows the start of the subscription, unless the core knew of it before.
+    /// Returns whether an archive's new messages may be ones that the subscription skipped. Those that it
+    /// received live follow the subscription's start, unless the core already knew of them.
     fn may_be_skipped(&self, stream: &StreamId, growth: Growth) -> bool {
         let is_live = growth.live_since == Some(growth.before.next());
         let precedes_start = self.skipped.get(stream).is_some_and(|skipped| growth.before < *skipped);
@@ -69,7 +72,7 @@ impl Staleness {
     }
 }
 
-/// The offers of archives.
+/// Returns the offers that come from archive scans.
 fn scanned(survey: &Survey) -> impl Iterator<Item = (&StreamId, &Offer, Growth)> {
     let offers =
         survey.streams.iter().flat_map(|(stream, offers)| offers.iter().map(move |offer| (stream, offer)));
@@ -95,7 +98,7 @@ mod tests {
         StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
     }
 
-    /// One archive holds the ranges with these bounds.
+    /// Returns a survey in which one archive holds the ranges with these bounds.
     fn survey(held: &[u64], before: u64, through: u64, live_since: Option<u64>) -> Survey {
         let (mut listed, mut growth) = (Listed::new(stream()), Growth::default());
         listed.held = SequenceSet::from_bounds(held).unwrap();
@@ -106,7 +109,8 @@ mod tests {
         survey
     }
 
-    /// Whether an archive's growth calls for a listing, if the subscription began after message 3.
+    /// Returns whether an archive's growth requires a new listing, for a subscription that began after
+    /// message 3.
     fn is_stale(before: u64, through: u64, live_since: Option<u64>) -> bool {
         let mut staleness = Staleness::default();
         staleness.note_start(&[(stream(), Sequence::ZERO.plus(3))].into());

@@ -1,10 +1,10 @@
-//! Counts the passes of a backlog that each stream has stayed unfinished for. No I/O.
+//! Counts the consecutive backlog passes that left each stream unfinished. No I/O.
 
 use std::collections::{HashMap, HashSet};
 
 use peerchannel_wire::StreamId;
 
-/// Passes that a stream waits for a predecessor that no source offers.
+/// Maximum number of passes that a stream waits for a predecessor that no source offers.
 const PASSES_MAX: u32 = 3;
 
 /// One count for each unfinished stream, so that a stalled stream does not shorten the wait of another.
@@ -14,13 +14,13 @@ pub(super) struct Stalls {
 }
 
 impl Stalls {
-    /// Counts a pass against the streams that it left unfinished, and forgets the others.
+    /// Increments the count of each unfinished stream, and removes all other counts.
     pub(super) fn count_pass<'a>(&mut self, unfinished: impl Iterator<Item = &'a StreamId>) {
         let next = |stream| self.passes.get(stream).map_or(1, |passes| passes.saturating_add(1));
         self.passes = unfinished.map(|stream| (stream.clone(), next(stream))).collect();
     }
 
-    /// The streams that have waited long enough.
+    /// Returns the streams that have been unfinished for `PASSES_MAX` passes.
     pub(super) fn overdue(&self) -> HashSet<StreamId> {
         self.passes
             .iter()

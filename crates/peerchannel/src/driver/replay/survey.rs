@@ -1,4 +1,4 @@
-//! What the sources hold, by their answers to an inquiry. No I/O.
+//! The streams that each source holds, according to its answer to an inquiry. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
@@ -13,29 +13,29 @@ use super::awaited::Awaited;
 use super::ledger::ARCHIVES_MAX;
 use super::source::Source;
 
-/// Most ranges of all listings together: 32 MiB.
+/// Maximum number of ranges across all listings: 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
 
-/// What the sources hold.
+/// The combined listings of all sources.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
-    /// With the end of its answer, if that was complete.
+    /// Each source, with the `End` frame of its answer if the answer was complete.
     pub(super) sources: Vec<(Source, Option<ReplayEnd>)>,
     pub(super) streams: HashMap<StreamId, Vec<Offer>>,
-    /// Streams that matter were left out.
+    /// Whether relevant streams were dropped at a limit.
     pub(super) truncated: bool,
-    /// The ends of scans, by source.
+    /// The end of each archive's scan page, by source index.
     pages: BTreeMap<usize, ScanEnd>,
     /// The stores in the member table, with their channels.
     stores: BTreeMap<NonZeroU64, Vec<Channels>>,
     /// The channels of the archives that cannot scan.
     unscanned: Vec<Channels>,
-    /// By source, how far it has copied other archives.
+    /// Per source index, the watermarks up to which the source has copied other archives.
     copied: BTreeMap<usize, Vec<Watermark>>,
     ranges: usize,
-    /// The sources that are the memory of a custodian.
+    /// The indices of the sources that are a custodian's memory.
     custodians: Vec<usize>,
-    /// One of these is of a release without replay sessions.
+    /// Whether a custodian runs a release without replay sessions.
     is_refused: bool,
     /// The channels of the archives that answered.
     answered: Vec<Channels>,
@@ -43,10 +43,10 @@ pub(crate) struct Survey {
     unanswered: Awaited,
 }
 
-/// What one source holds of one stream.
+/// The ranges of one stream that one source holds.
 #[derive(Debug)]
 pub(super) struct Offer {
-    /// Its index.
+    /// The source's index in `Survey::sources`.
     pub(super) source: usize,
     pub(super) expired: Sequence,
     pub(super) held: SequenceSet,
@@ -54,9 +54,9 @@ pub(super) struct Offer {
     pub(super) doubtful: SequenceSet,
     pub(super) last_ms: u64,
     pub(super) start: Option<(Sequence, u64)>,
-    /// Set if an archive has scanned it.
+    /// Set if the offer comes from an archive's scan.
     pub(super) growth: Option<Growth>,
-    /// It is not from the source's page.
+    /// Whether the offer comes from a lookup instead of the source's page.
     pub(super) is_lookup: bool,
 }
 
@@ -75,7 +75,7 @@ impl Survey {
         }
     }
 
-    /// Only the first page of a source counts: the others end its lookups.
+    /// Records the end of a source's first page. Later ones only terminate lookups, and are ignored.
     pub(super) fn note_page(&mut self, source: usize, page: ScanEnd) {
         if self.is_archive(source) {
             self.pages.entry(source).or_insert(page);
@@ -97,7 +97,7 @@ impl Survey {
         self.is_refused |= self.custodians.contains(&source);
     }
 
-    /// Accounts for an archive in the member table, with the store and the channels that it states.
+    /// Records an archive from the member table, with its advertised store and channels.
     pub(super) fn note_archive(
         &mut self,
         source: Source,
@@ -130,7 +130,7 @@ impl Survey {
         }
     }
 
-    /// `matters` says which streams to keep once there are too many for all.
+    /// Adds a source's listing of one stream. `matters` selects the streams to keep when there are too many.
     pub(super) fn add(
         &mut self,
         source: usize,
@@ -153,7 +153,7 @@ impl Survey {
             if self.is_archive(source) { (expired, growth) } else { (Sequence::ZERO, None) };
         let page = self.pages.get(&source);
         if let Some(growth) = growth.as_mut().filter(|_| page.is_some_and(|page| !page.is_resumed)) {
-            // A first page leaves out what is older than its window, which need not have been read.
+            // A first page omits messages older than its window, and those may be unread.
             growth.before = Sequence::ZERO;
         }
         let offers = self.streams.entry(stream).or_default();
@@ -171,8 +171,8 @@ impl Survey {
         });
     }
 
-    /// Limits the streams to what the pages of the archives reach, so that a backlog is read in the order of its
-    /// arrival. Those for which `is_exempt` holds stay whole.
+    /// Truncates the streams to the ranges that the archives' pages cover, so that a backlog is read in
+    /// arrival order. Streams selected by `is_exempt` stay whole.
     pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
         let partial =
             |offer: &&Offer| self.pages.get(&offer.source).is_some_and(|page| page.more_since_ms.is_some());
@@ -189,7 +189,7 @@ impl Survey {
         });
     }
 
-    /// The page of a source that has answered completely.
+    /// Returns a source's page, if the source answered completely.
     pub(super) fn page(&self, source: usize) -> Option<&ScanEnd> {
         self.pages.get(&source).filter(|_| self.sources[source].1.is_some())
     }
@@ -198,12 +198,13 @@ impl Survey {
         self.pages.keys().filter_map(|source| self.page(*source))
     }
 
-    /// If an archive has more pages: the time from which they list streams.
+    /// Returns the time from which further pages list streams, if any archive has more pages.
     pub(super) fn more_since_ms(&self) -> Option<u64> {
         self.pages().filter_map(|page| page.more_since_ms).min()
     }
 
-    /// Whether streams were left out, here or by an archive that no longer knows them.
+    /// Returns whether streams are missing, because of a local limit or because an archive has lost track of
+    /// them.
     pub(super) fn is_truncated(&self) -> bool {
         self.truncated || self.pages().any(|page| page.is_truncated)
     }
@@ -217,7 +218,7 @@ impl Survey {
         &self.unscanned
     }
 
-    /// Whether a store has answered, with a page or without.
+    /// Returns whether a store has answered, with a scan page or a plain listing.
     pub(super) fn has_listed(&self, store: NonZeroU64) -> bool {
         self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.store == Some(store)))
     }
@@ -227,7 +228,8 @@ impl Survey {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_some())
     }
 
-    /// The stores whose last page is here, each with a watermark up to which it had copied another one.
+    /// Returns the stores that sent their last page, each with a watermark up to which it had copied another
+    /// store.
     pub(super) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
         let complete = |source| self.page(source).filter(|page| page.more_since_ms.is_none());
         let copies = self
@@ -237,7 +239,7 @@ impl Survey {
         copies.flat_map(|(store, copied)| copied.iter().map(move |watermark| (store, *watermark)))
     }
 
-    /// The channels of a store, if it is in the member table.
+    /// Returns the channels that a store archives, if it is in the member table.
     pub(super) fn kept_by(&self, store: NonZeroU64) -> Option<&[Channels]> {
         self.stores.get(&store).map(Vec::as_slice)
     }
@@ -250,27 +252,27 @@ impl Survey {
         self.streams.get(stream).is_some_and(|offers| offers.iter().any(|offer| offer.source == source))
     }
 
-    /// Whether an archive has answered that keeps all of the channels.
+    /// Returns whether an archive that stores all of the channels has answered.
     pub(crate) fn is_archived(&self) -> bool {
         self.sources.iter().any(|(_, end)| end.is_some_and(|end| end.archived))
     }
 
-    /// Whether a neighbor that keeps messages for others has answered.
+    /// Returns whether a custodian (a neighbor that retains messages for others) has answered.
     pub(crate) fn has_custodian(&self) -> bool {
         self.custodians.iter().any(|index| self.sources[*index].1.is_some())
     }
 
-    /// Whether an archive keeps the channels, or has not said that it does not.
+    /// Returns whether any archive stores the channels, or may store them because it has not answered.
     pub(crate) const fn may_be_archived(&self) -> bool {
         !self.answered.is_empty() || !self.unanswered.is_empty()
     }
 
-    /// Whether an archive that answered keeps a channel.
+    /// Returns whether an archive that answered stores a channel.
     pub(super) fn keeps(&self, channel: &ChannelName) -> bool {
         self.answered.iter().any(|kept| kept.contains(channel))
     }
 
-    /// The archives that did not answer, and may have a missing message.
+    /// Returns the archives that did not answer and may have a missing message.
     pub(super) const fn unanswered(&self) -> &Awaited {
         &self.unanswered
     }
@@ -280,13 +282,14 @@ impl Survey {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_none())
     }
 
-    /// Whether there are channels of which every archive is missing.
+    /// Returns whether some channels have archives of which none answered.
     pub(super) fn lacks_archive(&self) -> bool {
         let is_covered = |channels| self.answered.iter().any(|kept| kept.covers(channels));
         !self.is_archived() && !self.unanswered.channels().all(is_covered)
     }
 
-    /// Whether the sources that know the most may be missing.
+    /// Returns whether the most authoritative sources (archives, or else custodians) may have failed to
+    /// answer.
     pub(super) fn is_unanswered(&self) -> bool {
         // Short-lived neighbors that hold nothing know no more than this node.
         let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());
@@ -295,7 +298,7 @@ impl Survey {
             && (self.lacks_archive() || self.is_refused || (needs_custodian && !self.has_custodian()))
     }
 
-    /// Whether a source of a tier holds a message, or has let it expire.
+    /// Returns whether a source of a tier holds a message, or held it until it expired.
     pub(crate) fn has(&self, tier: Tier, stream: &StreamId, sequence: Sequence) -> bool {
         let holds = |offer: &Offer| offer.held.contains(sequence) && !offer.doubtful.contains(sequence);
         let has = |offer: &Offer| {
@@ -311,7 +314,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a hole waits, if an archive with store 1 has answered and one with this store is silent.
+    /// Returns whether an archive is awaited when store 1 has answered and `silent_store` has not.
     fn awaits(silent_store: u64) -> bool {
         let archive = |id| Source { member: Some(NodeId::from_bytes([id; 32])), tier: Tier::Archive };
         let mut survey = Survey::new(vec![archive(1), archive(2)], |_| false);

@@ -1,6 +1,7 @@
-//! An archive's memory without what its store has expired or purged.
+//! A view of an archive node's retention that hides the messages which its store has expired or purged.
 //!
-//! Retention itself keeps those messages, because live repair may need them however small the store's limits are.
+//! Retention itself keeps those messages, because live repair may need them however small the store's limits
+//! are.
 
 use peerchannel_store::{Head, Log, Page, Store, StoreError, ValueKey};
 use peerchannel_wire::{
@@ -15,7 +16,8 @@ pub(super) struct Unexpired<'a> {
 }
 
 impl Unexpired<'_> {
-    /// A store that cannot be read must not take memory down with it.
+    /// Returns a stream's last expired sequence, or zero on error, so that an unreadable store does not break
+    /// replay from memory.
     fn expired(&self, stream: &StreamId) -> Sequence {
         self.store.stream(stream).map_or(Sequence::ZERO, |listed| listed.expired)
     }
@@ -32,7 +34,8 @@ impl Log for Unexpired<'_> {
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError> {
         let mut page = self.memory.streams(query, after)?;
-        // A query for one publisher comes from another archive, whose receipt this node waits for.
+        // Hide nothing from a query for one publisher: it comes from an archive whose receipt this node is
+        // waiting for.
         if query.publisher.is_none() {
             page.items.retain_mut(|listed| {
                 let expired = self.expired(&listed.stream);

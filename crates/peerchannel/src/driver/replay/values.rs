@@ -24,13 +24,13 @@ use crate::dispatch::Yielded;
 use crate::driver::host::Host;
 use crate::types::{Baseline, Incoming, Left, Message};
 
-/// Neighbors whose latest values are merged with those of the archives: each may send 8 MiB.
+/// Maximum number of neighbors whose latest values are merged with the archives'. Each may send 8 MiB.
 const NEIGHBORS_MAX: usize = 2;
 
-/// A listing of the latest values, deletions included. The subscription drops those that it has.
+/// A listing of the latest values, including deletions. The subscription discards values that it already has.
 pub(super) struct Latest {
     query: ReplayQuery,
-    /// The sources of the last listing, and the steps of the output after it.
+    /// The sources of the last listing. `steps` is the output's step count after that listing.
     listed: Vec<Source>,
     steps: u64,
     staleness: Staleness,
@@ -39,13 +39,13 @@ pub(super) struct Latest {
     resumed: Option<Resumed>,
 }
 
-/// A subscription that resumes a cursor. Its first listing is a [`Baseline`]: the unread values follow in their
-/// streams, where they move the cursor.
+/// The state of a subscription that resumes a cursor. Its first listing is a [`Baseline`]: the unread values
+/// follow in their streams, where they advance the cursor.
 struct Resumed {
-    /// The time of the cursor.
+    /// The time from which the cursor counts values as unread.
     since_ms: u64,
     has_baseline: bool,
-    /// The earliest publish time of the unread values, until they were listed again.
+    /// The earliest publish time of the unread values. Cleared when they are listed again.
     unread_ms: Option<u64>,
     yielded: Yielded,
     /// The archives that earlier runs have read.
@@ -53,7 +53,8 @@ struct Resumed {
 }
 
 impl Resumed {
-    /// Whether an earlier run may have got a newer value from an archive that is not among the sources.
+    /// Returns whether an earlier run may have read a newer value from an archive that is not among the
+    /// sources.
     fn may_be_outdated(
         &self,
         host: &Host,
@@ -78,9 +79,9 @@ impl Resumed {
         comes_later: Option<bool>,
     ) -> Baseline {
         let published_ms = logged.batch.published_ms();
-        // A value may outlive every trace of its stream.
+        // Fall back to the arrival time, because a value may outlive every record of its stream.
         let arrived_ms = if logged.stored_ms > 0 { logged.stored_ms } else { published_ms };
-        // An earlier run may have skipped its message, and stopped before an archive listed the value.
+        // An earlier run may have skipped the message, and stopped before an archive listed its value.
         let was_missed = logged.stream.origin != host.info.node
             && self.yielded.lacks(&logged.stream.channel, key, published_ms);
         if !was_missed && !comes_later.unwrap_or(arrived_ms >= self.since_ms) {
@@ -91,16 +92,17 @@ impl Resumed {
     }
 }
 
-/// Whether a value comes as an ordinary message, so that a listing leaves it out. `None` in an unknown stream.
+/// Returns whether a value will arrive as an ordinary message, so that a listing omits it, or `None` if its
+/// stream is unknown.
 pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> Option<bool> + Sync);
 
 impl Latest {
-    /// `None` for a subscription to all messages.
+    /// Creates the listing state, or returns `None` if the subscription did not request latest values.
     pub(super) fn of(channels: &Channels, history: &mut History, resumes_latest: bool) -> Option<Self> {
         let resumed = match history {
             History::Latest => None,
             History::From(cursor) if resumes_latest => {
-                // The streams that the cursor has dropped were read.
+                // Streams up to the horizon were dropped from the cursor, so they count as read.
                 let since_ms = cursor.since_ms.max(cursor.coverage().horizon_ms.saturating_add(1));
                 let stores =
                     cursor.coverage().archives.iter().map(|(watermark, _)| watermark.store).collect();
@@ -128,7 +130,8 @@ impl Latest {
         self.resumed.is_some()
     }
 
-    /// The archives that answered, this node's memory, and the neighbors that listed the most streams.
+    /// Returns the sources to list: the archives that answered, this node's memory, and the neighbors with
+    /// the most streams.
     pub(super) fn sources(survey: &Survey) -> Vec<Source> {
         let mut listed = vec![0_usize; survey.sources.len()];
         survey.streams.values().flatten().for_each(|offer| listed[offer.source] += 1);
@@ -140,7 +143,8 @@ impl Latest {
         others.into_iter().chain(neighbors).map(|((source, _), _)| *source).collect()
     }
 
-    /// Whether the best sources have evicted values. After a cursor, gaps report what is missing instead.
+    /// Returns whether the best sources have evicted values. Always `false` for a resumed cursor, where gaps
+    /// report the loss instead.
     pub(super) fn is_truncated(&self, survey: &Survey) -> bool {
         if self.is_resumed() {
             return false;
@@ -153,8 +157,8 @@ impl Latest {
         }
     }
 
-    /// Lists the values again if an archive has answered that the last listing did not have, if messages were
-    /// missed, or if the listing is [stale](Staleness).
+    /// Lists the values again if a new archive has answered, if messages were missed, or if the listing is
+    /// [stale](Staleness).
     pub(super) async fn refresh(
         &mut self,
         host: &Arc<Host>,
@@ -175,7 +179,7 @@ impl Latest {
         Ok(())
     }
 
-    /// Lists the unread values of the baseline once more, for those whose messages have expired.
+    /// Lists the baseline's unread values again, to deliver those whose messages have expired.
     pub(super) async fn list_unread(
         &mut self,
         host: &Arc<Host>,
@@ -192,7 +196,7 @@ impl Latest {
         Ok(())
     }
 
-    /// Sends all values but the last, which it returns.
+    /// Lists the latest values, and sends all but the last, which is returned.
     pub(super) async fn list(
         &mut self,
         host: &Arc<Host>,
@@ -200,7 +204,7 @@ impl Latest {
         mut sources: Vec<Source>,
         comes_later: ComesLater<'_>,
     ) -> Result<Vec<Incoming>, Left> {
-        // One of these must be heard to the end.
+        // At least one main source must answer completely, or the listing is reported as incomplete.
         let has_archive = sources.iter().any(|source| source.tier == Tier::Archive);
         let is_main = |source: &Source| {
             if has_archive { source.tier == Tier::Archive } else { source.member.is_some() }
@@ -234,7 +238,7 @@ impl Latest {
         }
     }
 
-    /// Yields values until they end, which it returns, or until the turn is over.
+    /// Yields values for one turn. Returns `true` if the listing is complete.
     async fn take_turn(
         &mut self,
         host: &Arc<Host>,
@@ -279,7 +283,7 @@ impl Latest {
                 return Ok(false);
             }
         }
-        // An archive may have found damage only now.
+        // Check for truncation again: an archive may have found damage during the listing.
         values.ends.retain(|end| end.archived);
         if !self.is_resumed() && !values.ends.is_empty() && values.ends.iter().all(|end| end.truncated) {
             output.report(&self.query.channels, IncompleteReason::HistoryTruncated).await;
@@ -288,7 +292,7 @@ impl Latest {
     }
 }
 
-/// Has the core learn the selected values of one source, up to a key if one is given.
+/// Loads the selected values of one source into the core, up to the key `through` if given.
 pub(crate) async fn learn(
     host: &Arc<Host>,
     source: Source,
@@ -308,7 +312,8 @@ pub(crate) async fn learn(
     Ok(())
 }
 
-/// Gives a verified value to the core. Of one that it may not retain it gets the date, which writes have to beat.
+/// Passes a verified value to the core. If the core may not retain the value, it gets only the timestamp,
+/// which later writes must exceed.
 fn keep(
     host: &Host,
     Value { key: (channel, key), logged, .. }: &Value,
@@ -323,7 +328,7 @@ fn keep(
     })
 }
 
-/// The key and the sequence of the one message that has its body in the batch of a value.
+/// Returns the key and sequence of the only message with a payload in a value's batch.
 pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
     let (sequence, key) =
         value.batch.keys().find(|(sequence, _)| value.batch.payload_of(*sequence).is_some())?;
@@ -338,12 +343,12 @@ pub(crate) struct Value {
     pub(crate) logged: LoggedBatch,
 }
 
-/// An open answer of each source.
+/// A merge of the open value listings of several sources.
 struct Values {
     host: Arc<Host>,
     query: ReplayQuery,
     verifier: Verifier,
-    // With its next value, if that is here. Those that ended are removed.
+    // Each open listing, with its next value if already read. Finished listings are removed.
     open: Vec<(Source, Reading, Option<Value>)>,
     ends: Vec<ReplayEnd>,
 }
@@ -354,7 +359,7 @@ enum Next {
 }
 
 impl Values {
-    /// An error names the source that caused it.
+    /// Requests a listing from each source. An error includes the source that caused it.
     async fn ask(
         host: &Arc<Host>,
         sources: &[Source],
@@ -374,7 +379,7 @@ impl Values {
         })
     }
 
-    /// The newest value of the next key, which the core retains too.
+    /// Returns the newest value of the next key, and also passes it to the core.
     async fn next(&mut self) -> Result<Option<(Value, Checked)>, (Source, SessionError)> {
         for (source, reading, next) in self.open.iter_mut().filter(|(.., next)| next.is_none()) {
             let read = read(&self.host, &self.query, &mut self.verifier, reading).await;
@@ -399,7 +404,7 @@ impl Values {
     }
 }
 
-/// The next value of one source.
+/// Reads the next value of one source.
 async fn read(
     host: &Host,
     query: &ReplayQuery,

@@ -12,30 +12,31 @@ use super::session::SessionError;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
 
-/// Publishers per generation of the cache. A source repeats their records in each page, which has fewer.
+/// Number of publishers per cache generation. Sources repeat the records in each page, and a page has fewer
+/// publishers than this.
 const GENERATION_MAX: usize = 4096;
 
-/// Remembers the publishers of one replay.
+/// Verifies the batches of one replay, and caches their publishers' records.
 #[derive(Default)]
 pub(crate) struct Verifier {
-    // With whether the mesh admits the record.
+    // Each record, with whether the mesh admits it.
     current: HashMap<NodeId, (PublisherRecord, bool)>,
     previous: HashMap<NodeId, (PublisherRecord, bool)>,
-    /// A publisher without a record is accepted on its signature alone.
+    /// Whether a batch without a publisher record is accepted on its signature alone.
     accepts_departed: bool,
 }
 
 /// An authentic batch.
 pub(crate) struct Checked {
     pub(crate) publisher: Option<PublisherRecord>,
-    /// Of each message; `None` if all of them pass.
+    /// The filter's verdict for each message, or `None` if all pass.
     pub(crate) verdicts: Option<Vec<Verdict>>,
-    /// Its publisher has no certificate that this node accepts.
+    /// Whether the publisher lacks a certificate that this node accepts.
     pub(crate) uncertified: bool,
 }
 
 impl Checked {
-    /// Whether this node may keep all of the batch for others.
+    /// Returns whether this node may retain and serve the whole batch.
     pub(super) fn propagates(&self) -> bool {
         !self.uncertified && self.verdicts.iter().flatten().all(|verdict| verdict.propagates())
     }
@@ -46,8 +47,9 @@ impl Checked {
 }
 
 impl Verifier {
-    /// For the history of a subscription. Only archives keep the records of departed publishers, so without any, a
-    /// channel's history is accepted as the core accepts it (docs/protocol.md section 2.6).
+    /// Creates a verifier for a subscription's history. Only archives store the records of departed
+    /// publishers, so without an archive, a channel's history is accepted under the core's rules
+    /// (docs/protocol.md section 2.6).
     pub(super) fn for_history(host: &Host, channels: &Channels) -> Self {
         Self {
             accepts_departed: channels.name().is_some() && !host.knows_archive(&Channels::All),
@@ -85,7 +87,7 @@ impl Verifier {
         let replayed = told.filter(|(_, admitted)| *admitted).map(|(publisher, _)| publisher.clone());
         Ok(host.with(|core, _| {
             let publisher = replayed.or_else(|| record_of(core, stream.origin).filter(|_| told.is_none()));
-            // Where member tables are samples, the core accepts live messages without a record too.
+            // With partial member tables, no record is required, as for live messages in the core.
             let needs_record = host.certification.is_some()
                 && ((core.members_complete() && !self.accepts_departed) || told.is_some());
             let uncertified = needs_record && publisher.is_none();
@@ -98,7 +100,8 @@ impl Verifier {
     }
 }
 
-/// A certificate must have been valid when its record was seen, and must be trusted now, at least for history.
+/// Returns whether a publisher is admitted. Its certificate must have been valid when the record was seen,
+/// and must be trusted now, at least for history.
 fn is_admitted(host: &Host, publisher: &PublisherRecord) -> bool {
     let Some(certification) = &host.certification else { return true };
     let seen = Duration::from_millis(publisher.seen_ms.min(wall_ms()));

@@ -1,4 +1,5 @@
-//! The task that checks the stamps of this node's writes, and publishes again those that lost to an earlier value.
+//! The task that checks the stamps of this node's writes, and republishes those that lost to an earlier
+//! value.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,16 +22,18 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::types::{Left, PublishError};
 
-/// Channels that are checked at once: a quarter of the sessions that a member serves to one node.
+/// Maximum number of channels checked concurrently: a quarter of the sessions that a member serves to one
+/// node.
 const CHECKS_MAX: usize = 4;
 
-/// The pause after a check that failed, and between looks at the writes that nobody waits for (a guess).
+/// Delay after a failed check, and the poll interval for writes without a waiter (a guess).
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// A check gets a write back from each source, unless it is larger than this and has a synced stamp.
+/// Maximum size of a write that the sources echo back in a check. A larger write with a synced stamp is
+/// excluded from the query.
 const ECHO_BYTES_MAX: usize = 64 << 10;
 
-/// A write as it was when its check began.
+/// A snapshot of a write at the start of its check.
 struct Subject {
     key: ValueKey,
     slot: Arc<Slot>,
@@ -40,7 +43,7 @@ struct Subject {
 }
 
 impl KeyedWrites {
-    /// Runs until the mesh is left.
+    /// Runs due checks until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
         let (mut readiness, mut next_look) = (self.host.readiness.clone(), Instant::now());
@@ -106,7 +109,7 @@ impl KeyedWrites {
                 });
             }
             if let Some(latest) = slot.latest.as_mut().filter(|latest| latest.number == subject.number) {
-                // A doubt must not repeat a write that was confirmed.
+                // Once a write is confirmed, a later ambiguous rival must not cause it to be republished.
                 latest.is_awaited &= !is_met;
                 slot.is_demanded &= !is_met;
                 if !is_provisional {
@@ -114,12 +117,13 @@ impl KeyedWrites {
                 }
             }
         }
-        // `publish_now` cannot wait for the value clock, so its later writes rely on this.
+        // `publish_now` cannot wait for the value clock, so refresh the clock for its later writes.
         self.clock.refresh(host, channel)?;
         Ok(is_answered && findings.archives >= archives_min)
     }
 
-    /// The latest write of each key, unless a check covers it, and heard so many archives if that was asked for.
+    /// Returns the latest write of each key that still needs a check, or whose check reached fewer than the
+    /// requested `archives_min` archives.
     fn open_writes(
         &self,
         channel: &ChannelName,
@@ -143,15 +147,15 @@ impl KeyedWrites {
         Ok((subjects, claims))
     }
 
-    /// Publishes a write again, now that the core knows its rival. Returns the message that stands for it, or
-    /// `None` if the application has written the key again.
+    /// Republishes a write, now that the core knows its rival's stamp. Returns the message that represents
+    /// the write, or `None` if the application has written the key again.
     async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
         let _order = subject.slot.order.write().await;
         let payload = {
             let state = subject.slot.lock();
             match state.latest.as_ref().filter(|write| write.number == subject.number) {
                 None => return Ok(None),
-                // A cancelled write may have been accepted, and must not be overwritten.
+                // A later write was cancelled, but may have been accepted and must not be overwritten.
                 Some(write) if state.begun > write.number => return Ok(Some(write.accepted.clone())),
                 Some(write) => write.payload.clone(),
             }
@@ -180,7 +184,8 @@ fn claim(core: &SharedCore, write: &mut Write) -> Claim {
         since_ms: dating.stamp_ms.saturating_add(skips_echo.into()),
         published: dating.at,
         published_ms: dating.wall_ms,
-        // The two clocks behind it are not read at the same instant.
+        // Whole seconds only: the value is the difference of two clocks that are not read at the same
+        // instant.
         slept: Duration::from_secs(dating.slept.as_secs()),
         trusts_storage_time: dating.was_synced || write.accepted.queued.is_some(),
     }

@@ -1,5 +1,5 @@
-//! This node's writes of keys: each is stamped after the values that exist, and confirmed only if that came true
-//! (docs/protocol.md section 4.13).
+//! This node's keyed writes. Each is stamped later than the known values of its key, and is confirmed only
+//! after a check finds no earlier value that supersedes it (docs/protocol.md section 4.13).
 //!
 //! ```text
 //!  value clock ─► publish ─► receipt ─► check ─ no rival, or a later one ─► confirmed
@@ -8,10 +8,10 @@
 //! ```
 //!
 //! A *rival* is a value that supersedes a write. A write that was stamped without the value clock is checked
-//! once it has reached the mesh, even if nobody waits for a confirmation.
+//! once it has reached the mesh, even if no caller waits for a confirmation.
 //!
 //! # Invariants
-//! * Only this node's latest write of a key is published again, and never one of an earlier run.
+//! * Only this node's latest write of a key is republished, and never a write of an earlier run.
 //! * Locks are taken in the order table, slot, core, and none of them across an await.
 
 mod check;
@@ -41,19 +41,19 @@ use super::host::Host;
 use crate::platform::SleepClock;
 use crate::types::{Left, PublishError};
 
-/// The writes of one mesh.
+/// This node's keyed writes in one mesh.
 pub(crate) struct KeyedWrites {
     host: Arc<Host>,
     driver: OnceLock<WeakHandle>,
     clock: ValueClock,
     table: Mutex<Table>,
-    /// A check is due, or a write was pinned.
+    /// Notified when a check is due or a write is pinned.
     wanted: Notify,
-    /// A check has ended.
+    /// Signaled when a check ends.
     checks: watch::Sender<()>,
 }
 
-/// One write, as its confirmations refer to it.
+/// A handle to one write, used to await its confirmation.
 #[derive(Clone)]
 pub(crate) struct KeyedWrite {
     key: ValueKey,
@@ -61,7 +61,7 @@ pub(crate) struct KeyedWrite {
     number: u64,
 }
 
-/// An accepted message, and its write unless the propagation filter kept it.
+/// An accepted message and its write, which is `None` if the propagation filter blocked the message.
 type Written = (Accepted, Option<KeyedWrite>);
 
 impl KeyedWrites {
@@ -70,12 +70,13 @@ impl KeyedWrites {
         Self { host, driver, clock: ValueClock::new(), table, wanted, checks }
     }
 
-    /// Sets the way by which writes are published again.
+    /// Sets the driver handle that is used to republish writes.
     pub(super) fn attach(&self, driver: WeakHandle) {
         self.driver.get_or_init(|| driver);
     }
 
-    /// Cancel safe: the value is either accepted or not published at all.
+    /// Syncs the value clock, then publishes a value. Cancel safe: the value is either accepted or not
+    /// published at all.
     pub(crate) async fn publish(
         &self,
         driver: &DriverHandle,
@@ -92,7 +93,8 @@ impl KeyedWrites {
         Ok((result?, write))
     }
 
-    /// Publishes without waiting for the value clock. `None` if the value cannot be accepted at once.
+    /// Publishes without waiting for the value clock. Returns `None` if the value cannot be accepted
+    /// immediately.
     pub(crate) fn publish_now(
         &self,
         driver: &DriverHandle,
@@ -108,15 +110,17 @@ impl KeyedWrites {
         Ok(result?.map(|accepted| (accepted, write)))
     }
 
-    /// Waits until a write was checked against so many archives, or with zero against any member. Returns the
-    /// message that has to be confirmed too: the write itself, its repetition, or a later write. Cancel safe.
+    /// Waits until a write was checked against `archives` archives, or against any member if `archives` is
+    /// zero. Returns the message that must also be confirmed: the write itself, its republication, or a later
+    /// write. Cancel safe.
     pub(crate) async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
         let (mut checks, mut readiness) = (self.checks.subscribe(), self.host.readiness.clone());
         loop {
             if let Some(message) = write.checked(archives) {
                 return Ok(message);
             }
-            // The member that acknowledged it has gone, and nobody else can be asked. It stays pinned.
+            // The acknowledging member is gone and no other can be queried. The write stays pinned for a
+            // later check.
             if archives == 0
                 && !readiness.borrow_and_update().online
                 && let Some(message) = write.unopposed()
@@ -192,22 +196,22 @@ impl KeyedWrites {
 }
 
 impl KeyedWrite {
-    /// Notes that the application waits for a confirmation.
+    /// Records that the application is waiting for a confirmation.
     pub(crate) fn note_awaited(&self) {
         self.slot.lock().note_awaited(Instant::now());
     }
 
-    /// What [`KeyedWrites::checked`] returns, if it need not wait.
+    /// Returns the result of [`KeyedWrites::checked`] if it is available without waiting.
     pub(crate) fn checked(&self, archives: usize) -> Option<Accepted> {
         self.slot.lock().check_of(self.number, archives).map(|checked| checked.message.clone())
     }
 
-    /// How many archives it was checked against.
+    /// Returns the number of archives that the write was checked against.
     pub(crate) fn archives_heard(&self) -> usize {
         self.slot.lock().check_of(self.number, 0).map_or(0, |checked| checked.archives)
     }
 
-    /// The latest message of its key, if that is committed and no earlier rival is known.
+    /// Returns the latest message of the write's key, if it is committed and no earlier rival is known.
     pub(crate) fn unopposed(&self) -> Option<Accepted> {
         let state = self.slot.lock();
         let write = state.latest.as_ref().filter(|write| !write.was_outranked && write.is_committed())?;

@@ -1,43 +1,44 @@
 //! Decides whether a value that supersedes a write existed before that write was published. No I/O.
 //!
-//! Stamps cannot tell, because they come from different clocks. Ages can: the value's by the clock of the archive
-//! that stored it, and the write's by this node's monotonic clock.
+//! Stamps come from different clocks, so they cannot decide this. Ages are compared instead: the value's by
+//! the clock of the archive that stored it, and the write's by this node's monotonic clock.
 
 use std::ops::RangeInclusive;
 
-/// By how much a date may be in the future before its clock is distrusted, in ms (a guess).
+/// How far a timestamp may be in the future before its clock is distrusted, in ms (a guess).
 const SKEW_MAX_MS: u64 = 1000;
 
-/// Up to this round trip, a reading of a source's clock can confirm that it agrees with this node's, in ms.
+/// Maximum round-trip time, in ms, at which reading a source's clock can confirm that it agrees with this
+/// node's.
 const READING_ERROR_MAX_MS: u64 = 500;
 
-/// When a rival was written, compared to the write that it supersedes.
+/// When a rival was written, relative to the write that it supersedes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precedence {
     Later,
-    /// The clocks disagree, and no archive has measured it.
+    /// The clocks disagree, and no archive has a usable storage time for the rival.
     Unknown,
     Earlier,
 }
 
-/// When a write was published.
+/// The publish time of a write.
 #[derive(Debug, Clone)]
 pub(super) struct Publication {
-    /// By this node's clock, in ms since 1970.
+    /// The time by this node's clock, in ms since 1970.
     pub(super) own_ms: u64,
-    /// By the clock of the rival's source, if that could be read.
+    /// Bounds on the time by the clock of the rival's source, if that clock could be read.
     pub(super) source_ms: Option<RangeInclusive<u64>>,
     pub(super) age_ms: u64,
-    /// A rival from a fast clock that was stored later is later: the write was stamped after every value that the
-    /// archives had, or waited in the outbox.
+    /// Whether a later storage time proves that a rival from a fast clock is later. True if the write was
+    /// stamped after every value that the archives had, or waited in the outbox.
     pub(super) trusts_storage_time: bool,
 }
 
-/// The dates of a rival, in ms since 1970.
+/// The timestamps of a rival, in ms since 1970.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Dates {
     pub(super) published_ms: u64,
-    /// By the clock of its source, if that is an archive.
+    /// The storage time by the source's clock, if the source is an archive.
     pub(super) stored_ms: Option<u64>,
 }
 
@@ -45,7 +46,7 @@ impl Publication {
     pub(super) fn compare(&self, rival: Dates) -> Precedence {
         let Some(reading) = &self.source_ms else { return Precedence::Unknown };
         let is_exact = reading.end().saturating_sub(*reading.start()) <= READING_ERROR_MAX_MS;
-        // In doubt the write counts as late, which repeats it rather than losing it.
+        // If uncertain, assume the latest publish time, so that the write is republished instead of lost.
         let published_ms = if is_exact && reading.contains(&self.own_ms) {
             self.own_ms
         } else {
@@ -72,7 +73,7 @@ mod tests {
     const NOW: u64 = 1_000_000;
     const FAR: u64 = 9_000_000;
 
-    /// A write from a minute ago, when the source's clock showed [`NOW`].
+    /// Returns a write published a minute ago, when the source's clock showed [`NOW`].
     fn write(own_ms: u64) -> Publication {
         Publication {
             own_ms,

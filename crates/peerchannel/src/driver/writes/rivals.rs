@@ -1,4 +1,4 @@
-//! Looks up the values that supersede this node's writes in the archives and the neighbors.
+//! Queries archives and neighbors for values that supersede this node's writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,20 +18,22 @@ use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source, Value, learn};
 use crate::platform::millis;
 
-/// The pauses before a source's clock is read again, because the write that is needed for it may be in flight.
+/// Delays before each attempt to read a source's clock. A reading needs the write, which may still be in
+/// flight.
 const READING_PAUSES: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(200)];
 
-/// A write whose rivals are looked for.
+/// A write to check for rivals.
 #[derive(Debug, Clone)]
 pub(super) struct Claim {
-    /// Its sequence is zero while it waits in the outbox.
+    /// The write's message. Its sequence is zero while it waits in the outbox.
     pub(super) message: Published,
-    /// Its stamp, or a lower one.
+    /// A lower bound on the write's stamp.
     pub(super) stamp_ms: u64,
-    /// The earliest stamp to ask for.
+    /// The earliest stamp to query.
     pub(super) since_ms: u64,
-    /// When it was published, by both clocks, and how long the machine has slept since.
+    /// The publish time by the monotonic clock. `published_ms` is the wall-clock time, and `slept` the time
+    /// spent in suspend since.
     pub(super) published: Instant,
     pub(super) published_ms: u64,
     pub(super) slept: Duration,
@@ -46,12 +48,12 @@ pub(super) struct Rival {
     pub(super) precedence: Precedence,
 }
 
-/// What the sources said.
+/// The combined answers of the sources.
 pub(super) struct Findings {
     pub(super) answers: usize,
-    /// How many of the answers are from archives.
+    /// Number of answers from archives.
     pub(super) archives: usize,
-    /// Another member has answered.
+    /// Whether a member other than this node answered.
     pub(super) has_remote: bool,
     pub(super) rivals: BTreeMap<Bytes, Rival>,
 }
@@ -71,7 +73,7 @@ struct Sighting {
     is_rival: bool,
 }
 
-/// A source's clock showed this between two instants.
+/// A reading of a source's clock, taken at some point between `asked` and `answered`.
 #[derive(Clone, Copy)]
 struct ClockReading {
     now_ms: u64,
@@ -85,7 +87,8 @@ impl ClockReading {
     }
 }
 
-/// Asks the archives of a channel, and the neighbors too if no archive is required. The core learns the rivals.
+/// Queries a channel's archives for rivals, and also the neighbors if no archive is required. The rivals are
+/// passed to the core.
 pub(super) async fn find(
     host: &Arc<Host>,
     channel: &ChannelName,
@@ -104,7 +107,7 @@ pub(super) async fn find(
         let newest =
             values.reduce(|best, other| if other.stamp.supersedes(&best.stamp) { other } else { best });
         let stamp = newest.filter(|newest| newest.is_rival)?.stamp;
-        // An archive's word counts before that of a neighbor.
+        // An archive's verdict takes priority over a neighbor's.
         let verdicts = sightings()
             .filter(|(sighting, _)| sighting.stamp == stamp)
             .map(|(sighting, clock)| (sighting.dates.stored_ms.is_some(), claim.compare(sighting, clock)));
@@ -138,7 +141,7 @@ async fn ask(
         sighting.is_rival
     };
     learn(&host, source, query, last, select).await?;
-    // The first of the sent ones is the most likely to have arrived.
+    // The earliest sent write is the most likely to have arrived.
     let writes = claims.values().map(|claim| &claim.message);
     let own = writes.min_by_key(|message| (message.sequence.get() == 0, message.sequence));
     if let Some(own) = own.filter(|_| answer.values.values().any(|value| value.is_rival && !value.is_own)) {
@@ -147,8 +150,8 @@ async fn ask(
     Ok(answer)
 }
 
-/// An archive tells its time at the end of a scan. Any other member dates a publisher's record with it, when it
-/// serves a message from memory.
+/// Reads a source's clock. An archive reports its time at the end of a scan; any other member puts it in the
+/// publisher record when it serves a message from memory.
 async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option<ClockReading> {
     if source.tier == Tier::Archive {
         let channels = Channels::One(own.stream.channel.clone());
@@ -161,7 +164,7 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
             match reading.next().await.ok()? {
                 ReplayReply::Scanned(_) => {}
                 ReplayReply::ScanEnd(end) => return Some(ClockReading::taken(end.now_ms, asked)),
-                // It is of a release without scans.
+                // The archive runs a release without scans.
                 _ => break,
             }
         }
@@ -180,7 +183,7 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
     None
 }
 
-/// A key that sorts shortly before another one.
+/// Returns a key that sorts shortly before `key`.
 fn key_before(key: &[u8]) -> Bytes {
     let mut before = key.to_vec();
     let last = before.pop().and_then(|last| last.checked_sub(1));

@@ -13,24 +13,26 @@ use super::rivals::Rival;
 use crate::driver::command::Accepted;
 use crate::platform::SleepClock;
 
-/// A confirmation that is asked for later than this describes the past, and a doubt does not repeat its write.
+/// How soon after a write its confirmation must be requested for an ambiguous rival to cause a republish. A
+/// later request only asks about the past.
 const PROMPT: Duration = Duration::from_secs(1);
 
-/// Shared by the handles of all writes of one key. Only the latest one may be published again.
+/// The state shared by all write handles of one key. Only the latest write may be republished.
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     state: Mutex<State>,
-    /// Held for reading by the application's writes, and for writing while one is published again.
+    /// Read-locked by the application's writes, and write-locked during a republish.
     pub(super) order: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The number of the last write that was not refused. Above that of `latest` if its caller gave up.
+    /// The number of the last write that was not refused. It exceeds the number of `latest` if that write was
+    /// cancelled.
     pub(super) begun: u64,
     pub(super) latest: Option<Write>,
     pub(super) checked: Option<Checked>,
-    /// A confirmation has been asked for since the last check.
+    /// Whether a confirmation was requested since the last check.
     pub(super) is_demanded: bool,
 }
 
@@ -40,44 +42,44 @@ pub(super) struct Write {
     pub(super) payload: Bytes,
     pub(super) accepted: Accepted,
     pub(super) dating: Dating,
-    /// The application waits for a confirmation.
+    /// Whether the application is waiting for a confirmation.
     pub(super) is_awaited: bool,
-    /// A rival of unknown precedence, which was left to the confirmation.
+    /// The stamp of a rival of unknown precedence, to be resolved when a confirmation is requested.
     pub(super) doubt: Option<ValueStamp>,
     pub(super) was_outranked: bool,
 }
 
-/// The circumstances in which a write was stamped.
+/// The clock state when a write was stamped.
 #[derive(Debug)]
 pub(super) struct Dating {
-    /// The stamp, or a lower one.
+    /// A lower bound on the write's stamp.
     pub(super) stamp_ms: u64,
     pub(super) at: Instant,
     pub(super) wall_ms: u64,
     pub(super) sleep: SleepClock,
     pub(super) slept: Duration,
-    /// The value clock was synced.
+    /// Whether the value clock was synced.
     pub(super) was_synced: bool,
 }
 
-/// The writes up to a number need not be published again.
+/// The result of a check: the writes numbered up to `through` need not be republished.
 #[derive(Debug)]
 pub(super) struct Checked {
     pub(super) through: u64,
-    /// How many archives were heard.
+    /// Number of archives that answered.
     pub(super) archives: usize,
-    /// The message that supersedes their earlier values.
+    /// The message that supersedes the values which existed before those writes.
     pub(super) message: Accepted,
-    /// Only this node has vouched for a stamp that was made without the value clock.
+    /// Whether the stamp was made without the value clock and no other member has checked it.
     pub(super) is_provisional: bool,
 }
 
-/// What follows from a check.
+/// The outcome of checking one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Stands,
     Republish,
-    /// It is checked again if a confirmation is asked for.
+    /// The write is checked again if a confirmation is requested.
     Undecided,
 }
 
@@ -88,7 +90,7 @@ impl Slot {
 }
 
 impl State {
-    /// The check that covers a write, if it heard so many archives.
+    /// Returns the check that covers a write, if at least `archives` archives answered it.
     pub(super) fn check_of(&self, number: u64, archives: usize) -> Option<&Checked> {
         self.checked.as_ref().filter(|checked| checked.through >= number && checked.archives >= archives)
     }
@@ -100,7 +102,8 @@ impl State {
         }
     }
 
-    /// Decides about the write with a number. One that was overwritten meanwhile needs another check.
+    /// Decides whether write `number` must be republished. A write that was overwritten in the meantime needs
+    /// another check.
     pub(super) fn judge(&mut self, number: u64, rival: Option<Rival>) -> Verdict {
         let Some(Rival { stamp, precedence }) = rival else { return Verdict::Stands };
         let Some(write) = self.latest.as_mut().filter(|write| write.number == number) else {
@@ -126,12 +129,13 @@ impl State {
 }
 
 impl Write {
-    /// Whether its stamp is good as far as this node knows, which has to do when nobody can be asked.
+    /// Returns whether the stamp is valid by local knowledge, which must suffice when no member can be
+    /// queried.
     pub(super) const fn is_trusted(&self) -> bool {
         self.dating.was_synced && !self.was_outranked
     }
 
-    /// The message as the core has accepted it, unless it still waits in the outbox.
+    /// Returns the message as accepted by the core, or `None` while it waits in the outbox.
     pub(super) fn sent(&self) -> Option<Accepted> {
         self.accepted
             .queued

@@ -1,4 +1,4 @@
-//! Which members a writer asks for their values, and how long it waits for them.
+//! Selects the members that a writer queries for values, and bounds the wait for their answers.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use tokio::time::{Instant, timeout_at};
 use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source};
 
-/// How long an archive is waited for that is not needed, and how much longer the others once enough have
-/// answered (guesses).
+/// Timeout for an archive whose answer is optional. `GRACE` is the extra time that other sources get once
+/// enough have answered (guesses).
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Neighbors that are asked beside the archives.
+/// Maximum number of neighbors queried in addition to the archives.
 const NEIGHBORS_MAX: usize = 2;
 
-/// The archives that can be reached and may keep some channels, and a few neighbors, custodians if possible.
+/// Returns the reachable archives that may store `channels`, and a few neighbors, preferably custodians.
 pub(super) fn value_sources(host: &Host, channels: &Channels) -> Vec<Source> {
     let mut sources = Source::archives(host, &host.archives(), channels);
     sources.retain(|source| if source.member.is_some() { host.is_online() } else { host.keeps(channels) });
@@ -29,13 +29,13 @@ pub(super) fn value_sources(host: &Host, channels: &Channels) -> Vec<Source> {
     sources
 }
 
-/// Whether a neighbor is of release 0.1.0, which never answers.
+/// Returns whether a neighbor runs release 0.1.0, which never answers value queries.
 pub(super) fn has_legacy_neighbor(host: &Host) -> bool {
     host.with(|core, _| core.has_legacy_neighbor()) == Ok(true)
 }
 
-/// Asks all sources at once, and returns the answers. Once `archives_min` archives have answered, the rest
-/// get a short time only.
+/// Queries all sources concurrently, and returns their answers. Once `archives_min` archives have answered,
+/// the others get only a short grace period.
 pub(super) async fn ask_all<T: Send + 'static, F>(
     sources: Vec<Source>,
     archives_min: usize,

@@ -10,20 +10,22 @@ use peerchannel_wire::ChannelName;
 
 use super::slot::{Slot, Write};
 
-/// The most memory for writes that are checked without a confirmation, and what each costs beside its payload.
-/// Beyond it, a write is checked only if the application waits for one.
+/// Memory budget in bytes for pinned writes, which are checked even without a waiter. Each costs its payload
+/// plus `PINNED_OVERHEAD`. Above the budget, a write is checked only if the application awaits its
+/// confirmation.
 const PINNED_BYTES_MAX: usize = 32 << 20;
 const PINNED_OVERHEAD: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// A slot lives as long as the application has a handle of one of its writes, or it is pinned.
+    /// The slot of each key. A slot lives while it is pinned or the application holds a handle to one of its
+    /// writes.
     slots: BTreeMap<ValueKey, Weak<Slot>>,
     prune_at: usize,
     /// Writes that were stamped without the value clock, with their cost.
     pinned: BTreeMap<ValueKey, (Arc<Slot>, usize)>,
     pinned_bytes: usize,
-    /// How many archives the check of a channel has to hear.
+    /// The channels with a due check, each with the number of archives that must answer.
     due: BTreeMap<ChannelName, usize>,
     last_taken: Option<ChannelName>,
 }
@@ -48,7 +50,7 @@ impl Table {
         slots.filter_map(|(key, slot)| Some((key.1.clone(), slot.upgrade()?))).collect()
     }
 
-    /// Keeps a slot until it is checked, if there is room.
+    /// Keeps a slot alive until it is checked, if the budget allows.
     pub(super) fn pin(&mut self, key: ValueKey, slot: Arc<Slot>, payload_bytes: usize) {
         self.unpin(&key);
         let cost = payload_bytes + PINNED_OVERHEAD;
@@ -66,7 +68,7 @@ impl Table {
         !self.pinned.is_empty()
     }
 
-    /// Makes a check due for each pinned write that has reached the mesh.
+    /// Schedules a check for each pinned write that has reached the mesh.
     pub(super) fn demand_pinned(&mut self) {
         for ((channel, _), (slot, _)) in &self.pinned {
             if !self.due.contains_key(channel) && slot.lock().latest.as_ref().is_some_and(Write::is_committed)
@@ -81,7 +83,8 @@ impl Table {
         *due = archives.max(*due);
     }
 
-    /// The next due channel in turn, with the archives that its check has to hear.
+    /// Takes the next due channel in round-robin order, with the number of archives that must answer its
+    /// check.
     pub(super) fn take_due(
         &mut self,
         is_busy: impl Fn(&ChannelName) -> bool,

@@ -1,8 +1,9 @@
-//! Fetches the values that are ahead of this node's clock before it writes a key.
+//! Fetches the values stamped ahead of this node's clock before the node writes a key.
 //!
-//! The core stamps a value later than the one that it knows. A node that has just connected knows none, so
-//! without this a write from a fast clock would beat all later ones. Afterwards values arrive live. A writer
-//! waits for a bounded time, and the fetch goes on in the background until every archive has answered.
+//! The core stamps a write later than the value that it knows for the key. A newly connected node knows no
+//! values, so without this fetch a write from a fast clock would supersede all later ones. After the fetch,
+//! values arrive live. A writer waits for a bounded time, and the fetch continues in the background until
+//! every archive has answered.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,37 +18,37 @@ use crate::driver::host::{Disruptions, Host};
 use crate::driver::replay::{Source, learn};
 use crate::types::Left;
 
-/// How long after its join a node waits for the mesh before it writes by its own clock: LAN discovery takes up
+/// How long after joining a node waits for the mesh before it writes by its own clock. LAN discovery takes up
 /// to two seconds.
 const JOIN_WAIT: Duration = Duration::from_secs(3);
 
-/// The pause before a fetch is repeated, which doubles (guesses).
+/// Initial retry delay of a fetch, which doubles up to the maximum below (guesses).
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Channels that are fetched one by one. A writer of more fetches all at once.
+/// Maximum number of channels fetched individually. Above it, one fetch covers all channels.
 const CHANNELS_MAX: usize = 8;
 
 pub(super) struct ValueClock {
     joined: Instant,
-    /// The lock is fair, so writers keep their order.
+    /// Serializes `sync` calls. The lock is fair, so writers keep their order.
     turn: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The fetches began after these disruptions.
+    /// The disruption counters when the current fetches began.
     since: Disruptions,
     fetches: Vec<Fetch>,
-    /// One for each fetch.
+    /// One task per fetch.
     tasks: JoinSet<()>,
 }
 
 #[derive(Clone)]
 struct Fetch {
     channels: Channels,
-    /// Until when writers wait for it.
+    /// The deadline after which writers stop waiting for this fetch.
     limit: Instant,
     progress: watch::Receiver<Progress>,
 }
@@ -64,7 +65,8 @@ impl ValueClock {
         Self { joined: Instant::now(), turn: tokio::sync::Mutex::default(), state: Mutex::default() }
     }
 
-    /// Takes a bounded time, and none after the first call since a disruption. Cancel safe.
+    /// Waits a bounded time for a channel's values to be fetched. Only the first call after a disruption
+    /// waits. Cancel safe.
     pub(super) async fn sync(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
         let _turn = self.turn.lock().await;
         let Fetch { limit, mut progress, .. } = match self.fetch_of(host, channel) {
@@ -91,7 +93,7 @@ impl ValueClock {
         Ok(())
     }
 
-    /// Whether the core knows the values that are ahead of its clock, as far as this node can tell.
+    /// Returns whether the node is online and has fetched a channel's values that are ahead of its clock.
     pub(super) fn is_synced(&self, host: &Host, channel: &ChannelName) -> bool {
         host.is_online()
             && self
@@ -130,8 +132,8 @@ impl ValueClock {
     }
 }
 
-/// Has the core learn the values of this identity's earlier runs that are ahead of its clock, so that the
-/// values from its outbox supersede them. Takes a bounded time.
+/// Loads into the core this identity's values from earlier runs that are ahead of its clock, so that values
+/// from the outbox supersede them. Takes a bounded time.
 pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, host.settled()).await;
     let (publisher, window) = (Some(host.info.node), Window::Since(host.now_ms()));
@@ -139,7 +141,8 @@ pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, fetch(host, value_sources(host, &query.channels), &query)).await;
 }
 
-/// Ends early with the mesh, or after a disruption, which makes the answers stale.
+/// Repeats a fetch until every archive has answered. Ends early when the node leaves the mesh, or after a
+/// disruption, which makes the answers stale.
 async fn fetch_until_answered(
     host: Arc<Host>,
     query: ReplayQuery,
@@ -165,7 +168,7 @@ async fn fetch_until_answered(
     }
 }
 
-/// Returns the sources that answered.
+/// Loads the values of `sources` into the core, and returns the sources that answered.
 async fn fetch(host: &Arc<Host>, sources: Vec<Source>, query: &ReplayQuery) -> Vec<Source> {
     let archives_min = usize::from(sources.iter().any(|source| source.tier == Tier::Archive));
     let ask = |source| {

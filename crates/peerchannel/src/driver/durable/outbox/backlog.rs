@@ -1,7 +1,7 @@
-//! Decides which entries on disk the pump takes next. No I/O.
+//! Decides which on-disk entries the pump takes next. No I/O.
 //!
-//! The pump scans the entries in the order of their ids. A channel that is *held* is passed over, and the scan
-//! returns to its first waiting entry when it is resumed. Memory depends on the channels, not on the entries.
+//! The pump scans the entries in id order. It skips a *held* channel, and rewinds to that channel's first
+//! waiting entry when the channel is resumed. Memory use grows with the number of channels, not of entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,9 +10,9 @@ use peerchannel_wire::ChannelName;
 
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// The ids that the scan has before it.
+    /// The ids that remain to be scanned.
     ahead: Range<u64>,
-    /// Lower ids were taken, except in the channels of `passed`.
+    /// All ids below this one were taken, except in the channels of `passed`.
     frontier: u64,
     passed: BTreeMap<ChannelName, Passed>,
     held: BTreeSet<ChannelName>,
@@ -20,12 +20,12 @@ pub(super) struct Backlog {
     skipped: BTreeMap<u64, u64>,
 }
 
-/// A channel with entries that the scan has passed over.
+/// A channel whose entries the scan has skipped.
 #[derive(Debug)]
 struct Passed {
-    /// Its lower ids were taken.
+    /// The channel's entries below this id were taken.
     from: u64,
-    /// The scan has returned for them.
+    /// Whether the scan has rewound to the skipped entries.
     is_rewound: bool,
 }
 
@@ -36,17 +36,17 @@ pub(super) enum Kind {
     Sent,
 }
 
-/// What a new message finds before it.
+/// The state of the queue ahead of a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
     Empty,
-    /// At most so many entries, which are being sent.
+    /// At most this number of entries are queued, and are being sent.
     Moving(u64),
     Held,
 }
 
 impl Backlog {
-    /// With the entries of earlier runs, whose ids are below `end`.
+    /// Creates a backlog with the entries of earlier runs, whose ids are below `end`.
     pub(super) const fn new(end: u64) -> Self {
         Self {
             ahead: 0..end,
@@ -65,7 +65,8 @@ impl Backlog {
         self.ahead.end = id + 1;
     }
 
-    /// An entry is not for the pump: it was sent directly or in another one's batch, or its write failed.
+    /// Excludes an entry from the scan, because it was sent directly or in another entry's batch, or its
+    /// write failed.
     pub(super) fn skip(&mut self, id: u64) {
         match self.skipped.range_mut(..=id).next_back() {
             Some((_, end)) if *end >= id => *end = (id + 1).max(*end),
@@ -73,7 +74,7 @@ impl Backlog {
         }
     }
 
-    /// Keeps the unsent entries of a channel back.
+    /// Blocks the unsent entries of a channel until `resume`.
     pub(super) fn hold(&mut self, channel: &ChannelName) {
         self.held.insert(channel.clone());
     }
@@ -82,7 +83,7 @@ impl Backlog {
         self.held.remove(channel);
     }
 
-    /// The ids from which the next page is read.
+    /// Rewinds for resumed channels, and returns the id range to read the next page from.
     pub(super) fn begin_page(&mut self) -> Range<u64> {
         for (channel, passed) in &mut self.passed {
             if !passed.is_rewound && !self.held.contains(channel) {
@@ -93,7 +94,7 @@ impl Backlog {
         self.ahead.clone()
     }
 
-    /// Whether the pump takes the next entry of its page. No entry is taken twice.
+    /// Returns whether the pump should process the next entry of its page. No entry is taken twice.
     pub(super) fn take(&mut self, id: u64, channel: &ChannelName, kind: Kind) -> bool {
         let is_skipped = self.skipped.range(..=id).next_back().is_some_and(|(_, end)| id < *end);
         let passed = self.passed.get_mut(channel);
@@ -110,7 +111,7 @@ impl Backlog {
         true
     }
 
-    /// The page had all entries below this id.
+    /// Advances the scan after a page that contained all entries below `next`.
     pub(super) fn end_page(&mut self, next: u64) {
         self.ahead.start = self.ahead.start.max(next);
         if self.ahead.start >= self.frontier {

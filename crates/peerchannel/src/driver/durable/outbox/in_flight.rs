@@ -14,15 +14,15 @@ pub(super) struct InFlight {
     channels: BTreeMap<ChannelName, Channel>,
 }
 
-/// Both are in the order of positions.
+/// The in-flight entries of one channel. Both queues are sorted by position.
 #[derive(Debug, Default)]
 struct Channel {
-    /// With the position of their first message.
+    /// Signed batches, each with the position of its first message.
     signed: VecDeque<(Sequence, Sent)>,
     unsigned: VecDeque<(Sequence, Kept)>,
 }
 
-/// An entry, and what it counts against the outbox's limit.
+/// An entry's id, and its cost against the outbox's limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Kept {
     pub(super) id: u64,
@@ -34,7 +34,7 @@ impl InFlight {
         self.channels.entry(channel.clone()).or_default().unsigned.push_back((position, kept));
     }
 
-    /// Takes the unsigned entries up to a position.
+    /// Removes and returns the unsigned entries up to a position.
     pub(super) fn take_unsigned(
         &mut self,
         name: &ChannelName,
@@ -50,7 +50,7 @@ impl InFlight {
         channel.signed.push_back((first, Sent::new(range, entries, Proof::Committed)));
     }
 
-    /// Takes the batches up to a position.
+    /// Removes and returns the signed batches up to a position.
     pub(super) fn take_committed(&mut self, name: &ChannelName, through: Sequence) -> Vec<Sent> {
         let is_committed = |(first, sent): &mut (Sequence, Sent)| {
             first.plus(sent.entries.len() as u64).previous() <= through
@@ -60,7 +60,8 @@ impl InFlight {
         })
     }
 
-    /// A rejoin has the core sign everything again. Returns the entries that were signed.
+    /// Marks all entries unsigned, because the core signs them again after a rejoin. Returns those that were
+    /// signed.
     pub(super) fn restart(&mut self) -> Vec<Kept> {
         let mut unsealed = Vec::new();
         for channel in self.channels.values_mut() {

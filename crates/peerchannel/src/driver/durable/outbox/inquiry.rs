@@ -1,4 +1,4 @@
-//! Gathers the facts that the settlement decides on: receipts, the member table, the core, and surveys.
+//! Gathers the settlement's inputs from receipts, the member table, the core and surveys.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use crate::driver::durable::receipts::{Custody, Receipts};
 use crate::driver::host::Host;
 use crate::driver::replay::Survey;
 
-/// Surveys that run at once, so that one with a silent archive delays no other. Each has a session with
-/// every source, of which a member serves 16.
+/// Maximum number of concurrent surveys, so that one unresponsive archive does not delay the others. Each
+/// survey has a session with every source, and a member serves 16 sessions.
 const SURVEYS_MAX: usize = 4;
 
 /// The identity of an earlier run, and one channel or all of them.
 type Subject = (NodeId, Option<ChannelName>);
 
-/// What the members hold of earlier runs.
+/// Surveys of the messages that members hold from this outbox's earlier runs.
 #[derive(Default)]
 pub(super) struct Surveys {
     done: BTreeMap<Subject, Survey>,
@@ -42,7 +42,8 @@ impl Surveys {
         }
     }
 
-    /// Has the members asked again. Returns `false`, and keeps the answers, while others are to come.
+    /// Discards the results, so that the members are surveyed again. Returns `false` and does nothing while
+    /// any survey is running.
     pub(super) fn expire(&mut self) -> bool {
         if self.running.is_empty() {
             self.done.clear();
@@ -50,7 +51,7 @@ impl Surveys {
         self.running.is_empty()
     }
 
-    /// Starts the survey if it is missing.
+    /// Returns the finished survey of a subject, or starts one and returns `None`.
     fn of(&mut self, host: &Arc<Host>, subject: &Subject) -> Option<&Survey> {
         if !self.done.contains_key(subject)
             && self.running.len() < SURVEYS_MAX
@@ -68,7 +69,7 @@ impl Surveys {
     }
 }
 
-/// The facts of one moment.
+/// A snapshot of the mesh for one round of settlement decisions.
 pub(super) struct Inquiry<'a> {
     host: &'a Arc<Host>,
     receipts: &'a Receipts,
@@ -76,7 +77,7 @@ pub(super) struct Inquiry<'a> {
     /// `None` while the mesh is being left.
     surveys: Option<&'a mut Surveys>,
     archives: Archives,
-    /// Where the core stands, once that was needed.
+    /// The core's stream positions, loaded on first use.
     positions: Option<HashMap<StreamId, Sequence>>,
 }
 

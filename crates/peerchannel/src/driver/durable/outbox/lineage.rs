@@ -1,4 +1,4 @@
-//! What an outbox remembers across runs beside its messages: the archives that it waits for, and the last
+//! Outbox state that persists across runs besides the messages: the archives to wait for, and the last
 //! message of each channel, which the next run's stream names as its predecessor.
 
 use std::collections::HashMap;
@@ -18,7 +18,7 @@ pub(crate) struct Lineage {
     seen: Mutex<SeenArchives>,
     /// The stores of archives that the operator has retired.
     forgotten: Vec<NonZeroU64>,
-    /// Of the channels in which this run has not published yet.
+    /// The last message of earlier runs, for each channel in which this run has not published yet.
     tails: Mutex<HashMap<ChannelName, Position>>,
 }
 
@@ -39,12 +39,12 @@ impl Lineage {
         archives.without(&self.forgotten).without_absent(&lock(&self.seen).retired())
     }
 
-    /// The stores that were seen to keep a channel.
+    /// Returns the stores that are known to archive a channel.
     pub(super) fn seen_archives(&self, channel: &ChannelName) -> Vec<NonZeroU64> {
         lock(&self.seen).stores_of(channel).collect()
     }
 
-    /// Whether this outbox has seen another archive for a channel, in this run or an earlier one.
+    /// Returns whether this outbox has seen another node archive a channel, in this run or an earlier one.
     pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
         self.with_seen(|seen| {
             for archive in archives.all(&Channels::All) {
@@ -62,13 +62,13 @@ impl Lineage {
         }
     }
 
-    /// The mesh has a message of this run.
+    /// Persists a released message of this run as its channel's tail.
     pub(super) fn note_released(&self, stream: &StreamId, contiguous: Sequence) {
         self.writer
             .submit(|changes| changes.set_outbox_tail(Position { stream: stream.clone(), contiguous }));
     }
 
-    /// The mesh has a message that an earlier run left in the outbox.
+    /// Advances a channel's tail to a message from an earlier run that has reached the mesh.
     pub(super) fn note_inherited(&self, stream: &StreamId, contiguous: Sequence) {
         let mut tails = lock(&self.tails);
         if tails
@@ -80,7 +80,7 @@ impl Lineage {
         }
     }
 
-    /// What this run's first message in a channel follows.
+    /// Takes the predecessor of this run's first message in a channel.
     pub(crate) fn take_tail(&self, channel: &ChannelName) -> Option<Position> {
         lock(&self.tails).remove(channel)
     }

@@ -1,4 +1,4 @@
-//! The outbox: own reliable messages stay on disk until the mesh has them.
+//! The outbox, which stores this node's reliable messages on disk until the mesh has them.
 //!
 //! ```text
 //!  publish ─ offline, or behind others ─► backlog ─ pump ─┐
@@ -7,10 +7,11 @@
 //! ```
 //!
 //! A queued message is synced before `publish` returns, and a direct one is written behind. Each signed batch
-//! leaves a *seal* on disk, from which a later run rebuilds it and offers it to the archives under its old
-//! numbers (docs/protocol.md section 9.4).
+//! leaves a *seal* on disk, from which a later run rebuilds the batch and offers it to the archives under its
+//! original sequence numbers (docs/protocol.md section 9.4).
 //!
-//! `backlog`, `in_flight`, `settlement` and `seen` decide, and do no I/O. `pump`, `seal` and `settle` carry out.
+//! `backlog`, `in_flight`, `settlement` and `seen` make the decisions without I/O. `pump`, `seal` and
+//! `settle` execute them.
 
 mod backlog;
 mod in_flight;
@@ -44,25 +45,25 @@ use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
 use crate::types::{Left, MeshEvent, PublishError, StoreId};
 
-/// An online publisher waits for a queue of so many messages instead of joining it. Otherwise a steady one
-/// would keep it from ever running empty.
+/// Queue length up to which an online publisher waits for the queue to drain instead of appending to it.
+/// Otherwise a steady publisher would keep the queue from ever emptying.
 const SHORT_QUEUE: u64 = 256;
 
 pub(crate) struct Outbox {
     writer: Arc<Writer>,
     limit: u64,
-    /// Lower ids are from earlier runs.
+    /// The first id of this run. Lower ids are from earlier runs.
     inherited: u64,
     state: Mutex<State>,
     lineage: Lineage,
-    /// Wake the task that takes from `backlog`, `staged`, `syncing` and `arrivals`.
+    /// This and the next three wake the consumers of `backlog`, `staged`, `syncing` and `arrivals`.
     queued: Notify,
     staged: Notify,
     sealed: Notify,
     arrived: Notify,
-    /// The core takes messages again.
+    /// Notified when the core accepts messages again.
     publish_ready: Notify,
-    /// The queue got shorter or is held, or nothing is pending.
+    /// Signaled when the queue shrinks or is held, or when nothing is pending.
     emptied: watch::Sender<()>,
 }
 
@@ -70,20 +71,21 @@ struct State {
     next_id: u64,
     /// The cost of all entries.
     bytes: u64,
-    /// How many of them this run is not done with.
+    /// Number of entries that this run has not finished with.
     pending: u64,
     backlog: Backlog,
     in_flight: InFlight,
     staged: BTreeMap<u64, Staged>,
     syncing: VecDeque<Syncing>,
-    /// What the settlement has not seen yet.
+    /// Sent batches that the settlement has not collected yet.
     arrivals: Vec<Sent>,
-    /// Queued messages, until their write has ended.
+    /// Queued messages whose disk write is in progress.
     writes: VecDeque<(Kept, Receipt)>,
-    /// Those who hold a queued message, and when the ones that were dropped are forgotten.
+    /// The waiters on queued messages, by id. Dropped waiters are pruned when the map grows to `prune_at`.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
-    /// The application was told that messages are sent without being kept.
+    /// Whether the application was notified that the outbox is full and messages are sent without being
+    /// stored.
     told_full: bool,
     closed: bool,
 }
@@ -128,7 +130,7 @@ impl Outbox {
         })
     }
 
-    /// Queues a message, or has `live` publish it at once. Cancel safe.
+    /// Queues a message, or publishes it immediately by awaiting `live`. Cancel safe.
     pub(crate) async fn publish(
         &self,
         host: &Host,
@@ -140,7 +142,7 @@ impl Outbox {
         let mut failing = self.writer.failing();
         loop {
             let (queue, online) = (self.queue(&entry.channel), readiness.borrow_and_update().online);
-            // Live messaging goes on without the store, ahead of the queue.
+            // If the store is failing, live messages bypass the queue.
             if online && (queue == Queue::Empty || *failing.borrow_and_update()) {
                 break;
             }
@@ -171,7 +173,8 @@ impl Outbox {
                     host.registry.event(MeshEvent::Overloaded("outbox"));
                 }
                 if let Some(receipt) = accepted.synced.as_ref().filter(|_| !host.is_online()) {
-                    // The core holds it whatever the store says, so an error would invite a duplicate.
+                    // The core has accepted the message even if the sync fails, so an error would invite a
+                    // duplicate.
                     let _ = receipt.synced().await;
                 }
                 Ok(accepted)
@@ -221,7 +224,7 @@ impl Outbox {
         Ok(Accepted { synced: Some(receipt), queued: Some(queued), ..Accepted::untracked(published) })
     }
 
-    /// Waits until this run is done with every message, and that is on disk. Cancel safe.
+    /// Waits until this run has finished with every message and the removals are synced. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
         let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
         while self.lock().pending > 0 {
@@ -230,12 +233,12 @@ impl Outbox {
                 changed = readiness.changed() => changed.map_err(|_| Left)?,
             }
         }
-        // A failure is an event, and the removals are tried again.
+        // A failure is reported as an event, and the removals are retried.
         let _ = self.writer.submit(|_| {}).synced().await;
         Ok(())
     }
 
-    /// Takes back the queued messages whose write has failed, whether or not their publishers still wait.
+    /// Removes the queued messages whose write has failed, even if their publishers no longer wait.
     fn settle_writes(&self) {
         let mut state = self.lock();
         while let Some((kept, receipt)) =
@@ -252,14 +255,14 @@ impl Outbox {
         self.lock().backlog.queue(channel)
     }
 
-    /// The ids of the next page, once all of them can be read.
+    /// Returns the ids of the next page, after waiting for their writes to finish.
     async fn begin_page(&self) -> Range<u64> {
         let (ids, write) = {
             let mut state = self.lock();
             (state.backlog.begin_page(), state.writes.back().map(|(_, receipt)| receipt.clone()))
         };
         if let Some(write) = write {
-            // Its publisher is told of a failure.
+            // A failure is reported to the message's publisher.
             let _ = write.synced().await;
         }
         self.settle_writes();
@@ -271,7 +274,7 @@ impl Outbox {
         self.emptied.send_replace(());
     }
 
-    /// Holds a channel until a batch of an earlier run is settled.
+    /// Passes a batch of an earlier run to the settlement, and holds its channel until the batch is settled.
     fn inherit(&self, sent: Sent) {
         let mut state = self.lock();
         state.backlog.hold(&sent.range.stream().channel);
@@ -285,7 +288,7 @@ impl Outbox {
         std::mem::take(&mut self.lock().arrivals)
     }
 
-    /// Ends the hold of a channel, unless the pump has found another batch meanwhile.
+    /// Resumes a held channel, unless the pump has found another batch of an earlier run in the meantime.
     fn resume(&self, channel: &ChannelName) {
         let mut state = self.lock();
         if !state.arrivals.iter().any(|sent| sent.is_inherited() && sent.range.stream().channel == *channel) {
@@ -303,7 +306,7 @@ impl Outbox {
         }
     }
 
-    /// This run is done with some entries.
+    /// Marks entries as finished for this run, and removes them from disk unless they are postponed.
     fn finish(&self, entries: &[Kept], fate: Fate) {
         self.finish_locked(&mut self.lock(), entries, fate);
     }
@@ -333,7 +336,8 @@ impl Outbox {
         &self.lineage
     }
 
-    /// Takes no more, and tells those who hold a queued message that this run will not send it.
+    /// Stops accepting messages, and notifies the waiters on queued messages that this run will not send
+    /// them.
     pub(super) fn close(&self) {
         self.write_staged(u64::MAX);
         self.settle_writes();
@@ -348,7 +352,7 @@ impl Outbox {
 }
 
 impl State {
-    /// A new entry, if there is room.
+    /// Allocates an entry, unless the outbox is full or closed.
     fn admit(&mut self, cost: u64, limit: u64) -> Option<Kept> {
         (self.bytes + cost <= limit && !self.closed).then(|| self.admit_anyway(cost))
     }

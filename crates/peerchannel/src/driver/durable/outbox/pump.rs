@@ -1,5 +1,5 @@
-//! Reads the entries that the [`Backlog`](super::backlog::Backlog) names once there is a neighbor. It gives
-//! unsent ones to the core, and those that an earlier run may have sent to the settlement.
+//! Reads the entries selected by the [`Backlog`](super::backlog::Backlog) once the node has a neighbor.
+//! Unsent entries go to the core, and entries that an earlier run may have sent go to the settlement.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,13 +18,15 @@ use crate::driver::host::Host;
 use crate::driver::writes::learn_own_values;
 use crate::types::Left;
 
-/// How often a busy core or a store that cannot be read is tried again without a signal.
+/// Retry interval when the core is busy or the store cannot be read.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
 
-/// How long sending waits for the member table, so that the outbox knows of the archives that get its messages.
+/// Maximum wait for the member table before sending, so that the outbox knows which archives receive its
+/// messages.
 const MEMBERS_WAIT: Duration = Duration::from_millis(250);
 
-/// The entries below `next`. Damaged ones come before the others, so that all are taken in the order of their ids.
+/// One page of entries with ids below `next`. All damaged entries precede the intact ones, so entries are
+/// taken in id order.
 struct Page {
     damaged: Vec<(Kept, ChannelName)>,
     rows: Vec<Row>,
@@ -35,7 +37,7 @@ struct Row {
     id: u64,
     entry: OutboxEntry,
     stamp_ms: Option<u64>,
-    /// How an earlier run may have sent it, with the rest of its batch.
+    /// The batch in which an earlier run may have sent this entry.
     sent: Option<Sent>,
 }
 
@@ -76,7 +78,7 @@ pub(in crate::driver::durable) async fn run(host: &Arc<Host>, outbox: &Outbox) -
     }
 }
 
-/// Gives an entry to the core, and waits while that is busy.
+/// Publishes an entry through the core, retrying while the core is busy.
 pub(super) async fn send(
     host: &Host,
     outbox: &Outbox,
@@ -103,7 +105,7 @@ pub(super) async fn send(
     }
 }
 
-/// Ids below `inherited` are from earlier runs.
+/// Reads the next page of `ids` from the store. Ids below `inherited` are from earlier runs.
 fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, StoreError> {
     let mut intact = store.outbox_stamped(ids.start)?;
     intact.retain(|(id, ..)| *id < ids.end);

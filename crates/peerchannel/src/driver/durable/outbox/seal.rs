@@ -1,11 +1,10 @@
-//! Writes the seal of each signed batch, and tells the core when the batch may be sent.
+//! Writes the seal of each signed batch, and notifies the core when the batch may be sent.
 //!
 //! # Invariant
 //! An entry that is on disk without a seal has not been sent, unless the store has failed.
 //!
-//! A batch with an entry that is already written therefore waits for the sync of its seal. A message that is
-//! published directly is *staged* in memory until it is signed, shares a commit with its seal, and is sent at
-//! once.
+//! A batch with an already written entry therefore waits until its seal is synced. A directly published
+//! message is *staged* in memory until it is signed, shares a commit with its seal, and is sent immediately.
 
 use std::time::Duration;
 
@@ -25,8 +24,8 @@ use crate::driver::host::Host;
 use crate::driver::replay::record_of;
 use crate::types::Left;
 
-/// A message that is not signed within one to two such periods is written without a seal. Signing takes about a
-/// millisecond unless the links are congested or the node is rejoining.
+/// Signing timeout: a message still unsigned after one to two of these periods is written without a seal.
+/// Signing takes about a millisecond unless the links are congested or the node is rejoining.
 const STAGED_MAX: Duration = Duration::from_millis(20);
 
 /// An entry that is not submitted to the store yet.
@@ -45,7 +44,8 @@ pub(super) struct Syncing {
 
 /// The methods that take no `Host` are called under the core's lock, so they see its events in order.
 impl Outbox {
-    /// Keeps a message that the core has accepted from a publisher. `None` if it is not kept.
+    /// Stages a directly published message that the core has accepted. Returns `None` if the message was
+    /// filtered or the outbox is full or closed.
     pub(crate) fn stage(
         &self,
         accepted: &Accepted,
@@ -65,7 +65,7 @@ impl Outbox {
         Some(state.stage(kept.id, entry, stamp_ms))
     }
 
-    /// The core has accepted an entry that is on disk.
+    /// Records that the core has accepted an on-disk entry.
     pub(crate) fn note_accepted(&self, id: u64, entry: &OutboxEntry, accepted: &Accepted) {
         let (mut state, kept) = (self.lock(), Kept { id, cost: entry.cost() });
         state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
@@ -76,12 +76,12 @@ impl Outbox {
         }
     }
 
-    /// Seals a batch whose first message has a position. Returns whether it may be sent at once.
+    /// Seals a batch whose first message is at `position`. Returns whether the batch may be sent immediately.
     pub(crate) fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
         let LoggedBatch { stream, batch, .. } = logged;
         let Some(range) = StreamRange::new(stream.clone(), batch.first(), batch.last()) else { return true };
         if batch.first().get() == 1 {
-            // A later run has to know of the archives that get it.
+            // Record the archives that receive this stream, so that a later run waits for them.
             self.lineage
                 .expects_archive(&self.lineage.without_forgotten(Archives::of(core)), &stream.channel);
         }
@@ -95,7 +95,8 @@ impl Outbox {
         let (mut entries, mut staged) = (Vec::new(), Vec::new());
         for (index, (sequence, _)) in (0..).zip(batch.messages()) {
             let entry = kept.remove(&position.plus(index)).unwrap_or_else(|| {
-                // The outbox was full, but a batch is kept whole. The publish window bounds the excess.
+                // The outbox was full, but a batch must be stored whole. The publish window bounds the
+                // excess.
                 let entry = entry_of(logged, sequence);
                 let (kept, is_value) = (state.admit_anyway(entry.cost()), !entry.key.is_empty());
                 state.stage(kept.id, entry, is_value.then(|| batch.published_ms()));
@@ -103,7 +104,7 @@ impl Outbox {
             });
             entries.push(entry);
             if let Some(mut new) = state.staged.remove(&entry.id) {
-                // For releases that know no seals.
+                // For compatibility with releases that predate seals.
                 new.entry.sent_as = Some((stream.origin, stream.epoch, sequence));
                 staged.push((entry.id, new));
             }
@@ -119,7 +120,7 @@ impl Outbox {
         is_written_behind
     }
 
-    /// A custodian has the messages of a channel up to a position.
+    /// Records that a custodian has acknowledged a channel's messages up to a position.
     pub(crate) fn note_committed(&self, channel: &ChannelName, through: Sequence) {
         let state = &mut *self.lock();
         self.postpone_lost(state, channel, through);
@@ -127,13 +128,13 @@ impl Outbox {
         self.arrived.notify_one();
     }
 
-    /// The core has renumbered the uncommitted messages.
+    /// Unseals the uncommitted messages, which the core has renumbered after a rejoin.
     pub(crate) fn note_rejoined(&self) {
         let signed = self.lock().in_flight.restart();
         self.unseal(&signed);
     }
 
-    /// Forgets the numbers of entries that are about to get new ones.
+    /// Removes the seals of entries that are about to get new sequence numbers.
     pub(super) fn unseal(&self, entries: &[Kept]) {
         self.writer.submit(|changes| entries.iter().for_each(|kept| changes.unseal_outbox(kept.id)));
     }
@@ -145,13 +146,14 @@ impl Outbox {
                 self.sealed.notified().await;
                 continue;
             };
-            // A full disk must not keep the outbox from draining. The writer tries the seal again.
+            // Send even on failure: a full disk must not keep the outbox from draining. The writer retries
+            // the seal.
             let _ = receipt.synced().await;
             host.core()?.send_signed(&stream, first);
         }
     }
 
-    /// Writes the staged entries that wait too long for their signature.
+    /// Writes the staged entries that have waited too long for their signature.
     pub(in crate::driver::durable) async fn write_overdue(&self) {
         loop {
             self.staged.notified().await;
@@ -185,7 +187,8 @@ impl Outbox {
         })
     }
 
-    /// Leaves to the next run what the core has passed without signing it: a rejoin found it evicted.
+    /// Postpones to the next run the entries that the core skipped without signing, because they were evicted
+    /// before a rejoin.
     fn postpone_lost(&self, state: &mut State, channel: &ChannelName, through: Sequence) {
         for kept in state.in_flight.take_unsigned(channel, through).into_values() {
             self.finish_locked(state, &[kept], Fate::Postponed);
@@ -202,7 +205,7 @@ impl State {
     }
 }
 
-/// One message of an own batch.
+/// Builds the outbox entry for one message of a batch that this node published.
 pub(super) fn entry_of(logged: &LoggedBatch, sequence: Sequence) -> OutboxEntry {
     OutboxEntry {
         channel: logged.stream.channel.clone(),

@@ -4,12 +4,12 @@ use std::num::NonZeroU64;
 
 use peerchannel_wire::{ArchiveScope, ChannelName, Channels};
 
-/// Most stores that are remembered, and most channels of one that does not state them. Beyond the former the
-/// oldest is forgotten; beyond the latter the store counts as keeping everything.
+/// Maximum number of remembered stores; above it, the oldest is evicted. A store that does not advertise its
+/// channels counts as archiving all of them once it has confirmed more than `CHANNELS_MAX`.
 const STORES_MAX: usize = 1024;
 const CHANNELS_MAX: usize = 256;
 
-/// Only archives of channels that the outbox has published in are recorded.
+/// The known archives of the channels that the outbox has published in.
 #[derive(Debug)]
 pub(super) struct SeenArchives {
     scopes: Vec<ArchiveScope>,
@@ -21,7 +21,7 @@ impl SeenArchives {
         Self { scopes, changed: false }
     }
 
-    /// An archive states what it keeps, which replaces what its store kept before.
+    /// Records the channels that an archive advertises, replacing those known for its store.
     pub(super) fn note_stated(&mut self, store: NonZeroU64, kept: &[Channels], published_in: &ChannelName) {
         if let Some(known) = self.scopes.iter_mut().find(|scope| scope.store == store) {
             if known.channels != kept {
@@ -32,7 +32,7 @@ impl SeenArchives {
         }
     }
 
-    /// An archive has confirmed a message.
+    /// Records that an archive has confirmed a message of a channel.
     pub(super) fn note_receipt(&mut self, store: NonZeroU64, channel: &ChannelName) {
         if !self.keep(channel) {
             let known =
@@ -54,8 +54,8 @@ impl SeenArchives {
         self.scopes.iter().filter(keeps).map(|scope| scope.store)
     }
 
-    /// Keeps a store without channels, because the member table may name it for some time yet. Returns whether it
-    /// was known.
+    /// Retires a store, and returns whether it was known. An entry without channels remains, because the
+    /// member table may still list the store for a while.
     pub(super) fn forget(&mut self, store: NonZeroU64) -> bool {
         let Some(scope) = self.scopes.iter_mut().find(|scope| scope.store == store) else {
             self.add(ArchiveScope::new(store, Vec::new()));
@@ -65,12 +65,12 @@ impl SeenArchives {
         true
     }
 
-    /// The stores that were forgotten, and have not been alive since.
+    /// Returns the stores that were retired and have not been seen alive since.
     pub(super) fn retired(&self) -> Vec<NonZeroU64> {
         self.scopes.iter().filter(|scope| scope.channels.is_empty()).map(|scope| scope.store).collect()
     }
 
-    /// What has to be written, if anything.
+    /// Returns the scopes to persist, if they have changed since the last call.
     pub(super) fn take_change(&mut self) -> Option<Vec<ArchiveScope>> {
         std::mem::take(&mut self.changed).then(|| self.scopes.clone())
     }

@@ -1,4 +1,4 @@
-//! Carries out the orders of the [`Settlement`].
+//! Executes the actions of the [`Settlement`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,10 +16,10 @@ use crate::driver::host::Host;
 use crate::driver::replay::Verifier;
 use crate::types::{Left, StoreId};
 
-/// Releases are gathered for so long, as each may cost a sync.
+/// Delay that batches releases, because each may cost a sync.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// How often a waiting channel is looked at without a signal.
+/// Poll interval for channels with unsettled batches.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Releases, offers and resends the sent messages of one outbox.
@@ -45,7 +45,7 @@ impl Settler {
         let (mut reports, mut peers) = (self.receipts.reports(), self.host.peers.clone());
         let (mut surveys, mut stale_at) = (Surveys::default(), Instant::now());
         loop {
-            // Before that, the mesh seems to have no archive.
+            // Until the member table is loaded, the mesh appears to have no archive.
             self.host.settled().await?;
             let mut orders = self.decide(Some(&mut surveys));
             if Instant::now() >= stale_at && surveys.expire() {
@@ -78,12 +78,12 @@ impl Settler {
         }
     }
 
-    /// Releases what has just been confirmed, as the mesh is left.
+    /// Releases the batches confirmed so far. Called when the node leaves the mesh.
     pub(in crate::driver::durable) fn finish(&self) {
         self.decide(None).into_iter().for_each(|order| self.record(order));
     }
 
-    /// The archives of the channels that wait.
+    /// Returns the archives of the channels with unsettled batches.
     pub(in crate::driver::durable) fn awaited(&self) -> Vec<StoreId> {
         let channels: Vec<_> = self.lock().channels().cloned().collect();
         self.archives_of(&channels)
@@ -92,12 +92,12 @@ impl Settler {
     fn decide(&self, surveys: Option<&mut Surveys>) -> Vec<Order> {
         let (mut settlement, now) = (self.lock(), Instant::now());
         self.outbox.take_arrivals().into_iter().for_each(|sent| settlement.add(now, sent));
-        // Without a neighbor, a survey would find nothing and have everything resent.
+        // Without a neighbor, a survey would find nothing and cause everything to be resent.
         let surveys = surveys.filter(|_| self.host.is_online());
         settlement.decide(now, &mut Inquiry::new(&self.host, &self.receipts, &self.outbox.lineage, surveys))
     }
 
-    /// Carries out an order that needs no disk read.
+    /// Executes an action that needs no disk read.
     fn record(&self, order: Order) {
         match order {
             Order::Release(sent, fate) => {
@@ -122,7 +122,7 @@ impl Settler {
     }
 
     async fn offer(&self, channel: &ChannelName, id: u64) -> Result<(), Left> {
-        // The order is repeated while the store cannot be read.
+        // If the store cannot be read, the settlement repeats the offer later.
         let Ok(sealed) = self.outbox.writer.read(move |store| store.outbox_batch(id)).await else {
             return Ok(());
         };
@@ -141,7 +141,8 @@ impl Settler {
         Ok(())
     }
 
-    /// Whether a batch passes the checks that an archive makes: its certificate may have been revoked since.
+    /// Returns whether a batch would pass an archive's checks. Its certificate may have been revoked since it
+    /// was signed.
     fn is_admitted(&self, sealed: &SealedBatch) -> bool {
         let mut verifier = Verifier::default();
         sealed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())

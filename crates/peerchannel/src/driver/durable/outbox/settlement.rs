@@ -1,4 +1,4 @@
-//! Decides what becomes of messages that were sent and are still in the outbox. No I/O.
+//! Decides whether to release, offer or resend the sent messages that are still in the outbox. No I/O.
 //!
 //! ```text
 //!           ┌─ an archive has it ───────────────────────────────────────────► release
@@ -20,23 +20,23 @@ use tokio::time::Instant;
 use super::in_flight::Kept;
 use crate::driver::durable::receipts::Custody;
 
-/// Batches of a channel that may wait before later ones are not looked at. It bounds the work per report
-/// while an archive is far behind.
+/// Maximum number of unsettled batches evaluated per channel and round. It bounds the work per report while
+/// an archive is far behind.
 const WAITING_MAX: usize = 256;
 
-/// How long a live archive may take to store what the members already have, before the channel goes on
-/// (a guess: many pulls).
+/// How long a held channel waits for a live archive to store batches that the members already have (a guess:
+/// many pulls).
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long a channel may wait before the operator is told (a guess: longer than a restart).
+/// How long a channel may be stalled before a warning is logged (a guess: longer than a restart).
 const REPORT_AFTER: Duration = Duration::from_secs(60);
 
-/// The sent messages of an outbox. They are bounded by its limit.
+/// The sent messages of an outbox, bounded by the outbox's limit.
 #[derive(Debug)]
 pub(super) struct Settlement {
-    // Invariant: each has a batch.
+    // Invariant: every channel has at least one batch.
     channels: BTreeMap<ChannelName, Channel>,
-    /// Bytes that may be on offer in all channels together, though each may offer one batch.
+    /// Byte budget for offers across all channels. Each channel may always offer one batch.
     offer_bytes: u64,
 }
 
@@ -46,7 +46,7 @@ struct Channel {
     is_held: bool,
     /// The highest id of this run that was released.
     released: Option<u64>,
-    /// When it last made progress.
+    /// When a batch of this channel was last released or resent.
     since: Instant,
     is_reported: bool,
 }
@@ -61,44 +61,45 @@ pub(super) struct Sent {
     was_offered: bool,
 }
 
-/// What is known of a batch.
+/// The evidence that a batch was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// This run has sent it, and a custodian has acknowledged it.
+    /// This run sent the batch, and a custodian acknowledged it.
     Committed,
-    /// An earlier run has signed it, and may have sent it.
+    /// An earlier run signed the batch, and may have sent it.
     Sealed,
-    /// An earlier run has left only its number.
+    /// An earlier run recorded only the sequence number.
     Marked,
 }
 
-/// What the mesh says now.
+/// The current state of the mesh, as input to settlement decisions.
 pub(super) trait Facts {
-    /// Asking also has the archives watched, and fetch what they lack.
+    /// Returns whether an archive has stored a batch. Also starts watching its stream, so that archives fetch
+    /// missing messages.
     fn custody(&mut self, range: &StreamRange) -> Custody;
     fn expects_archive(&mut self, channel: &ChannelName) -> bool;
     fn has_live_archive(&mut self, channel: &ChannelName) -> bool;
-    /// Whether an archive could fetch it from this node's memory.
+    /// Returns whether an archive could fetch a batch from this node's memory.
     fn is_retained(&mut self, range: &StreamRange) -> bool;
-    /// Whether live delivery is beyond it.
+    /// Returns whether live delivery has advanced past a batch.
     fn has_passed(&mut self, range: &StreamRange) -> bool;
-    /// `None` until the members have answered.
+    /// Returns the survey result for a batch, or `None` until the members have answered.
     fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
 }
 
-/// What the members list of a batch that cannot be offered to an archive.
+/// The survey result for a batch that cannot be offered to an archive.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Trace {
     pub(super) is_stored: bool,
-    /// Running members have had it.
+    /// Whether running members have received the batch.
     pub(super) is_delivered: bool,
     pub(super) custodian_answered: bool,
-    /// An archive has answered, and none is absent.
+    /// Whether an archive has answered and none is absent.
     pub(super) archives_answered: bool,
     pub(super) expects_archive: bool,
 }
 
-/// To be carried out in order.
+/// An action for the settler. Actions must be executed in sequence.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Order {
     Release(Sent, Fate),
@@ -106,21 +107,21 @@ pub(super) enum Order {
     Offer(ChannelName, u64),
     /// Publish the entries as new messages.
     Resend(Sent),
-    /// This run's stream follows this batch of an earlier one.
+    /// Make this batch of an earlier run the predecessor of this run's stream.
     Follow(StreamRange),
-    /// The next run's stream follows this batch.
+    /// Make this batch the predecessor of the next run's stream.
     SetTail(StreamRange),
     /// Later messages of the channel may be sent.
     Resume(ChannelName),
-    /// Tell the operator that the channel waits for an archive.
+    /// Warn the operator that the channel is waiting for an archive.
     Report(ChannelName),
 }
 
-/// What becomes of a message that this run is done with.
+/// The outcome for a message that this run has finished with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fate {
     Removed,
-    /// It stays on disk, and a later run looks at it again.
+    /// The message stays on disk for a later run to settle.
     Postponed,
 }
 
@@ -149,7 +150,7 @@ impl Settlement {
         channel.sent.push_back(sent);
     }
 
-    /// A batch cannot be read from its seal, or the mesh would refuse it.
+    /// Stops offering a batch that cannot be rebuilt from its seal, or that the mesh would reject.
     pub(super) fn note_unusable(&mut self, channel: &ChannelName, id: u64) {
         let all = self.channels.get_mut(channel).into_iter().flat_map(|channel| &mut channel.sent);
         all.filter(|sent| sent.id() == id).take(1).for_each(|sent| sent.can_offer = false);
@@ -171,14 +172,14 @@ impl Settlement {
         orders
     }
 
-    /// The channels that wait.
+    /// Returns the channels with unsettled batches.
     pub(super) fn channels(&self) -> impl Iterator<Item = &ChannelName> {
         self.channels.keys()
     }
 }
 
 impl Channel {
-    /// Returns whether a batch has left.
+    /// Decides the next action for each batch. Returns whether any batch was released or resent.
     fn settle(
         &mut self,
         name: &ChannelName,
@@ -204,7 +205,7 @@ impl Channel {
                 Step::Resend if waiting.is_empty() => orders.push(Order::Resend(sent)),
                 Step::Offer if offered == 0 || offered + sent.cost() <= share => {
                     offered += sent.cost();
-                    // The first offer also gives the record of an earlier run's identity.
+                    // The first offer also supplies the publisher record of the earlier run's identity.
                     if (sent.is_inherited() && !sent.was_offered) || !facts.is_retained(&sent.range) {
                         sent.was_offered = true;
                         orders.push(Order::Offer(name.clone(), sent.id()));
@@ -222,8 +223,8 @@ impl Channel {
         self.sent.len() < before
     }
 
-    /// Ends the hold once no batch of an earlier run can be overtaken. If the members have had them all, live
-    /// messaging does not wait for a failed archive.
+    /// Resumes a held channel once no batch of an earlier run can be overtaken. If the members have received
+    /// all those batches, live messages do not wait for a failed archive.
     fn resume(
         &mut self,
         name: &ChannelName,
@@ -239,7 +240,7 @@ impl Channel {
             if is_archive_due || !facts.expects_archive(name) {
                 return;
             }
-            // A joining node is not told of streams that ended minutes ago.
+            // A joining node does not learn of streams that ended minutes ago, so also check the survey.
             if !facts.has_passed(&last.range)
                 && !facts.trace(&last.range).is_some_and(|trace| trace.is_delivered)
             {
@@ -261,7 +262,7 @@ impl Sent {
         self.proof != Proof::Committed
     }
 
-    /// The id that its seal is found by.
+    /// Returns the lowest entry id, which identifies the batch's seal.
     fn id(&self) -> u64 {
         self.entries.iter().map(|kept| kept.id).min().unwrap_or_default()
     }
@@ -310,7 +311,7 @@ mod tests {
 
     use super::*;
 
-    /// The same answers for every batch of the channel `c`. Other channels have no archive.
+    /// A mock that gives the same answers for every batch of channel `c`. Other channels have no archive.
     #[derive(Clone, Copy)]
     struct Mesh {
         custody: Custody,

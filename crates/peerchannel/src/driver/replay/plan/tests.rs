@@ -1,4 +1,4 @@
-//! Plans made from listings, without sources.
+//! Tests of plans built from synthetic listings.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ fn survey(rows: &[Row<'_>]) -> Survey {
     survey
 }
 
-/// Publisher, first and last message of what is read, and the cursor before it.
+/// Returns the publisher and the first and last message of each planned range, and the starting cursor.
 fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
     let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
     let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
@@ -143,7 +143,7 @@ fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
     assert_eq!(draft.holes(), [stream(1).origin].into());
 }
 
-/// The first and last message that a running subscription reads of each stream, if no source answers.
+/// Returns the first and last message that a running subscription reads of each stream if no source answers.
 fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
     progress.follow(standing);
     let draft = progress
@@ -190,12 +190,12 @@ fn an_archive_that_turns_up_late_adds_only_the_last_messages() {
     );
 }
 
-/// The run of an outbox that began at a time, which is also its publisher's key.
+/// Returns the stream of an outbox run that began at `epoch_ms`, which also determines the publisher's key.
 fn run(epoch_ms: u64) -> StreamId {
     StreamId { epoch: Epoch::new(epoch_ms).unwrap(), ..stream(u8::try_from(epoch_ms / 1000 % 256).unwrap()) }
 }
 
-/// Whether the only message of a run waits for that of an earlier one, at `now_ms`.
+/// Returns whether the only message of the later run waits for the earlier run at `now_ms`.
 fn awaits(progress: &mut Progress, runs: (u64, u64), now_ms: u64) -> bool {
     awaits_at(progress, runs, Now { wall_ms: now_ms, age_ms: now_ms - NOW_MS })
 }
@@ -248,7 +248,7 @@ fn a_history_without_its_archive_waits_for_earlier_runs_in_its_window() {
     assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
 }
 
-/// Where a subscription without history that began at 5 s goes on in messages 1 to 9, at a time.
+/// Returns the first of messages 1 to 9 that a subscription without history, begun at 5 s, reads at `now_ms`.
 fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: u64) -> Option<u64> {
     let (mut progress, mut survey) = (Progress::live(5000, Cut::new()), survey(&[]));
     let (held, start) = ([(seq(1), seq(9))].into_iter().collect(), start.map(|at| (seq(at), 1000 * at)));
@@ -349,7 +349,7 @@ fn a_plain_subscription_reads_from_memory_what_the_archive_has_evicted() {
     assert_eq!((part.read, part.hole()), (seq(0), None));
 }
 
-/// A resumed cursor that has dropped the positions of streams up to 600 s.
+/// Returns a resumed cursor that has dropped the positions of streams up to 600 s.
 fn compacted() -> Progress {
     let mut cursor = Cursor { channel: stream(0).channel, since_ms: 100_000, positions: BTreeMap::new() };
     let mut coverage = cursor.coverage();
