@@ -76,7 +76,7 @@ impl Backlog {
     }
 
     fn miss(&mut self, item: &Incoming) {
-        self.missed = self.missed.saturating_add(item.stands_for());
+        self.missed = self.missed.saturating_add(item.lag_count());
     }
 
     /// Removes and returns the next items. `replay` returns the first items of a range, or none if they are

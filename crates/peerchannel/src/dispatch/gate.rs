@@ -136,7 +136,7 @@ impl Gate {
     pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
         let published_ms = if let Incoming::Message(message) = &item { message.published_ms() } else { 0 };
-        if self.needs_placing(&stream, first, published_ms) {
+        if self.needs_position(&stream, first, published_ms) {
             let before = first.previous();
             self.parked
                 .insert(stream.clone(), Parked { through: before, held: Vec::new(), unplaced: Some(before) });
@@ -166,7 +166,7 @@ impl Gate {
     /// Admits consecutive live messages in one step. Returns `false` if they must be admitted one by one.
     pub(super) fn admit_run(&mut self, stream: &StreamId, first: Sequence, last: Sequence) -> bool {
         if self.parked.contains_key(stream)
-            || self.needs_placing(stream, first, 0)
+            || self.needs_position(stream, first, 0)
             || self.skips_from(stream, first).is_some()
         {
             return false;
@@ -202,7 +202,7 @@ impl Gate {
         }
         // A stream whose position is unknown is parked when the item leaves the backlog.
         if !self.streams.contains_key(&stream)
-            && !self.needs_placing(&stream, first, 0)
+            && !self.needs_position(&stream, first, 0)
             && !self.is_unplaced(&stream)
         {
             self.track(&stream).passed = first.previous();
@@ -223,7 +223,7 @@ impl Gate {
             return;
         }
         let first = Sequence::ZERO.next();
-        if self.needs_placing(stream, first, 0) {
+        if self.needs_position(stream, first, 0) {
             self.parked.insert(
                 stream.clone(),
                 Parked { through: first, held: Vec::new(), unplaced: Some(Sequence::ZERO) },
@@ -298,7 +298,7 @@ impl Gate {
     }
 
     /// Returns whether catch-up must determine if a stream's first live item is the next one to read.
-    fn needs_placing(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
+    fn needs_position(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
         if self.streams.contains_key(stream)
             || self.parked.contains_key(stream)
             || self.parked.len() >= PARKED_MAX
@@ -336,7 +336,7 @@ impl Gate {
 
     fn track(&mut self, stream: &StreamId) -> &mut Track {
         if self.streams.len() > STREAMS_MAX + self.parked.len() {
-            self.forget_idle(stream);
+            self.evict_idle(stream);
         }
         if !self.changed.contains(stream) {
             self.changed.insert(stream.clone());
@@ -346,7 +346,7 @@ impl Gate {
         track
     }
 
-    fn forget_idle(&mut self, active: &StreamId) {
+    fn evict_idle(&mut self, active: &StreamId) {
         let mut times: Vec<u64> = self.streams.values().map(|track| track.active_ms).collect();
         let median = *times.select_nth_unstable(self.parked.len() + STREAMS_MAX / 2).1;
         let is_idle = |stream: &StreamId, track: &mut Track| {
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn held_messages_follow_the_hole_once() {
+    fn held_messages_are_released_once_after_hole() {
         let mut gate = parked();
         assert_eq!([4, 5].map(|number| gate.admit(message(number))), [None, None]);
         assert_eq!(gate.release(|_| Some(seq(2))), []);
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_held_widens_the_hole() {
+    fn hold_buffer_overflow_widens_the_hole() {
         let mut gate = parked();
         assert!((4..=7).all(|number| gate.admit(message(number)).is_none()));
         let standing = gate.standing(&[(stream(1), seq(7))].into());
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_names_only_what_has_not_passed_and_hides_no_later_message() {
+    fn gap_is_trimmed_and_late_message_still_passes() {
         let mut gate =
             Gate::new(0, WallClock::custom(|| std::time::UNIX_EPOCH + std::time::Duration::from_millis(7)));
         let passed = [message(1), gap(1, 9), gap(2, 9), message(2)].map(|item| gate.admit(item));
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_may_have_been_read_waits_for_its_position() {
+    fn possibly_read_stream_waits_for_its_position() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.take_over(Vec::new(), 1);
         assert_eq!([1, 2, 3].map(|number| gate.admit(message(number))), [None, None, None]);
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_turns_up_midway_does_not_pass_its_unread_beginning() {
+    fn stream_first_seen_midway_waits_for_catch_up() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.follow_history([stream(2)].into(), 0);
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_core_skipped_after_the_end_of_the_history_is_a_hole() {
+    fn messages_skipped_after_history_become_a_hole() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.follow_history([stream(1), stream(2)].into(), 0);
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn the_position_of_the_core_does_not_count_for_what_is_in_the_backlog() {
+    fn backlogged_messages_do_not_count_as_read() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.take_over(Vec::new(), 1);
         (1..=3).for_each(|number| gate.defer(&message(number)));
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_core_skipped_after_a_replayed_position_is_a_hole() {
+    fn skip_after_replayed_position_becomes_a_hole() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.take_over(vec![(stream(1), seq(5))], 0);
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_are_bounded_and_parked_streams_keep_theirs() {
+    fn position_eviction_spares_parked_streams() {
         let mut gate = parked();
         (2..STREAMS_MAX as u64 + 10)
             .for_each(|epoch| assert!(gate.admit_run(&stream(epoch), seq(1), seq(1))));

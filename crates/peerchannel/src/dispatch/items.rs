@@ -70,7 +70,7 @@ impl Queued for Incoming {
             }
     }
 
-    fn stands_for(&self) -> u64 {
+    fn lag_count(&self) -> u64 {
         match self {
             Self::Message(_) | Self::Incomplete(_) => 1,
             Self::Gap(gap) => gap.count(),
@@ -119,7 +119,7 @@ impl Queued for IncomingDirect {
             }
     }
 
-    fn stands_for(&self) -> u64 {
+    fn lag_count(&self) -> u64 {
         if let Self::Lagged(missed) = self { *missed } else { 1 }
     }
 }
@@ -137,7 +137,7 @@ impl Queued for MeshEvent {
         size_of::<Self>() + beyond
     }
 
-    fn stands_for(&self) -> u64 {
+    fn lag_count(&self) -> u64 {
         if let Self::Lagged(missed) = self { *missed } else { 1 }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) trait Queued: Send + 'static {
     fn size(&self) -> usize;
 
     /// Returns how much dropping this item adds to the reader's lag count.
-    fn stands_for(&self) -> u64 {
+    fn lag_count(&self) -> u64 {
         1
     }
 
@@ -356,8 +356,8 @@ impl<T: Queued> State<T> {
                 self.bytes -= limits.cost(oldest.size());
                 self.beginning = self.beginning.saturating_sub(1);
                 // Saturating, because remote peers determine the length of a gap.
-                self.missed = self.missed.saturating_add(oldest.stands_for());
-                self.dropped = self.dropped.saturating_add(oldest.stands_for());
+                self.missed = self.missed.saturating_add(oldest.lag_count());
+                self.dropped = self.dropped.saturating_add(oldest.lag_count());
             }
         }
     }
@@ -561,7 +561,7 @@ mod tests {
             }
         }
 
-        fn stands_for(&self) -> u64 {
+        fn lag_count(&self) -> u64 {
             if let Self::Lagged(missed) = self { *missed } else { 1 }
         }
     }
@@ -571,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_dropped_and_counted() {
+    fn full_queue_drops_and_counts_oldest_items() {
         let check = |limits, pushed: &[usize], read: &[Item]| {
             let (sender, receiver) = queue(limits);
             for bytes in pushed {
@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_read_and_dropped_item_by_item() {
+    fn run_is_read_and_dropped_item_by_item() {
         let (sender, receiver) = queue(limits(4, 100));
         sender.offer_run_if(run(1..5), || true).unwrap();
         sender.push([Item::Bytes(5)]);
@@ -617,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_exceeds_a_limit_or_would_overtake_is_given_back() {
+    fn oversized_or_overtaking_run_is_refused() {
         let (sender, receiver) = queue(QueueLimits { largest: 60, ..limits(4, 100) });
         for refused in [1..6, 50..52, 61..62] {
             assert!(sender.offer_run_if(run(refused), || true).is_err());
@@ -629,14 +629,14 @@ mod tests {
     }
 
     #[test]
-    fn what_tells_of_many_counts_as_many() {
+    fn dropped_lag_report_adds_its_full_count() {
         let (sender, receiver) = queue(limits(2, 100));
         sender.push([Item::Lagged(5), Item::Bytes(1), Item::Bytes(2), Item::Bytes(3)]);
         assert_eq!(receiver.try_next(), Some(Item::Lagged(6)));
     }
 
     #[tokio::test]
-    async fn what_was_queued_is_read_after_the_sender_is_gone() {
+    async fn queued_items_are_readable_after_sender_drop() {
         let (sender, receiver) = queue(limits(2, 100));
         sender.push([Item::Bytes(1)]);
         drop(sender);
@@ -645,7 +645,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_waiting_reader_is_woken() {
+    async fn push_wakes_a_waiting_reader() {
         let (sender, receiver) = queue(limits(2, 100));
         let reader = tokio::spawn(async move { poll_fn(|cx| receiver.poll_next(cx)).await });
         tokio::task::yield_now().await;
@@ -654,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_reader_ends_the_queue() {
+    fn dropping_the_receiver_closes_the_queue() {
         let (sender, receiver) = queue(limits(2, 100));
         drop(receiver);
         assert!(!sender.push([Item::Bytes(1)]));
@@ -662,7 +662,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_first_is_read_first_however_late_it_comes() {
+    fn initial_items_are_read_before_held_items() {
         let read =
             |receiver: &QueueReceiver<Item>| std::iter::from_fn(|| receiver.try_next()).collect::<Vec<_>>();
         let (sender, receiver) = queue(limits(4, 100));

@@ -37,7 +37,7 @@ const EARLY_BYTES_MAX: usize = 4 << 20;
 
 /// Minimum interval between reports of rejected peers, so that unauthenticated peers cannot flood the event
 /// queue.
-const TURNED_AWAY_PAUSE: Duration = Duration::from_secs(1);
+const REJECTION_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The subscriptions of one mesh.
 #[derive(Debug)]
@@ -146,7 +146,7 @@ impl Registry {
     fn add_feed(&self, subscribed: &mut Subscribers, channels: &Channels, feed: Feed) {
         if !subscribed.closed {
             add(subscribed.list_of(channels), feed);
-            self.interest_may_differ();
+            self.note_interest_change();
         }
     }
 
@@ -273,7 +273,7 @@ impl Registry {
     }
 
     /// Wakes the driver to update the node's interest and role.
-    pub(crate) fn interest_may_differ(&self) {
+    pub(crate) fn note_interest_change(&self) {
         self.interest_changed.store(true, Ordering::Release);
         self.interest.notify_one();
     }
@@ -314,15 +314,15 @@ impl Registry {
         keep: impl FnOnce(&mut Early),
     ) {
         let mut subscribed = self.lock();
-        let before = subscribed.outline();
+        let before = subscribed.interest_summary();
         if !subscribed.deliver(channel, send)
             && let Some(early) = subscribed.early()
         {
             keep(early);
         }
-        let after = subscribed.outline();
+        let after = subscribed.interest_summary();
         if before != after {
-            self.interest_may_differ();
+            self.note_interest_change();
         }
     }
 
@@ -349,7 +349,7 @@ impl Registry {
         self.admissions_refused.fetch_add(1, Ordering::Relaxed);
         let mut subscribed = self.lock();
         let now = Instant::now();
-        let due = subscribed.turned_away_at.is_none_or(|at| now - at >= TURNED_AWAY_PAUSE);
+        let due = subscribed.turned_away_at.is_none_or(|at| now - at >= REJECTION_REPORT_INTERVAL);
         if due {
             let others = std::mem::take(&mut subscribed.turned_away);
             subscribed.turned_away_at = Some(now);
@@ -402,7 +402,7 @@ impl Subscribers {
     }
 
     /// Returns a summary that changes whenever a delivery changes the node's interest.
-    fn outline(&self) -> impl PartialEq + use<> {
+    fn interest_summary(&self) -> impl PartialEq + use<> {
         (self.channels.len(), self.patterns.len(), self.all.is_empty(), self.early.is_some())
     }
 
@@ -462,7 +462,7 @@ impl Early {
             let Some((channel, oldest)) = self.items.pop_front() else { return };
             self.bytes -= oldest.size();
             let dropped = self.dropped.entry(channel).or_default();
-            *dropped = dropped.saturating_add(oldest.stands_for());
+            *dropped = dropped.saturating_add(oldest.lag_count());
         }
     }
 
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_subscribes_first_gets_what_came_in_the_second_after_the_join() {
+    async fn first_subscription_receives_early_messages_once() {
         let registry = registry();
         for name in ["a", "a", "b"] {
             registry.deliver(&channel(name), &[Incoming::Lagged(1)]);
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_channel_is_of_interest_while_somebody_subscribes_to_it() {
+    async fn interest_includes_channel_only_while_subscribed() {
         let registry = registry();
         assert_eq!(registry.interest(), Interest::Everything, "nobody could subscribe yet");
         tokio::time::sleep(EARLY_FOR).await;
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pattern_is_of_interest_while_somebody_subscribes_to_it() {
+    async fn interest_includes_pattern_only_while_subscribed() {
         let registry = registry();
         tokio::time::sleep(EARLY_FOR).await;
         let pattern = ChannelPattern::new("a/+").unwrap();
@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_did_not_fit_before_the_first_subscription_is_counted() {
+    async fn early_buffer_overflow_is_reported_as_lag() {
         let registry = Registry::new(
             QueueLimits { entries: 1 << 20, bytes: 1 << 30, largest: usize::MAX },
             WallClock::default(),
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_subscription_to_events_begins_with_the_join() {
+    async fn first_event_subscription_starts_at_join() {
         let registry = registry();
         registry.event(MeshEvent::Online);
         let first = registry.events();
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn strangers_are_reported_once_a_second() {
+    async fn rejected_peers_are_reported_once_a_second() {
         let registry = registry();
         let events = registry.events();
         let address = "192.0.2.1:5".parse().unwrap();
@@ -614,13 +614,13 @@ mod tests {
             knock();
         }
         assert_eq!(read(&events), 1);
-        tokio::time::sleep(TURNED_AWAY_PAUSE).await;
+        tokio::time::sleep(REJECTION_REPORT_INTERVAL).await;
         knock();
         assert!(matches!(events.try_next(), Some(MeshEvent::TurnedAway { others: 9, .. })));
     }
 
     #[test]
-    fn after_the_end_every_subscription_has_ended() {
+    fn close_ends_current_and_future_subscriptions() {
         let registry = registry();
         let before = registry.messages(&Channels::All, usize::MAX);
         registry.close();

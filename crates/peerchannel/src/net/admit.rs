@@ -32,7 +32,7 @@ const CONNECTIONS_MAX: usize = 1024;
 
 /// Maximum number of connections from unauthenticated peers. Each network may take at most half of what the
 /// other networks leave, so peers that keep retrying cannot lock out other newcomers or members.
-const STRANGERS_MAX: usize = CONNECTIONS_MAX / 4 * 3;
+const UNAUTHENTICATED_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 
 /// Accepts connections for as long as the node lives.
 pub(crate) async fn accept_connections(node: Arc<NodeState>) {
@@ -44,7 +44,7 @@ pub(crate) async fn accept_connections(node: Arc<NodeState>) {
             connection.close(CloseReason::Busy);
             continue;
         }
-        let share = networks.take(connection.remote_address().ip(), STRANGERS_MAX);
+        let share = networks.take(connection.remote_address().ip(), UNAUTHENTICATED_MAX);
         if share.is_none() && !node.gate().knows(node.now(), connection.peer()) {
             connection.close(CloseReason::Busy);
             continue;
@@ -131,14 +131,14 @@ async fn admit(node: Arc<NodeState>, mut control: ControlStream, usage: Use) {
                     }
                 },
                 Output::Admitted(admitted) => {
-                    tell_ticket(&node, &responder, peer, &admitted);
+                    report_ticket_use(&node, &responder, peer, &admitted);
                     if is_for_relay(control.connection()) {
                         return relay(&node, &admitted, control).await;
                     }
                     return hand_over(&node, &admitted, control, usage).await;
                 }
                 Output::Refused(refused) => {
-                    tell(&node, &responder, peer, address, refused);
+                    report_refusal(&node, &responder, peer, address, refused);
                     return control.finish(CloseReason::Refused).await;
                 }
             }
@@ -212,14 +212,20 @@ async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
 }
 
 /// Emits an event if the peer was admitted with a ticket.
-fn tell_ticket(node: &NodeState, responder: &Responder, peer: NodeId, admitted: &Admitted) {
+fn report_ticket_use(node: &NodeState, responder: &Responder, peer: NodeId, admitted: &Admitted) {
     let Some((terms, mesh)) = responder.ticket().zip(node.mesh(&admitted.mesh)) else { return };
     let left = mesh.admission.grant_uses_left(&terms.id);
     mesh.registry.event(MeshEvent::AdmittedByTicket { node: peer, left });
 }
 
 /// Logs a refused admission, and reports it to the mesh that the peer tried to join.
-fn tell(node: &NodeState, responder: &Responder, peer: NodeId, address: SocketAddr, refused: Refused) {
+fn report_refusal(
+    node: &NodeState,
+    responder: &Responder,
+    peer: NodeId,
+    address: SocketAddr,
+    refused: Refused,
+) {
     // Every refusal is logged, but the application gets at most one event per second.
     tracing::debug!(
         target: log_target::ADMIT,

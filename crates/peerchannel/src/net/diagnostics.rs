@@ -26,7 +26,7 @@ use super::stream::{self, MemberStream};
 use crate::types::{DiagnosticsError, Left, StreamError};
 
 /// Delay after each reply. A dashboard polls once a second.
-const PAUSE: Duration = Duration::from_millis(250);
+const REPLY_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum number of sessions (a guess at the number of concurrently open dashboards).
 const SESSIONS_MAX: usize = 16;
@@ -122,7 +122,7 @@ where
         {
             // The delay applies even after a failed write; the next read then ends the session.
             let _ = stream.write_all(&DiagnosticsReply::Report(report).encode()).await;
-            sleep(PAUSE).await;
+            sleep(REPLY_DELAY).await;
         }
     };
     let _ = timeout(LIFETIME, answer).await;

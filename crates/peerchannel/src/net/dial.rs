@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::admit;
 use super::inbox::Opened;
-use super::opener::{Ended, Want, be_admitted};
+use super::opener::{AdmissionError, Purpose, run_admission};
 use super::pool::Use;
 use super::relayed::connect_through_relays;
 use super::state::{MeshEntry, NodeState};
@@ -81,7 +81,7 @@ pub(crate) struct PeerRoute {
 impl PeerRoute {
     /// Connects, or reuses a connection, and runs admission.
     pub(crate) async fn connect(&self) -> Result<AdmittedStream, DialError> {
-        reach(&self.node, &self.mesh, &self.candidate, Want::Bytes).await
+        reach(&self.node, &self.mesh, &self.candidate, Purpose::Bytes).await
     }
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn dial(
     dial: DialId,
     candidate: &Candidate,
 ) -> Result<Opened, DialError> {
-    let (control, features, usage) = reach(node, mesh, candidate, Want::Link).await?;
+    let (control, features, usage) = reach(node, mesh, candidate, Purpose::Link).await?;
     let connection = control.connection();
     if node.nat.is_some() && connection.opened_by_us() {
         match connection.path() {
@@ -116,7 +116,7 @@ async fn reach(
     node: &Arc<NodeState>,
     mesh: &Arc<MeshEntry>,
     candidate: &Candidate,
-    want: Want,
+    purpose: Purpose,
 ) -> Result<AdmittedStream, DialError> {
     let admission = &mesh.admission;
     if candidate.node == Some(node.id) {
@@ -124,7 +124,7 @@ async fn reach(
         return Err(DialError { address, failure: DialFailure::Oneself });
     }
     if let Some((connection, usage)) = candidate.node.and_then(|peer| node.pool.get(peer))
-        && let Some(ended) = reuse(node, admission, &connection, want).await
+        && let Some(ended) = reuse(node, admission, &connection, purpose).await
     {
         return finish(ended, &connection, usage);
     }
@@ -138,7 +138,7 @@ async fn reach(
     // that: the pooled one may belong to a dead process.
     if candidate.node.is_none()
         && let Some((known, usage)) = node.pool.get(connection.peer())
-        && let Some(ended) = reuse(node, admission, &known, want).await
+        && let Some(ended) = reuse(node, admission, &known, purpose).await
     {
         connection.close(CloseReason::Duplicate);
         return finish(ended, &known, usage);
@@ -149,7 +149,7 @@ async fn reach(
         return Err(DialError { address, failure });
     };
     node.spawn(admit::serve(node.clone(), connection.clone(), usage.uses().clone()));
-    let ended = be_admitted(node, admission, &connection, want).await;
+    let ended = run_admission(node, admission, &connection, purpose).await;
     finish(ended, &connection, usage)
 }
 
@@ -159,28 +159,32 @@ async fn reuse(
     node: &Arc<NodeState>,
     admission: &Admission,
     connection: &Connection,
-    want: Want,
-) -> Option<Result<(ControlStream, Features), Ended>> {
-    let patience = REUSE_MIN.max(connection.rtt() * 8);
-    match timeout(patience, be_admitted(node, admission, connection, want)).await {
-        Err(_) | Ok(Err(Ended::Lost(_))) => None,
+    purpose: Purpose,
+) -> Option<Result<(ControlStream, Features), AdmissionError>> {
+    let reuse_timeout = REUSE_MIN.max(connection.rtt() * 8);
+    match timeout(reuse_timeout, run_admission(node, admission, connection, purpose)).await {
+        Err(_) | Ok(Err(AdmissionError::Lost(_))) => None,
         Ok(ended) => Some(ended),
     }
 }
 
 fn finish(
-    ended: Result<(ControlStream, Features), Ended>,
+    ended: Result<(ControlStream, Features), AdmissionError>,
     connection: &Connection,
     usage: Use,
 ) -> Result<AdmittedStream, DialError> {
     let failure = match ended {
         Ok((control, features)) => return Ok((control, features, usage)),
-        Err(Ended::Lost(why)) => DialFailure::Unreachable(why),
-        Err(Ended::Refused(Refused { reason: AdmissionRefusal::Duplicate, .. })) => DialFailure::Oneself,
-        Err(Ended::Refused(Refused { reason, by: RefusedBy::Us, .. })) if reason.is_of_certificate() => {
+        Err(AdmissionError::Lost(why)) => DialFailure::Unreachable(why),
+        Err(AdmissionError::Refused(Refused { reason: AdmissionRefusal::Duplicate, .. })) => {
+            DialFailure::Oneself
+        }
+        Err(AdmissionError::Refused(Refused { reason, by: RefusedBy::Us, .. }))
+            if reason.is_of_certificate() =>
+        {
             DialFailure::Unacceptable { reason }
         }
-        Err(Ended::Refused(Refused { reason, retry_after, .. })) => {
+        Err(AdmissionError::Refused(Refused { reason, retry_after, .. })) => {
             DialFailure::Refused { reason, retry_after }
         }
     };
@@ -230,14 +234,14 @@ async fn connect(
 async fn connect_directly(
     node: &Arc<NodeState>,
     expected: Option<NodeId>,
-    told: &[SocketAddr],
+    advertised: &[SocketAddr],
 ) -> Result<Connection, DialError> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
-    let mut addresses = addresses::on_links(told).into_iter().peekable();
+    let mut addresses = addresses::with_scope_ids(advertised).into_iter().peekable();
     // At most one attempt per address. Dropping the set aborts the remaining ones.
     let mut attempts = JoinSet::new();
     // The error to report if all attempts are still pending at the deadline.
-    let address = told.first().copied();
+    let address = advertised.first().copied();
     let why = match address {
         Some(_) => no_answer(),
         None => "it has no address".to_owned(),
@@ -253,7 +257,7 @@ async fn connect_directly(
         tokio::select! {
             Some(ended) = attempts.join_next() => match ended {
                 Ok((_, Ok(connection))) => return Ok(connection),
-                Ok((address, Err(error))) => failed = graver(failed, address, error),
+                Ok((address, Err(error))) => failed = more_informative(failed, address, error),
                 Err(error) if error.is_panic() => {
                     tracing::error!(target: log_target::DIAL, %error, "connecting panicked");
                     let why = "an internal error, see the log".to_owned();
@@ -278,7 +282,7 @@ fn no_answer() -> String {
 }
 
 /// Returns the more informative of two failures: a wrong node takes priority over no answer.
-fn graver(before: DialError, address: SocketAddr, error: ConnectError) -> DialError {
+fn more_informative(before: DialError, address: SocketAddr, error: ConnectError) -> DialError {
     if matches!(before.failure, DialFailure::WrongNode(_)) {
         return before;
     }

@@ -1,7 +1,7 @@
 //! The request/reply protocol, which uses one byte stream per request (docs/protocol.md section 5.9).
 //!
 //! ```text
-//! asking                                  answering
+//! requester                               responder
 //!   ENQUIRY, channel │ length │ request ►
 //!                    ◄ taken, or why not
 //!                    ◄ replied or failed │ length │ reply or reason
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::dial::AdmittedStream;
 use super::listeners::{Arrived, Listeners};
 use super::pool::Use;
-use super::stream::{BUSY, MemberStream, NOBODY, TAKEN, frame};
+use super::stream::{BUSY, MemberStream, NO_LISTENER, TAKEN, frame};
 use crate::types::{RequestError, log_target};
 
 /// Maximum size of a request or a reply, in bytes. Use a [byte stream](crate::Channel::open_stream) for
@@ -41,7 +41,7 @@ const REASON_MAX: usize = 1024;
 
 /// Timeout for transferring a request or its reply. One MiB takes 16 s at the minimum rate required of
 /// members.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(30);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a request and waits for the reply.
 pub(crate) async fn ask(
@@ -86,7 +86,7 @@ pub(crate) async fn ask(
 pub(super) async fn take(listeners: &Listeners, channel: &ChannelName, control: ControlStream, usage: Use) {
     let Ok(stream) = MemberStream::new(control, usage) else { return };
     // A request that arrives too slowly is dropped, which frees its permit.
-    match timeout(TRANSFER_WITHIN, receive(listeners, channel, stream)).await {
+    match timeout(TRANSFER_TIMEOUT, receive(listeners, channel, stream)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(
             target: log_target::REQUEST_EXCHANGE, %error, "a request did not arrive"
@@ -100,7 +100,9 @@ async fn receive(listeners: &Listeners, channel: &ChannelName, mut stream: Membe
     if length > REQUEST_MAX {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let Some(listener) = listeners.request_listener(channel) else { return refuse(stream, NOBODY).await };
+    let Some(listener) = listeners.request_listener(channel) else {
+        return refuse(stream, NO_LISTENER).await;
+    };
     let Some(permit) = listener.permit(stream.member(), length) else {
         listeners.count_refused_request();
         return refuse(stream, BUSY).await;
@@ -122,7 +124,7 @@ pub(crate) async fn reply(stream: &mut MemberStream, reply: Result<&[u8], &str>)
         Ok(reply) => (REPLIED, reply),
         Err(reason) => (FAILED, &reason.as_bytes()[..reason.floor_char_boundary(REASON_MAX)]),
     };
-    timeout(TRANSFER_WITHIN, async {
+    timeout(TRANSFER_TIMEOUT, async {
         stream.write_u8(status).await?;
         write(stream, body).await?;
         stream.finish().await

@@ -67,7 +67,7 @@ impl Listeners {
         if !tables.closed {
             tables.streams.retain(|_, listener| !listener.is_closed());
             tables.streams.insert(channel.normalized(), listener);
-            self.registry.interest_may_differ();
+            self.registry.note_interest_change();
         }
         streams
     }
@@ -88,7 +88,7 @@ impl Listeners {
             tables
                 .requests
                 .insert(channel.normalized(), RequestListener { arrived, permits: Arc::default() });
-            self.registry.interest_may_differ();
+            self.registry.note_interest_change();
         }
         requests
     }

@@ -19,14 +19,14 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a control stream is opened for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Want {
+pub(super) enum Purpose {
     /// A link of the mesh.
     Link,
     /// An application byte stream, signaled by offering only that feature.
     Bytes,
 }
 
-impl Want {
+impl Purpose {
     fn offer(self, all: Offer) -> Offer {
         let features = match self {
             Self::Link => all.features & !Features::BYTE_STREAMS,
@@ -37,12 +37,12 @@ impl Want {
 }
 
 /// Why an admission failed.
-pub(super) enum Ended {
+pub(super) enum AdmissionError {
     Lost(String),
     Refused(Refused),
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for AdmissionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost(why) => f.write_str(why),
@@ -51,7 +51,7 @@ impl fmt::Display for Ended {
     }
 }
 
-impl From<StreamError> for Ended {
+impl From<StreamError> for AdmissionError {
     fn from(error: StreamError) -> Self {
         Self::Lost(error.to_string())
     }
@@ -71,35 +71,40 @@ pub(crate) enum Proof {
 /// created.
 pub(crate) async fn prove(node: &NodeState, admission: &Admission, connection: &Connection) -> Proof {
     // Request a byte stream: a new link would make the peer ask for a proof in return.
-    match be_admitted(node, admission, connection, Want::Bytes).await {
+    match run_admission(node, admission, connection, Purpose::Bytes).await {
         Ok((control, _)) => {
             control.reject(CloseReason::Unused);
             Proof::Given
         }
-        Err(Ended::Lost(_) | Ended::Refused(Refused { reason: AdmissionRefusal::Busy, .. })) => Proof::NotNow,
-        Err(Ended::Refused(_)) => Proof::Refused,
+        Err(
+            AdmissionError::Lost(_) | AdmissionError::Refused(Refused { reason: AdmissionRefusal::Busy, .. }),
+        ) => Proof::NotNow,
+        Err(AdmissionError::Refused(_)) => Proof::Refused,
     }
 }
 
 /// Opens a control stream and proves the mesh's credential on it. Falls back to the previous password or
 /// another spelling of it, in case the peer uses those.
-pub(super) async fn be_admitted(
+pub(super) async fn run_admission(
     node: &NodeState,
     admission: &Admission,
     connection: &Connection,
-    want: Want,
-) -> Result<(ControlStream, Features), Ended> {
-    let mut ended = try_admission(node, admission, connection, want).await;
+    purpose: Purpose,
+) -> Result<(ControlStream, Features), AdmissionError> {
+    let mut ended = try_admission(node, admission, connection, purpose).await;
     let other_password =
         Refused { reason: AdmissionRefusal::BadCredential, retry_after: None, by: RefusedBy::Us };
     for fallback in admission.fallbacks() {
-        if !matches!(&ended, Err(Ended::Refused(refused)) if *refused == other_password) {
+        if !matches!(&ended, Err(AdmissionError::Refused(refused)) if *refused == other_password) {
             break;
         }
-        ended = try_admission(node, &fallback, connection, want).await;
+        ended = try_admission(node, &fallback, connection, purpose).await;
         // Also on `Busy`: a responder that throttles this network after the first failure would otherwise
         // block the fallback in every dial.
-        if matches!(ended, Ok(_) | Err(Ended::Refused(Refused { reason: AdmissionRefusal::Busy, .. }))) {
+        if matches!(
+            ended,
+            Ok(_) | Err(AdmissionError::Refused(Refused { reason: AdmissionRefusal::Busy, .. }))
+        ) {
             admission.prefer(&fallback);
         }
     }
@@ -110,27 +115,29 @@ async fn try_admission(
     node: &NodeState,
     admission: &Admission,
     connection: &Connection,
-    want: Want,
-) -> Result<(ControlStream, Features), Ended> {
+    purpose: Purpose,
+) -> Result<(ControlStream, Features), AdmissionError> {
     // This times out if the peer's stream limit is reached.
     let opened = timeout(OPEN_TIMEOUT, connection.open_control()).await;
     let mut control = opened
-        .map_err(|_| Ended::Lost("it accepts no more control streams".to_owned()))?
-        .map_err(|lost| Ended::Lost(lost.to_string()))?;
-    let mut opener = start(node, admission, &control, want);
+        .map_err(|_| AdmissionError::Lost("it accepts no more control streams".to_owned()))?
+        .map_err(|lost| AdmissionError::Lost(lost.to_string()))?;
+    let mut opener = start(node, admission, &control, purpose);
     // Deadline for sends, so that a peer cannot stall the dial through flow control.
     let send_until = Instant::now() + ADMISSION_DEADLINE;
     loop {
         while let Some(output) = opener.poll_output() {
             match output {
-                Output::Send(frame) => timeout_at(send_until, control.send(frame.encode()))
-                    .await
-                    .map_err(|_| Ended::Lost("it does not read the admission handshake".to_owned()))??,
+                Output::Send(frame) => {
+                    timeout_at(send_until, control.send(frame.encode())).await.map_err(|_| {
+                        AdmissionError::Lost("it does not read the admission handshake".to_owned())
+                    })??
+                }
                 Output::Admitted(admitted) => return Ok((control, admitted.features)),
                 Output::Refused(refused) => {
                     // Flush the last frame in the background.
                     node.spawn(control.finish(CloseReason::Refused));
-                    return Err(Ended::Refused(refused));
+                    return Err(AdmissionError::Refused(refused));
                 }
             }
         }
@@ -146,16 +153,16 @@ async fn try_admission(
         match received.map(|body| body.map(AdmissionFrame::decode)) {
             Ok(Some(Ok(frame))) => opener.handle(&frame),
             Ok(Some(Err(_))) | Err(StreamError::Frame(_)) => opener.handle_malformed(),
-            Ok(None) => return Err(Ended::Lost("it closed the stream during admission".to_owned())),
+            Ok(None) => return Err(AdmissionError::Lost("it closed the stream during admission".to_owned())),
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-fn start(node: &NodeState, admission: &Admission, control: &ControlStream, want: Want) -> Opener {
+fn start(node: &NodeState, admission: &Admission, control: &ControlStream, purpose: Purpose) -> Opener {
     let connection = control.connection();
     let exporter = |context: &[u8]| connection.export_keying_material(EXPORTER_LABEL, context).ok();
-    let offer = want.offer(node.offer);
+    let offer = purpose.offer(node.offer);
     let context =
         Context { me: node.id, peer: connection.peer(), offer, unix_time: unix_time(), exporter: &exporter };
     // The number of a control stream is never used twice on a connection.

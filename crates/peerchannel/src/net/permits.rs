@@ -11,16 +11,16 @@ use super::exchange::REQUEST_MAX;
 pub(super) const REQUESTS_MAX: usize = 64;
 
 /// Maximum number of concurrent requests from one member: half of its connection's stream limit.
-pub(super) const FROM_ONE_MAX: usize = 16;
+pub(super) const REQUESTS_PER_MEMBER_MAX: usize = 16;
 
 /// Maximum total bytes of a channel's concurrent requests: twice the size of a subscription queue.
 const BYTES_MAX: usize = 32 * REQUEST_MAX;
 
 /// Maximum bytes of one member's concurrent requests.
-const BYTES_FROM_ONE_MAX: usize = BYTES_MAX / 2;
+const BYTES_PER_MEMBER_MAX: usize = BYTES_MAX / 2;
 
 // A permit is taken as soon as a request is announced, so one member must not be able to take them all.
-const _: () = assert!(FROM_ONE_MAX < REQUESTS_MAX && BYTES_FROM_ONE_MAX < BYTES_MAX);
+const _: () = assert!(REQUESTS_PER_MEMBER_MAX < REQUESTS_MAX && BYTES_PER_MEMBER_MAX < BYTES_MAX);
 
 /// The permits of one channel.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Permits {
         let mut taken = self.lock();
         let all = taken.all.with(bytes, Sum { requests: REQUESTS_MAX, bytes: BYTES_MAX })?;
         let one = taken.from.get(&from).copied().unwrap_or_default();
-        let one = one.with(bytes, Sum { requests: FROM_ONE_MAX, bytes: BYTES_FROM_ONE_MAX })?;
+        let one = one.with(bytes, Sum { requests: REQUESTS_PER_MEMBER_MAX, bytes: BYTES_PER_MEMBER_MAX })?;
         taken.all = all;
         taken.from.insert(from, one);
         Some(Permit { permits: self.clone(), from, bytes })
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn permits_are_bounded_in_number_in_bytes_and_for_each_member() {
+    fn permits_are_bounded_by_count_bytes_and_member() {
         let check = |from: fn(usize) -> u8, bytes, expected| {
             let permits = Arc::default();
             assert_eq!(fill(&permits, from, bytes).len(), expected);
@@ -107,14 +107,14 @@ mod tests {
             assert_eq!(fill(&permits, from, bytes).len(), expected);
             assert!(permits.lock().from.is_empty());
         };
-        check(|_| 1, 0, FROM_ONE_MAX);
+        check(|_| 1, 0, REQUESTS_PER_MEMBER_MAX);
         check(|n| u8::try_from(n).unwrap(), 0, REQUESTS_MAX);
-        check(|_| 1, REQUEST_MAX, FROM_ONE_MAX);
+        check(|_| 1, REQUEST_MAX, REQUESTS_PER_MEMBER_MAX);
         check(|n| u8::try_from(n).unwrap(), REQUEST_MAX, 32);
     }
 
     #[test]
-    fn a_member_that_asks_too_much_keeps_nobody_out() {
+    fn greedy_member_does_not_block_others() {
         for bytes in [0, REQUEST_MAX] {
             let permits = Arc::default();
             let _greedy = fill(&permits, |_| 1, bytes);

@@ -8,7 +8,7 @@ use peerchannel_transport::{ConnectError, Connection, Dial};
 use peerchannel_wire::{MEMBER_RELAY_ALPN, NodeId, RELAY_ALPN, RelayAddress};
 use tokio::task::JoinSet;
 
-use super::opener::{Want, be_admitted};
+use super::opener::{Purpose, run_admission};
 use super::state::{MeshEntry, NodeState};
 
 /// Maximum number of a peer's relays that one dial tries, equal to the number that a node advertises.
@@ -53,7 +53,7 @@ pub(crate) async fn relay_session(
         return Err("that is this node".to_owned());
     }
     let stream = if connection.protocol().as_deref() == Some(MEMBER_RELAY_ALPN) {
-        be_admitted(node, &mesh.admission, &connection, Want::Bytes)
+        run_admission(node, &mesh.admission, &connection, Purpose::Bytes)
             .await
             .map_err(|ended| ended.to_string())?
             .0

@@ -20,13 +20,13 @@ use crate::types::StreamError;
 
 /// Timeout for the handshake that opens a stream. The remote node answers without waiting for its
 /// application.
-const TAKEN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
+const ACCEPT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The replies to a stream's channel name. An empty frame accepts the stream, and data follows; otherwise one
 /// byte gives the reason for refusal. A reset is not used, because it could overtake the last admission
 /// frame.
 pub(super) const TAKEN: &[u8] = &[0];
-pub(super) const NOBODY: &[u8] = &[1, 0];
+pub(super) const NO_LISTENER: &[u8] = &[1, 0];
 pub(super) const BUSY: &[u8] = &[1, 1];
 
 /// An encrypted, ordered, bidirectional byte stream between this node and one other member. It has its own
@@ -114,7 +114,7 @@ pub(crate) async fn open(
         return Err(StreamError::Unsupported);
     }
     let lost = |error: ControlError| StreamError::Unreachable(error.to_string());
-    let answer = timeout(TAKEN_WITHIN, async {
+    let answer = timeout(ACCEPT_TIMEOUT, async {
         control.send(frame(channel.as_str())).await?;
         control.recv().await
     });
@@ -139,7 +139,7 @@ pub(super) fn frame(text: impl AsRef<[u8]>) -> Bytes {
 
 /// Passes an admitted member's stream or request to the application, or refuses it.
 pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usage: Use) {
-    let Ok(Ok(Some(name))) = timeout(TAKEN_WITHIN, control.recv()).await else { return };
+    let Ok(Ok(Some(name))) = timeout(ACCEPT_TIMEOUT, control.recv()).await else { return };
     let (asks, name) = match name.strip_prefix(&[exchange::ENQUIRY]) {
         Some(name) => (true, name),
         None => (false, &*name),
@@ -154,10 +154,10 @@ pub(super) async fn take(listeners: &Listeners, mut control: ControlStream, usag
     let (answer, permit) = match listener.map(mpsc::Sender::try_reserve_owned) {
         Some(Ok(permit)) => (TAKEN, Some(permit)),
         Some(Err(mpsc::error::TrySendError::Full(_))) => (BUSY, None),
-        Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NOBODY, None),
+        Some(Err(mpsc::error::TrySendError::Closed(_))) | None => (NO_LISTENER, None),
     };
     // Drop the stream if the peer's flow control blocks even this reply.
-    let Ok(Ok(())) = timeout(TAKEN_WITHIN, control.send(Bytes::from_static(answer))).await else { return };
+    let Ok(Ok(())) = timeout(ACCEPT_TIMEOUT, control.send(Bytes::from_static(answer))).await else { return };
     match permit {
         Some(permit) => {
             if let Ok(stream) = MemberStream::new(control, usage) {

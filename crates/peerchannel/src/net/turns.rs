@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use peerchannel_wire::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::permits::FROM_ONE_MAX;
+use super::permits::REQUESTS_PER_MEMBER_MAX;
 
 /// Maximum number of concurrent requests to one member: half of what it accepts from one peer, because it
 /// frees a permit only shortly after the reply is read here.
-const ASKED_MAX: usize = FROM_ONE_MAX / 2;
+const IN_FLIGHT_MAX: usize = REQUESTS_PER_MEMBER_MAX / 2;
 
 /// The per-member semaphores for this node's outgoing requests.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ impl Turns {
         }
         // Prune, so that only members with requests in flight have an entry.
         turns.retain(|_, turns| turns.strong_count() > 0);
-        let new = Arc::new(Semaphore::new(ASKED_MAX));
+        let new = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         turns.insert(member, Arc::downgrade(&new));
         new
     }

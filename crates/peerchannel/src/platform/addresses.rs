@@ -75,29 +75,29 @@ pub(crate) fn is_on_link(ip: IpAddr) -> bool {
         (IfAddr::V6(own), IpAddr::V6(ip)) => own.ip & own.netmask == ip & own.netmask,
         _ => false,
     };
-    Reach::of(ip) != Reach::Wide || interfaces().iter().any(contains)
+    Scope::of(ip) != Scope::Wide || interfaces().iter().any(contains)
 }
 
 /// Returns the addresses `found` after a network change, or `None` if their scope is narrower than `before`.
 /// A node never falls back to loopback, where peers would dial themselves, nor from routable to link-local
 /// addresses, which virtual interfaces always have.
 pub(crate) fn moved(before: &[SocketAddr], found: Vec<SocketAddr>) -> Option<Vec<SocketAddr>> {
-    (!found.is_empty() && reach(&found) >= reach(before)).then_some(found)
+    (!found.is_empty() && widest_scope(&found) >= widest_scope(before)).then_some(found)
 }
 
 /// Returns the widest scope among the addresses.
-fn reach(addresses: &[SocketAddr]) -> Reach {
-    addresses.iter().map(|address| Reach::of(address.ip())).max().unwrap_or(Reach::Machine)
+fn widest_scope(addresses: &[SocketAddr]) -> Scope {
+    addresses.iter().map(|address| Scope::of(address.ip())).max().unwrap_or(Scope::Machine)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reach {
+enum Scope {
     Machine,
     Link,
     Wide,
 }
 
-impl Reach {
+impl Scope {
     const fn of(ip: IpAddr) -> Self {
         match ip {
             ip if ip.is_loopback() => Self::Machine,
@@ -123,36 +123,36 @@ fn interfaces() -> Vec<Interface> {
 /// Expands advertised addresses into those to dial. Member records and tickets carry no scope id, so an IPv6
 /// link-local address is tried on every local link (RFC 4007 section 6). Resolvers that received the address
 /// directly supply its scope id.
-pub(crate) fn on_links(told: &[SocketAddr]) -> Vec<SocketAddr> {
-    if !told.iter().any(lacks_link) {
-        return told.to_vec();
+pub(crate) fn with_scope_ids(peer_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    if !peer_addresses.iter().any(lacks_scope_id) {
+        return peer_addresses.to_vec();
     }
     let links = interfaces().into_iter().filter(|interface| !interface.is_loopback());
     let mut links: Vec<u32> = links
-        .filter(|link| link.ip().is_ipv6() && Reach::of(link.ip()) == Reach::Link)
+        .filter(|link| link.ip().is_ipv6() && Scope::of(link.ip()) == Scope::Link)
         .filter_map(|link| link.index)
         .collect();
     links.sort_unstable();
     links.dedup();
-    on_each(told, &links)
+    expand_scope_ids(peer_addresses, &links)
 }
 
-fn on_each(told: &[SocketAddr], links: &[u32]) -> Vec<SocketAddr> {
-    let mut places = Vec::new();
-    for address in told {
+fn expand_scope_ids(peer_addresses: &[SocketAddr], links: &[u32]) -> Vec<SocketAddr> {
+    let mut expanded = Vec::new();
+    for address in peer_addresses {
         match address {
-            SocketAddr::V6(v6) if lacks_link(address) => {
+            SocketAddr::V6(v6) if lacks_scope_id(address) => {
                 let on_link = |&link: &u32| SocketAddr::from(SocketAddrV6::new(*v6.ip(), v6.port(), 0, link));
-                places.extend(links.iter().map(on_link));
+                expanded.extend(links.iter().map(on_link));
             }
-            _ => places.push(*address),
+            _ => expanded.push(*address),
         }
     }
-    places.truncate(NODE_ADDRESSES_MAX);
-    places
+    expanded.truncate(NODE_ADDRESSES_MAX);
+    expanded
 }
 
-fn lacks_link(address: &SocketAddr) -> bool {
+fn lacks_scope_id(address: &SocketAddr) -> bool {
     matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() && v6.scope_id() == 0)
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn is_lost(listening: SocketAddr, of_machine: &[IpAddr]) -> bool {
 /// Returns whether an address is reachable from beyond its link. Only such addresses count for network
 /// changes, because link-local ones come and go with them.
 pub(crate) fn is_usable(ip: IpAddr) -> bool {
-    !ip.is_unspecified() && Reach::of(ip) == Reach::Wide
+    !ip.is_unspecified() && Scope::of(ip) == Scope::Wide
 }
 
 /// Waits until a port that this process closed can be bound again. QUIC's tasks release it shortly after the
@@ -186,8 +186,8 @@ fn of_interfaces(mut ranked: Vec<(Rank, IpAddr)>, listening: SocketAddr) -> Vec<
         }
     }
     ips.retain(|ip| !ip.is_unspecified() && (ip.is_ipv4() || listening.is_ipv6()));
-    let widest = ips.iter().map(|ip| Reach::of(*ip)).max();
-    let chosen = ips.into_iter().filter(|ip| Some(Reach::of(*ip)) == widest);
+    let widest = ips.iter().map(|ip| Scope::of(*ip)).max();
+    let chosen = ips.into_iter().filter(|ip| Some(Scope::of(*ip)) == widest);
     chosen.map(|ip| SocketAddr::new(ip, listening.port())).take(NODE_ADDRESSES_MAX).collect()
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_lost_when_the_machine_has_others_instead() {
+    fn bound_address_is_lost_when_interfaces_lack_it() {
         let check = |listening: &str, machine: &[&str], lost: bool| {
             let machine: Vec<IpAddr> = machine.iter().map(|ip| ip.parse().unwrap()).collect();
             assert_eq!(is_lost(listening.parse().unwrap(), &machine), lost, "{listening} of {machine:?}");
@@ -217,27 +217,27 @@ mod tests {
     }
 
     #[test]
-    fn bridges_and_down_interfaces_do_not_push_out_the_real_address() {
+    fn bridges_and_down_interfaces_are_ranked_last() {
         let ranked =
             |name, is_up, is_default, ip: [u8; 4]| (Rank::of(name, is_up, is_default), IpAddr::from(ip));
         let mut all: Vec<_> = (0..20).map(|net| ranked("br-3f2a", true, false, [172, 16, net, 1])).collect();
         all.push(ranked("eth1", false, false, [10, 0, 0, 1]));
         all.push(ranked("eth0", true, false, [192, 168, 178, 10]));
         all.push(ranked("br-lan", true, true, [192, 168, 200, 10]));
-        let told: Vec<_> =
+        let peer_addresses: Vec<_> =
             of_interfaces(all, "[::]:1".parse().unwrap()).iter().map(ToString::to_string).collect();
-        assert_eq!(told[..3], ["192.168.200.10:1", "192.168.178.10:1", "172.16.0.1:1"]);
-        assert!(!told.contains(&"10.0.0.1:1".to_owned()));
+        assert_eq!(peer_addresses[..3], ["192.168.200.10:1", "192.168.178.10:1", "172.16.0.1:1"]);
+        assert!(!peer_addresses.contains(&"10.0.0.1:1".to_owned()));
     }
 
     #[test]
-    fn loopback_is_told_only_where_there_is_nothing_else() {
+    fn loopback_is_advertised_only_as_last_resort() {
         check(&["127.0.0.1", "192.0.2.7"], "0.0.0.0:4000", &["192.0.2.7:4000"]);
         check(&["127.0.0.1"], "0.0.0.0:4000", &["127.0.0.1:4000"]);
     }
 
     #[test]
-    fn link_local_addresses_are_told_only_where_no_router_gave_others() {
+    fn link_local_is_advertised_only_without_routable_ip() {
         let ips = ["127.0.0.1", "fe80::1", "169.254.1.1"];
         check(&ips, "0.0.0.0:4000", &["169.254.1.1:4000"]);
         check(&ips, "[::]:4000", &["169.254.1.1:4000", "[fe80::1]:4000"]);
@@ -245,29 +245,29 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_is_told_only_where_it_is_listened_at() {
+    fn ipv6_is_advertised_only_if_socket_is_ipv6() {
         let ips = ["fe80::1", "2001:db8::7", "192.0.2.7"];
         check(&ips, "0.0.0.0:4000", &["192.0.2.7:4000"]);
         check(&ips, "[::]:4000", &["192.0.2.7:4000", "[2001:db8::7]:4000"]);
     }
 
     #[test]
-    fn an_address_of_some_link_is_tried_on_each() {
-        let check = |told: &[&str], links: &[u32], expected: &[&str]| {
+    fn unscoped_link_local_address_is_tried_on_each_link() {
+        let check = |peer_addresses: &[&str], links: &[u32], expected: &[&str]| {
             let at = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>();
-            assert_eq!(on_each(&at(told), links), at(expected), "{told:?}");
+            assert_eq!(expand_scope_ids(&at(peer_addresses), links), at(expected), "{peer_addresses:?}");
         };
-        let told = ["192.0.2.7:4000", "[fe80::1]:4000", "[fe80::2%5]:4000"];
+        let peer_addresses = ["192.0.2.7:4000", "[fe80::1]:4000", "[fe80::2%5]:4000"];
         check(
-            &told,
+            &peer_addresses,
             &[2, 3],
             &["192.0.2.7:4000", "[fe80::1%2]:4000", "[fe80::1%3]:4000", "[fe80::2%5]:4000"],
         );
-        check(&told, &[], &["192.0.2.7:4000", "[fe80::2%5]:4000"]);
+        check(&peer_addresses, &[], &["192.0.2.7:4000", "[fe80::2%5]:4000"]);
     }
 
     #[test]
-    fn a_node_that_others_could_dial_does_not_move_to_loopback() {
+    fn network_change_never_narrows_address_scope() {
         let at = |text: &str| vec![text.parse::<SocketAddr>().unwrap()];
         let check = |before: &str, found: Vec<SocketAddr>, expected: Option<Vec<SocketAddr>>| {
             assert_eq!(moved(&at(before), found), expected);
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_or_bound_wins() {
+    fn configured_or_bound_address_is_advertised() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         assert_eq!(advertised(&[at("203.0.113.1:9")], at("0.0.0.0:4000")), [at("203.0.113.1:9")]);
         assert_eq!(advertised(&[], at("127.0.0.1:4000")), [at("127.0.0.1:4000")]);

@@ -2,7 +2,7 @@
 //!
 //! After a restart, anchors lead back to the same mesh regardless of what resolvers return (protocol.md
 //! section 3). The file is text with one line per anchor: mesh id, node id and addresses. It is best effort:
-//! unreadable content is skipped with a warning, and a failed write is not retried.
+//! a failed read or write only logs a warning.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn anchors_come_back_and_those_of_other_meshes_stay() {
+    fn anchors_round_trip_independently_per_mesh() {
         let folder = tempfile::tempdir().unwrap();
         let file = IdentityFile::open(folder.path().join("key")).unwrap();
         let meshes = [MeshId::from_bytes([1; 32]), MeshId::from_bytes([2; 32])];
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_none_is_no_harm_and_is_replaced() {
+    fn malformed_file_is_ignored_and_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let file = IdentityFile::open(folder.path().join("key")).unwrap();
         let mesh = MeshId::from_bytes([1; 32]);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::cast_possible_truncation)] // A small number.
-    fn the_file_does_not_grow_without_end() {
+    fn full_file_drops_its_oldest_lines() {
         let folder = tempfile::tempdir().unwrap();
         let file = IdentityFile::open(folder.path().join("key")).unwrap();
         let most = vec!["[2001:db8:aaaa:bbbb:cccc:dddd:eeee:ffff]:65535"; NODE_ADDRESSES_MAX];

@@ -99,7 +99,7 @@ impl Contacts {
         let mut nodes = self.nodes.clone();
         nodes.retain(|other, _| !other.matches(name.as_str()));
         nodes.insert(name, node);
-        self.keep(nodes)
+        self.save(nodes)
     }
 
     /// Removes the contact with this name, if there is one, and saves the file.
@@ -109,7 +109,7 @@ impl Contacts {
     pub fn remove(&mut self, name: &str) -> Result<(), ContactsError> {
         let mut nodes = self.nodes.clone();
         nodes.retain(|other, _| !other.matches(name));
-        self.keep(nodes)
+        self.save(nodes)
     }
 
     /// Returns the node id of the contact with this name.
@@ -130,7 +130,7 @@ impl Contacts {
         self.nodes.iter().map(|(name, node)| (name.as_str(), *node))
     }
 
-    fn keep(&mut self, nodes: BTreeMap<MemberName, NodeId>) -> Result<(), ContactsError> {
+    fn save(&mut self, nodes: BTreeMap<MemberName, NodeId>) -> Result<(), ContactsError> {
         let text: String = nodes.iter().map(|(name, node)| format!("{node} {name}\n")).collect();
         replace(&self.path, &text)
             .map_err(|source| ContactsError::File { path: self.path.clone(), source })?;

@@ -28,11 +28,11 @@ const AWAY: Duration = Duration::from_secs(5);
 
 /// Minimum interval between reported changes. It limits how often a flapping interface makes each mesh query
 /// its resolvers and probe its neighbors (a guess).
-const PAUSE: Duration = Duration::from_secs(5);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interface poll interval when OS events are unavailable. A laptop that changed networks is reachable again
 /// within this time, and a poll costs about 0.1 ms.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns whether network changes can affect a node bound to this address.
 pub(crate) fn matters(listening: SocketAddr) -> bool {
@@ -42,21 +42,21 @@ pub(crate) fn matters(listening: SocketAddr) -> bool {
 /// Increments `changes` on each network change, for as long as the node lives.
 pub(crate) async fn watch(changes: watch::Sender<u64>) {
     let mut interfaces = Interfaces::new(present, changes);
-    let mut told = false;
+    let mut reported = false;
     loop {
         let error = match system_events() {
             Ok(mut watcher) => follow(&mut watcher, &mut interfaces).await,
             Err(error) => error,
         };
-        if !std::mem::replace(&mut told, true) {
-            let every = LOOK_INTERVAL.as_secs();
+        if !std::mem::replace(&mut reported, true) {
+            let every = POLL_INTERVAL.as_secs();
             tracing::info!(
                 target: log_target::NETWORK,
                 %error, "network change notifications are unavailable: polling every {every} s"
             );
         }
-        sleep(LOOK_INTERVAL).await;
-        interfaces.look();
+        sleep(POLL_INTERVAL).await;
+        interfaces.poll();
     }
 }
 
@@ -112,12 +112,12 @@ where
             },
             None => burst(source.changed().await, source).await,
         };
-        let told = interfaces.look();
+        let reported = interfaces.poll();
         if let Err(error) = ended {
             return error;
         }
-        if told == Told::Elsewhere {
-            sleep(PAUSE).await;
+        if reported == Change::NewAddresses {
+            sleep(REPORT_INTERVAL).await;
         }
     }
 }
@@ -137,12 +137,12 @@ async fn burst(first: io::Result<()>, source: &mut impl Source) -> io::Result<()
 
 /// The change that a poll of the interfaces reported.
 #[derive(Debug, PartialEq, Eq)]
-enum Told {
+enum Change {
     Nothing,
     /// The machine has different addresses than before.
-    Elsewhere,
+    NewAddresses,
     /// The machine has had no address for `AWAY`.
-    Nowhere,
+    NoAddresses,
 }
 
 /// Compares the machine's addresses with those last reported to the node's meshes.
@@ -165,23 +165,23 @@ impl<R: FnMut() -> Option<BTreeSet<IpAddr>>> Interfaces<R> {
         self.away_since.map(|since| since + AWAY)
     }
 
-    fn look(&mut self) -> Told {
-        let Some(present) = (self.read)() else { return Told::Nothing };
+    fn poll(&mut self) -> Change {
+        let Some(present) = (self.read)() else { return Change::Nothing };
         if present == self.known {
             self.away_since = None;
-            return Told::Nothing;
+            return Change::Nothing;
         }
         let nowhere = present.is_empty();
         if nowhere {
             let now = Instant::now();
             if now < *self.away_since.get_or_insert(now) + AWAY {
-                return Told::Nothing;
+                return Change::Nothing;
             }
         }
         self.away_since = None;
         self.known = present;
         self.changes.send_modify(|count| *count += 1);
-        if nowhere { Told::Nowhere } else { Told::Elsewhere }
+        if nowhere { Change::NoAddresses } else { Change::NewAddresses }
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
     struct Machine {
         addresses: Arc<Mutex<Option<BTreeSet<IpAddr>>>>,
         events: Sender<io::Result<()>>,
-        told: watch::Receiver<u64>,
+        reported: watch::Receiver<u64>,
         watching: JoinHandle<io::Error>,
     }
 
@@ -215,13 +215,13 @@ mod tests {
         fn new(addresses: &[&str]) -> Self {
             let addresses = Arc::new(Mutex::new(Some(set(addresses))));
             let (events, mut source) = channel(16);
-            let (changes, told) = watch::channel(0);
+            let (changes, reported) = watch::channel(0);
             let shared = addresses.clone();
             let watching = tokio::spawn(async move {
                 let read = || shared.lock().unwrap().clone();
                 follow(&mut source, &mut Interfaces::new(read, changes)).await
             });
-            Self { addresses, events, told, watching }
+            Self { addresses, events, reported, watching }
         }
 
         /// Sets the addresses, emits an event, and returns the number of reported changes after `then_ms`.
@@ -234,7 +234,7 @@ mod tests {
         /// Returns the number of reported changes after `ms` milliseconds.
         async fn after(&self, ms: u64) -> u64 {
             sleep(Duration::from_millis(ms)).await;
-            *self.told.borrow()
+            *self.reported.borrow()
         }
     }
 
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn events_that_leave_the_addresses_as_they_were_are_silent() {
+    async fn events_without_address_change_are_not_reported() {
         let machine = Machine::new(&["192.0.2.7"]);
         // Like the events at startup, when the OS lists the existing addresses.
         tokio::task::yield_now().await;
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn another_address_is_told_after_its_burst() {
+    async fn new_address_is_reported_after_the_burst() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         assert_eq!(machine.has(&[], 100).await, 0);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_goes_and_comes_back_soon_is_no_change() {
+    async fn brief_address_loss_is_not_reported() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         for _ in 0..3 {
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_stays_away_is_told_and_its_return_at_once() {
+    async fn lasting_address_loss_and_recovery_are_reported() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         assert_eq!(machine.has(&[], 5000).await, 0);
@@ -283,14 +283,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_address_of_two_is_told_at_once() {
+    async fn losing_one_of_two_addresses_is_reported_promptly() {
         let machine = Machine::new(&["192.0.2.7", "198.51.100.1"]);
         tokio::task::yield_now().await;
         assert_eq!(machine.has(&["198.51.100.1"], 600).await, 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_is_not_lost_when_the_source_fails_within_its_burst() {
+    async fn change_is_reported_if_source_fails_mid_burst() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         assert_eq!(machine.has(&["192.0.2.8"], 100).await, 0);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn addresses_that_cannot_be_read_are_no_change() {
+    async fn unreadable_addresses_are_not_a_change() {
         let machine = Machine::new(&["192.0.2.7"]);
         tokio::task::yield_now().await;
         *machine.addresses.lock().unwrap() = None;

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_late_wake_and_a_wall_clock_that_ran_ahead_are_both_a_pause() {
+    async fn late_wake_or_wall_clock_jump_is_a_pause() {
         let s = Duration::from_secs;
         check(s(0), s(0), None);
         let (below, above) = (Duration::from_millis(1500), Duration::from_millis(2100));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_that_was_set_back_is_no_pause() {
+    fn backward_wall_clock_step_is_not_a_pause() {
         let mut watch = PauseWatch::new(WallClock::default());
         watch.wall += Duration::from_secs(3600);
         assert_eq!(watch.wake(Instant::now()), None);

@@ -112,7 +112,7 @@ impl Committer {
         let was_unmaintained = std::mem::replace(&mut self.is_unmaintained, result.is_err());
         if let Some(error) = result.as_ref().err().filter(|_| !was_unmaintained && self.failure.is_none()) {
             tracing::error!(%error, "the message store cannot erase, compact or repair its files");
-            self.monitor.note_failed_upkeep();
+            self.monitor.note_maintenance_failure();
         }
         for damage in result.unwrap_or_default() {
             tracing::warn!(%damage, "the message store is damaged");
@@ -144,10 +144,10 @@ impl Committer {
 
 /// Verifies the whole store after its start, and then periodically.
 pub(super) async fn scrub(writer: Arc<Writer>) {
-    let mut pause = TICK;
+    let mut delay = TICK;
     loop {
-        sleep(pause).await;
-        pause = match writer.read(Store::scrub).await {
+        sleep(delay).await;
+        delay = match writer.read(Store::scrub).await {
             Ok(Some(bytes)) => Duration::from_millis(1000 * bytes / SCRUB_BYTES_PER_SECOND),
             Ok(None) => SCRUB_INTERVAL,
             Err(error) => {

@@ -28,7 +28,7 @@ impl Monitor {
         state.failure = failure;
     }
 
-    pub(super) fn note_failed_upkeep(&self) {
+    pub(super) fn note_maintenance_failure(&self) {
         self.lock().failures += 1;
     }
 

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tracing::Instrument as _;
 
 use super::pull_plan::{Pull, PullPlan};
-use super::sync::{Fetch, PAUSE, RETRY};
+use super::sync::{Fetch, RETRY, ROUND_INTERVAL_MIN};
 use super::writer::Writer;
 use crate::driver::host::Host;
 use crate::driver::replay::Source;
@@ -65,7 +65,7 @@ pub(super) async fn from_memory(host: Arc<Host>, writer: Arc<Writer>, demands: A
             let (host, writer) = (host.clone(), writer.clone());
             let task = async move {
                 let is_complete = fetch(&host, &writer, pull, offered).await.is_some();
-                sleep(if is_complete { PAUSE } else { RETRY }).await;
+                sleep(if is_complete { ROUND_INTERVAL_MIN } else { RETRY }).await;
                 (pull, is_complete)
             };
             tasks.spawn(task.in_current_span());

@@ -84,7 +84,7 @@ mod tests {
     const NEIGHBOR: NodeId = NodeId::from_bytes([1; 32]);
 
     #[test]
-    fn a_sweep_reads_each_member_once_and_retries_a_failing_one() {
+    fn sweep_reads_each_member_once_and_retries_failures() {
         let (mut plan, now) = (PullPlan::default(), Instant::now());
         assert_eq!([(); 2].map(|()| plan.start_sweep(now, &[NEIGHBOR])), [Some(Pull::Sweep(None)), None]);
         plan.on_completed(Pull::Sweep(None));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_missed_during_a_fetch_repeat_it() {
+    fn fetch_is_repeated_if_messages_are_missed_during_it() {
         let (mut plan, now) = (PullPlan::default(), Instant::now());
         let pull = plan.start_sweep(now, &[]).unwrap();
         plan.on_missed();
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_publisher_is_pulled_from_once_at_a_time() {
+    fn pulls_from_one_publisher_do_not_overlap() {
         let (mut plan, pull) = (PullPlan::default(), Pull::Publisher(NEIGHBOR));
         assert_eq!([(); 2].map(|()| plan.start_publisher(NEIGHBOR)), [Some(pull), None]);
         assert_eq!(plan.room(), FETCHES_MAX - 1);

@@ -44,9 +44,9 @@ pub(super) const REFRESH: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 
 /// Initial delay before an archive is asked to fetch a missing message, and before a failed session is
-/// reopened. Both back off exponentially up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// reopened. Both back off exponentially up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 /// Timeout for connecting to an archive.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -184,7 +184,7 @@ impl Receipts {
                     .filter(|(id, held)| Some(**id) != own && held.synced.contains(sequence))
                     .count()
             };
-            *stored = usize::from(own.is_some()) + self.ask(&stream, sequence, synced).unwrap_or(0);
+            *stored = usize::from(own.is_some()) + self.register_wait(&stream, sequence, synced).unwrap_or(0);
             if *stored >= wanted {
                 return Ok(());
             }
@@ -231,8 +231,8 @@ impl Receipts {
                 _ => Custody::Pending,
             }
         };
-        self.ask(stream, first, |_| ());
-        self.ask(stream, last, custody).unwrap_or(Custody::Pending)
+        self.register_wait(stream, first, |_| ());
+        self.register_wait(stream, last, custody).unwrap_or(Custody::Pending)
     }
 
     /// Returns the node id and epoch of each live archive that may store a watched stream.
@@ -254,7 +254,12 @@ impl Receipts {
 
     /// Registers interest in a message's receipt, and applies the closure to its stream's state. Returns
     /// `None` if the table of watched streams is full.
-    fn ask<T>(&self, stream: &StreamId, sequence: Sequence, look: impl FnOnce(&Watched) -> T) -> Option<T> {
+    fn register_wait<T>(
+        &self,
+        stream: &StreamId,
+        sequence: Sequence,
+        inspect: impl FnOnce(&Watched) -> T,
+    ) -> Option<T> {
         let state = &mut *self.lock();
         state.asked = Some(Instant::now());
         if !state.streams.contains_key(stream) && state.order.len() < WATCHED_MAX {
@@ -270,7 +275,7 @@ impl Receipts {
         }
         let watched = state.streams.get_mut(stream)?;
         watched.wanted = (watched.wanted.0.min(sequence), watched.wanted.1.max(sequence));
-        Some(look(watched))
+        Some(inspect(watched))
     }
 
     /// Maintains a session with each archive while any caller waits for a receipt.
@@ -347,7 +352,7 @@ impl Receipts {
     }
 
     async fn follow(self: Arc<Self>, host: Arc<Host>, archive: NodeId) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let began = Instant::now();
             let Err(error) = self.session(&host, archive).await;
@@ -355,9 +360,9 @@ impl Receipts {
             if let SessionError::Failed(why) = error {
                 self.lock().failures.insert(archive, why);
             }
-            pause = if began.elapsed() > CONNECT_TIMEOUT { PAUSE_MIN } else { pause };
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            backoff = if began.elapsed() > CONNECT_TIMEOUT { BACKOFF_MIN } else { backoff };
+            sleep(backoff).await;
+            backoff = BACKOFF_MAX.min(2 * backoff);
         }
     }
 
@@ -420,7 +425,7 @@ impl Receipts {
     /// Asks the archive to watch each new stream, and to fetch messages that live delivery does not bring.
     async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
         let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
-        let (mut missing, mut pause, mut due) = (HashMap::new(), PAUSE_MIN, Instant::now());
+        let (mut missing, mut backoff, mut due) = (HashMap::new(), BACKOFF_MIN, Instant::now());
         loop {
             let mut requests = self.watch_new(session, &mut named);
             if Instant::now() >= due {
@@ -436,8 +441,8 @@ impl Receipts {
                     requests.extend(offered.take(OFFERED_MAX).cloned().map(ReplayRequest::Watch));
                     requests.push(ReplayRequest::Pull);
                 }
-                pause = if is_stuck { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
-                due = Instant::now() + pause;
+                backoff = if is_stuck { BACKOFF_MAX.min(2 * backoff) } else { BACKOFF_MIN };
+                due = Instant::now() + backoff;
             }
             let frames: Vec<u8> = requests.iter().flat_map(ReplayRequest::encode).collect();
             if let Err(error) = write_frames(&mut writer, &frames).await {

@@ -29,7 +29,7 @@ use crate::types::{Left, PublishError};
 const INTERVAL: Duration = Duration::from_secs(15);
 
 /// Minimum interval between two rounds, regardless of the trigger.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Delay before a failed source is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
@@ -92,7 +92,7 @@ pub(super) async fn from_archives(
             plan.on_round();
         }
         host.copied.send_replace(plan.watermarks().collect());
-        sleep(PAUSE).await;
+        sleep(ROUND_INTERVAL_MIN).await;
         tokio::select! {
             _ = peers.changed() => {}
             _ = missed.changed() => {}

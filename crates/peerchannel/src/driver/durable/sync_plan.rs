@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_come_before_values_and_a_restore_has_all_values_copied_again() {
+    fn values_follow_pages_and_are_recopied_on_restore() {
         let mut plan = SyncPlan::default();
         assert_eq!(asked(plan.on_messages(&SHARE, page(7, false, Some(0)), end(3))), (Some(7), 0));
         assert_eq!(asked(plan.on_messages(&SHARE, page(9, true, None), end(4))), (None, 0));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_whose_stream_expired_uncopied_is_not_advertised_as_copied() {
+    fn partially_copied_archive_has_no_watermark() {
         let mut plan = SyncPlan::default();
         plan.on_messages(&SHARE, page(7, false, None), end(3));
         assert_eq!(plan.watermarks().count(), 1);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_compared_again_only_after_either_archive_has_lost_more() {
+    fn damage_is_compared_again_only_after_new_loss() {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
         let listed = |bounds| Listed {
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_cannot_scan_is_listed_again_when_its_revision_goes_back() {
+    fn revision_rollback_relists_non_scanning_archive() {
         let mut plan = SyncPlan::default();
         plan.on_messages(&SHARE, None, end(5));
         assert_eq!(asked(plan.begin(&SHARE)), (Some(0), 0), "its values are not here yet");

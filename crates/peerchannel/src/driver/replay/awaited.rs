@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_is_lost_only_as_far_as_every_absent_archive_is_known_to_lack_it() {
+    fn hole_is_lost_only_if_all_absent_archives_lack_it() {
         assert_eq!(lost_through(&[], &[]), 9);
         assert_eq!(lost_through(&[1], &[]), 0);
         assert_eq!(lost_through(&[1], &[(1, 2, &[1]), (3, 4, &[1, 2])]), 4);

@@ -27,11 +27,11 @@ pub(super) struct Live<'a> {
 /// The streams that a plan adds to the cursor, each with its position and whether that position is
 /// unverified.
 #[derive(Debug, Default)]
-pub(super) struct Naming {
+pub(super) struct CursorAdditions {
     pub(super) streams: Vec<(StreamId, Sequence, bool)>,
 }
 
-impl Naming {
+impl CursorAdditions {
     pub(super) fn reader(&self, positions: &Positions) -> Reader {
         let mut cursor = positions.cursor().clone();
         cursor.positions.extend(self.streams.iter().map(|(stream, read, _)| (positions.key(stream), *read)));

@@ -181,7 +181,7 @@ impl Follower {
         let (is_doubted, has_more) =
             (draft.doubt().is_some(), draft.advances() && survey.more_since_ms().is_some());
         let awaited = self.progress.awaited(&survey);
-        let parts = self.progress.pursue(draft);
+        let parts = self.progress.adopt_missed(draft);
         let holes: Vec<_> = parts
             .iter()
             .filter(|part| part.is_blocked)

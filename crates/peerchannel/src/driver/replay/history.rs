@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::awaited::Awaited;
-use super::draft::{Draft, Naming};
+use super::draft::{CursorAdditions, Draft};
 use super::follow::Follower;
 use super::inquiry::{self, Recall};
 use super::ledger::Outlook;
@@ -40,7 +40,7 @@ use crate::types::{Incoming, Left};
 const ALONE_AFTER: Duration = Duration::from_secs(1);
 
 /// Delays before a survey is repeated because missing messages may be in flight.
-const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
 
 /// Number of consecutive passes without output after which missing messages are reported as gaps.
 const IDLE_PASSES_MAX: u32 = 3;
@@ -192,7 +192,7 @@ impl Replay {
                 self.sender.send(Step::Live(receiver)).await;
                 return Ok(inlet);
             }
-            sleep(RETRY_PAUSES[0] * idle_passes.min(IDLE_PASSES_MAX)).await;
+            sleep(RETRY_DELAYS[0] * idle_passes.min(IDLE_PASSES_MAX)).await;
         }
     }
 
@@ -268,7 +268,7 @@ impl Replay {
             if !is_thorough && missing != Missing::Stop && !draft.unavailable().is_empty() {
                 recall = Recall::All(draft.unavailable());
                 if !draft.holes().is_empty() {
-                    sleep(RETRY_PAUSES[0]).await;
+                    sleep(RETRY_DELAYS[0]).await;
                 }
                 continue;
             }
@@ -304,11 +304,11 @@ impl Replay {
         if survey.is_archived() {
             self.progress.rely_on_archive();
         }
-        let (parts, naming) = self.progress.adopt(draft, &Cut::new());
+        let (parts, additions) = self.progress.adopt(draft, &Cut::new());
         if self.latest.as_ref().is_some_and(Latest::is_resumed) {
             self.list_values(Latest::sources(survey)).await?;
         }
-        self.start(&naming, Vec::new()).await;
+        self.start(&additions, Vec::new()).await;
         if survey.is_truncated() {
             self.output.report(&self.channels, IncompleteReason::HistoryTruncated).await;
         }
@@ -330,7 +330,7 @@ impl Replay {
     /// Plans a pass, or returns `None` if a backlog must be read first. The first plan also yields the latest
     /// values and the starting position.
     async fn plan(&mut self, cut: &Cut) -> Result<Option<Plan>, Left> {
-        let (mut pauses, mut recall) = (RETRY_PAUSES.into_iter(), None);
+        let (mut delays, mut recall) = (RETRY_DELAYS.into_iter(), None);
         let (survey, is_unanswered, value_sources, draft) = loop {
             let (disruptions, arrivals) = (*self.host.disruptions.borrow(), self.arrivals.beginnings());
             let mut survey = self
@@ -358,8 +358,8 @@ impl Replay {
                 !survey.has_silent_archive() && draft.advances() && survey.more_since_ms().is_none();
             self.surveyed = is_complete.then_some(disruptions);
             let unavailable = draft.unavailable();
-            match pauses.next().filter(|_| is_unanswered || !draft.holes().is_empty()) {
-                Some(pause) => sleep(pause).await,
+            match delays.next().filter(|_| is_unanswered || !draft.holes().is_empty()) {
+                Some(delay) => sleep(delay).await,
                 None if recall.is_none() && !unavailable.is_empty() => {}
                 None => break (survey, is_unanswered, value_sources, draft),
             }
@@ -375,12 +375,12 @@ impl Replay {
         if is_archived {
             self.progress.rely_on_archive();
         }
-        let (parts, naming) = self.progress.adopt(draft, cut);
+        let (parts, additions) = self.progress.adopt(draft, cut);
         if let Some(latest) = self.latest.as_mut().filter(|_| !self.started) {
             latest.staleness().note_start(cut);
         }
         let last_value = self.list_values(value_sources).await?;
-        self.start(&naming, last_value).await;
+        self.start(&additions, last_value).await;
         Ok(Some(Plan {
             awaited: self.progress.awaited(&survey),
             sources: survey.sources.into_iter().map(|(source, _)| source).collect(),
@@ -422,11 +422,11 @@ impl Replay {
     }
 
     /// Sends a plan's starting positions to the reader.
-    async fn start(&mut self, naming: &Naming, last_value: Vec<Incoming>) {
+    async fn start(&mut self, additions: &CursorAdditions, last_value: Vec<Incoming>) {
         if std::mem::replace(&mut self.started, true) {
-            return self.sender.send(Step::Checkpoint(self.progress.named(naming))).await;
+            return self.sender.send(Step::Checkpoint(self.progress.named(additions))).await;
         }
-        self.sender.send(Step::Start(self.progress.reader(naming), last_value)).await;
+        self.sender.send(Step::Start(self.progress.reader(additions), last_value)).await;
         self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
     }
 

@@ -34,7 +34,7 @@ const GRACE: Duration = Duration::from_secs(3);
 const FRAMES_MAX: usize = 256;
 
 /// Delay after an empty page that announces more pages, so that an archive cannot make a reader spin.
-const IDLE_PAGE_PAUSE: Duration = Duration::from_millis(250);
+const IDLE_PAGE_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum number of publishers that are asked for their own messages (a guess).
 const PUBLISHERS_MAX: usize = 8;
@@ -67,11 +67,11 @@ pub(super) enum Recall {
 type Frame = (usize, Result<ReplayReply, SessionError>);
 
 impl Survey {
-    /// Lists every stream of every source. `matters` selects the streams to keep when there are too many.
+    /// Lists every stream of every source. `is_relevant` selects the streams to keep when there are too many.
     pub(crate) async fn take(
         host: &Arc<Host>,
         query: &ReplayQuery,
-        matters: impl Fn(&Listed) -> bool,
+        is_relevant: impl Fn(&Listed) -> bool,
     ) -> Self {
         let recall = Recall::All(BTreeSet::new());
         let inquiry = Inquiry {
@@ -82,7 +82,7 @@ impl Survey {
             known: None,
             age_ms: None,
         };
-        inquiry.run(host, matters, |_| Vec::new()).await
+        inquiry.run(host, is_relevant, |_| Vec::new()).await
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) async fn survey(
     loop {
         let inquiry = ask(progress);
         let survey = inquiry
-            .run(host, |listed| progress.matters(listed), |survey| progress.wanted(survey, known))
+            .run(host, |listed| progress.is_relevant(listed), |survey| progress.wanted(survey, known))
             .await;
         progress.review(&survey, host.now_ms());
         // The first archive's clock may shift the cursor's start, which requires one more survey.
@@ -111,7 +111,7 @@ impl Inquiry {
     pub(super) async fn run(
         &self,
         host: &Arc<Host>,
-        matters: impl Fn(&Listed) -> bool,
+        is_relevant: impl Fn(&Listed) -> bool,
         wanted: impl FnOnce(&Survey) -> Vec<StreamId>,
     ) -> Survey {
         let (archives, channels) = (host.archives(), &self.query.channels);
@@ -122,16 +122,16 @@ impl Inquiry {
         };
         let requests = sources.iter().map(|source| vec![self.request(host, &archives, *source)]).collect();
         let mut survey = Survey::new(sources, is_custodian);
-        self.gather(host, &mut survey, (requests, began), &matters).await;
+        self.gather(host, &mut survey, (requests, began), &is_relevant).await;
 
         if !self.check_pages(&mut survey, |source| store_of(host, &archives, source.member)) {
-            sleep(IDLE_PAGE_PAUSE).await;
+            sleep(IDLE_PAGE_DELAY).await;
         }
 
         let streams = wanted(&survey);
         let lookups =
             (0..survey.sources.len()).map(|source| self.lookups(&survey, source, &streams)).collect();
-        self.gather(host, &mut survey, (lookups, began), &matters).await;
+        self.gather(host, &mut survey, (lookups, began), &is_relevant).await;
 
         for archive in archives.all(channels) {
             survey.note_archive(Source::of(archive), archive.store(), archive.stated(), channels);
@@ -228,7 +228,7 @@ impl Inquiry {
         host: &Arc<Host>,
         survey: &mut Survey,
         (requests, began): (Vec<Vec<ReplayRequest>>, Instant),
-        matters: impl Fn(&Listed) -> bool,
+        is_relevant: impl Fn(&Listed) -> bool,
     ) {
         let (sender, mut frames) = mpsc::channel(FRAMES_MAX);
         let (mut tasks, mut open) = (JoinSet::new(), BTreeSet::new());
@@ -255,10 +255,10 @@ impl Inquiry {
             answering.insert(index);
             match frame {
                 Ok(ReplayReply::Listed(listed)) if self.query.contains(&listed.stream) => {
-                    survey.add(index, listed, None, &matters);
+                    survey.add(index, listed, None, &is_relevant);
                 }
                 Ok(ReplayReply::Scanned(scanned)) if self.query.contains(&scanned.listed.stream) => {
-                    survey.add(index, scanned.listed, Some(scanned.growth), &matters);
+                    survey.add(index, scanned.listed, Some(scanned.growth), &is_relevant);
                 }
                 Ok(ReplayReply::Listed(_) | ReplayReply::Scanned(_)) => {}
                 Ok(ReplayReply::Copied(watermark)) => survey.note_copied(index, watermark),

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::predecessors::Now;
-use super::source::PATIENCE;
+use super::source::SESSION_TIMEOUT;
 use super::verify::Checked;
 use crate::dispatch::{Inlet, PreludeSender, Step};
 use crate::driver::host::Host;
@@ -145,7 +145,7 @@ impl Output {
             if has_room {
                 return !others_wait || began.elapsed() < TURN_MAX;
             }
-            if others_wait || stalled_since.elapsed() >= PATIENCE {
+            if others_wait || stalled_since.elapsed() >= SESSION_TIMEOUT {
                 return false;
             }
         }

@@ -13,7 +13,7 @@ use peerchannel_wire::{
 };
 
 use super::awaited::Awaited;
-use super::draft::{Draft, Live, Naming};
+use super::draft::{CursorAdditions, Draft, Live};
 use super::inquiry::{Inquiry, Recall};
 use super::ledger::{Advance, Ledger, NAMED_MAX};
 use super::part::Part;
@@ -164,7 +164,7 @@ impl Progress {
     }
 
     /// Whether a listed stream may have something to read.
-    pub(super) fn matters(&self, listed: &Listed) -> bool {
+    pub(super) fn is_relevant(&self, listed: &Listed) -> bool {
         match self.position(&listed.stream) {
             Some(read) => read < listed.end(),
             None => {
@@ -345,7 +345,7 @@ impl Progress {
     }
 
     /// Applies the positions of a draft. Returns the unread parts and the streams to add to the cursor.
-    pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, Naming) {
+    pub(super) fn adopt(&mut self, draft: Draft, cut: &Cut) -> (Vec<Part>, CursorAdditions) {
         let (mut parts, since_ms, advance) = draft.into_parts();
         let is_first = self.is_open();
         if let Some(window @ Window::Last(_)) = self.window.take() {
@@ -353,7 +353,7 @@ impl Progress {
         }
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.min(since_ms.saturating_add(CLOCKS_DIFFER_MS));
-        let (mut naming, names_all) = (Naming::default(), is_first && parts.len() <= NAMED_MAX);
+        let (mut additions, names_all) = (CursorAdditions::default(), is_first && parts.len() <= NAMED_MAX);
         for part in &parts {
             if part.end > part.proven {
                 self.positions.distrust(&part.stream);
@@ -365,7 +365,7 @@ impl Progress {
             let is_named = !is_known && (names_all || is_ahead || !self.implies(part, cut));
             if is_named {
                 // Unverified if the core lacks the stream: all of it may be new and about to arrive.
-                naming.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));
+                additions.streams.push((stream.clone(), part.read, !cut.contains_key(stream)));
             }
             let is_needed = cut.contains_key(stream) || self.predecessors.contains(stream);
             if is_known || is_named || is_needed || part.read < part.end {
@@ -374,7 +374,7 @@ impl Progress {
         }
         parts.retain(|part| part.read < part.end);
         self.start_on(&parts, advance);
-        (parts, naming)
+        (parts, additions)
     }
 
     /// Whether a stream would get the same position again if the cursor left it out.
@@ -386,13 +386,13 @@ impl Progress {
     }
 
     /// Returns a reader positioned at the start of the first plan.
-    pub(super) fn reader(&self, naming: &Naming) -> Reader {
-        naming.reader(&self.positions)
+    pub(super) fn reader(&self, additions: &CursorAdditions) -> Reader {
+        additions.reader(&self.positions)
     }
 
     /// Returns the checkpoint that adds a later plan's new streams to the reader's cursor.
-    pub(super) fn named(&self, naming: &Naming) -> Checkpoint {
-        naming.checkpoint(&self.positions)
+    pub(super) fn named(&self, additions: &CursorAdditions) -> Checkpoint {
+        additions.checkpoint(&self.positions)
     }
 
     /// Limits the old streams of a late-appearing archive to the requested number of messages.
@@ -489,12 +489,12 @@ impl Progress {
             self.plain.as_mut().and_then(|plain| plain.skip_forgotten(standing.forgotten_ms))
         {
             self.ledger = Ledger::default();
-            self.positions.forget_finished();
+            self.positions.drop_finished();
             self.positions.cursor_mut().since_ms = floor_ms;
         }
         if self.positions.len() > 2 * WIDE_CURSOR_STREAMS_MAX {
             // The gate and the cursor still deduplicate recent messages.
-            self.positions.forget_finished();
+            self.positions.drop_finished();
         }
         for (stream, read) in &standing.read {
             tracing::trace!(?stream, %read, "live delivery reached a position");
@@ -504,7 +504,7 @@ impl Progress {
     }
 
     /// Adopts a draft from [`missed`](Self::missed), and returns its unread parts.
-    pub(super) fn pursue(&mut self, draft: Draft) -> Vec<Part> {
+    pub(super) fn adopt_missed(&mut self, draft: Draft) -> Vec<Part> {
         let (mut parts, _, advance) = draft.into_parts();
         parts.iter().for_each(|part| self.positions.advance(&part.stream, part.read));
         if let Some(plain) = &mut self.plain {
@@ -516,7 +516,7 @@ impl Progress {
     }
 
     fn start_on(&mut self, parts: &[Part], advance: Option<Advance>) {
-        self.positions.aim_for(parts);
+        self.positions.set_ends(parts);
         self.predecessors
             .retain(|stream| self.positions.get(stream).is_none() || self.positions.end(stream).is_some());
         if let Some(advance) = advance {

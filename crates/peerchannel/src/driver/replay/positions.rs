@@ -61,7 +61,7 @@ impl Positions {
     }
 
     /// Replaces the planned ends with those of `parts`.
-    pub(super) fn aim_for(&mut self, parts: &[Part]) {
+    pub(super) fn set_ends(&mut self, parts: &[Part]) {
         self.ends = parts.iter().map(|part| (part.stream.clone(), part.end)).collect();
     }
 
@@ -94,7 +94,7 @@ impl Positions {
     }
 
     /// Drops the positions of this run, except those of unfinished streams.
-    pub(super) fn forget_finished(&mut self) {
+    pub(super) fn drop_finished(&mut self) {
         self.read = self.unfinished().map(|(stream, read, _)| (stream.clone(), read)).collect();
         self.certain.retain(|stream, _| self.read.contains_key(stream));
         self.ends.retain(|stream, _| self.read.contains_key(stream));

@@ -15,7 +15,7 @@ use super::output::Output;
 use super::part::Part;
 use super::plan::Progress;
 use super::session::SessionError;
-use super::source::{PATIENCE, Source};
+use super::source::{SESSION_TIMEOUT, Source};
 use super::verify::Verifier;
 use crate::driver::host::Host;
 use crate::types::{Gap, Incoming, Left};
@@ -227,7 +227,7 @@ impl<'a> Pass<'a> {
                     if part.damage.extend(part.read, &damaged) {
                         part.withdraw(index, damaged.range.last());
                     }
-                    if began.elapsed() > PATIENCE {
+                    if began.elapsed() > SESSION_TIMEOUT {
                         return Err(SessionError::Failed("it reports only damage".to_owned()));
                     }
                     continue;
@@ -243,7 +243,7 @@ impl<'a> Pass<'a> {
             };
             if let Some((_, passed_over)) = self.deferred.get_mut(&part.stream) {
                 if std::mem::replace(passed_over, logged.batch.last()) >= logged.batch.first()
-                    || began.elapsed() > PATIENCE
+                    || began.elapsed() > SESSION_TIMEOUT
                 {
                     return Ok(false);
                 }

@@ -6,9 +6,9 @@ use tokio::time::Instant;
 
 use super::read::Missing;
 
-/// Initial delay after a round that left work unfinished. It doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Initial delay after a round that left work unfinished. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// How long an archive may be missing before the subscription is notified. After a partition, an archive
 /// takes some seconds to be listed as alive again.
@@ -78,12 +78,12 @@ impl Schedule {
         let is_idle = is_open && !round.progressed;
         let is_repeated = std::mem::replace(&mut self.needed_lookup, round.needs_lookup);
         let doublings = if round.needs_lookup && !is_repeated { 0 } else { self.idle_rounds.min(8) };
-        let pause = PAUSE_MAX.min(PAUSE_MIN * (1 << doublings));
+        let backoff = BACKOFF_MAX.min(BACKOFF_MIN * (1 << doublings));
         self.idle_rounds = if is_idle { self.idle_rounds.saturating_add(1) } else { 0 };
         self.fruitless_rounds =
             if is_idle && round.has_holes && !waits { self.fruitless_rounds + 1 } else { 0 };
         let continues = round.has_more || (round.progressed && !round.awaits_archive);
-        (is_open || round.has_more).then_some(if continues { Duration::ZERO } else { pause })
+        (is_open || round.has_more).then_some(if continues { Duration::ZERO } else { backoff })
     }
 
     /// Returns how the next round handles messages that no source has.
@@ -116,27 +116,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_archive_matters_only_after_an_absence_or_with_a_hole() {
+    fn missing_archive_is_awaited_after_reconnect() {
         let (mut schedule, now) = (Schedule::new(true), Instant::now());
         let down = Round { lacks_archive: true, awaits_archive: true, ..Round::default() };
         assert_eq!(schedule.on_round(now, down), None);
         schedule.on_reconnect();
-        assert_eq!([(); 2].map(|()| schedule.on_round(now, down)), [Some(PAUSE_MIN), Some(2 * PAUSE_MIN)]);
+        assert_eq!(
+            [(); 2].map(|()| schedule.on_round(now, down)),
+            [Some(BACKOFF_MIN), Some(2 * BACKOFF_MIN)]
+        );
         assert!(!schedule.is_overdue(now) && schedule.is_overdue(now + REPORT_AFTER));
         assert_eq!((schedule.on_round(now, Round::default()), schedule.is_waiting()), (None, false));
     }
 
     #[test]
-    fn a_lookup_does_not_wait_for_the_backoff_of_a_silent_archive() {
+    fn first_lookup_skips_backoff_of_silent_archive() {
         let (mut schedule, now) = (Schedule::new(true), Instant::now());
         let silent = Round { has_silent_archive: true, ..Round::default() };
-        assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(PAUSE_MAX));
+        assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(BACKOFF_MAX));
         let deferred = Round { has_holes: true, needs_lookup: true, ..silent };
-        assert_eq!([(); 2].map(|()| schedule.on_round(now, deferred)), [Some(PAUSE_MIN), Some(PAUSE_MAX)]);
+        assert_eq!(
+            [(); 2].map(|()| schedule.on_round(now, deferred)),
+            [Some(BACKOFF_MIN), Some(BACKOFF_MAX)]
+        );
     }
 
     #[test]
-    fn a_patient_subscription_abandons_no_hole() {
+    fn patient_subscription_never_abandons_a_hole() {
         for (is_patient, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
             let (mut schedule, now) = (Schedule::new(is_patient), Instant::now());
             for _ in 0..100 {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tracing::Instrument as _;
 
 use super::session::{FrameReader, SessionError, write_frames};
-use super::source::{LocalAnswer, PATIENCE};
+use super::source::{LocalAnswer, SESSION_TIMEOUT};
 use crate::driver::durable::Durable;
 use crate::net::MemberStream;
 
@@ -59,7 +59,7 @@ pub(crate) async fn serve(durable: Arc<Durable>, mut sessions: mpsc::Receiver<Me
 impl Server {
     async fn session(self: Arc<Self>, stream: MemberStream) {
         let mut frames = FrameReader::of_requests(stream);
-        let result = match timeout(PATIENCE, frames.request(PATIENCE)).await {
+        let result = match timeout(SESSION_TIMEOUT, frames.request(SESSION_TIMEOUT)).await {
             Ok(Ok(ReplayRequest::Receipts)) => self.durable.serve_receipts(&mut frames).await,
             Ok(Ok(request)) => self.answer(frames.stream(), request).await,
             Ok(Err(error)) => Err(error),
@@ -74,7 +74,7 @@ impl Server {
             let _ = write_frames(stream, &frame).await;
         }
         // A reader that misses this timeout opens a new session for the rest.
-        let _ = timeout(3 * PATIENCE, stream.finish()).await;
+        let _ = timeout(3 * SESSION_TIMEOUT, stream.finish()).await;
     }
 
     async fn answer(&self, stream: &mut MemberStream, request: ReplayRequest) -> Result<(), SessionError> {
@@ -87,7 +87,7 @@ impl Server {
         }
         let mut answer = LocalAnswer::new(self.durable.host().clone(), request)?;
         // The semaphores are never closed.
-        let _turn = timeout(PATIENCE, self.answers.acquire()).await?;
+        let _turn = timeout(SESSION_TIMEOUT, self.answers.acquire()).await?;
         loop {
             let permit = self.pages.acquire().await;
             let (page, mut encoded) = (answer.page().await?, Vec::new());

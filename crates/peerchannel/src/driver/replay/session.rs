@@ -99,16 +99,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { stream, decoder: FrameDecoder::new(REPLAY_REQUEST_MAX), buffer: vec![0; REQUEST_BUFFER] }
     }
 
-    /// Reads the next reply, failing if the stream is idle for `patience`. Keepalive frames, which a source
+    /// Reads the next reply, failing if the stream is idle for `idle_timeout`. Keepalive frames, which a source
     /// sends while it searches, are accepted for up to `limit`. Cancel safe.
     pub(crate) async fn reply(
         &mut self,
-        patience: Duration,
+        idle_timeout: Duration,
         limit: Duration,
     ) -> Result<ReplayReply, SessionError> {
         let began = Instant::now();
         loop {
-            match ReplayReply::decode(self.frame(patience).await?)? {
+            match ReplayReply::decode(self.frame(idle_timeout).await?)? {
                 Some(ReplayReply::Failed(why)) => return Err(SessionError::Failed(why)),
                 Some(reply) => return Ok(reply),
                 None if began.elapsed() > limit => return Err(SessionError::Violation("no progress")),
@@ -117,26 +117,26 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Reads the next request, failing if the stream is idle for `patience`. Cancel safe.
-    pub(crate) async fn request(&mut self, patience: Duration) -> Result<ReplayRequest, SessionError> {
-        Ok(ReplayRequest::decode(self.frame(patience).await?)?)
+    /// Reads the next request, failing if the stream is idle for `idle_timeout`. Cancel safe.
+    pub(crate) async fn request(&mut self, idle_timeout: Duration) -> Result<ReplayRequest, SessionError> {
+        Ok(ReplayRequest::decode(self.frame(idle_timeout).await?)?)
     }
 
     pub(crate) const fn stream(&mut self) -> &mut R {
         &mut self.stream
     }
 
-    async fn frame(&mut self, patience: Duration) -> Result<Bytes, SessionError> {
+    async fn frame(&mut self, idle_timeout: Duration) -> Result<Bytes, SessionError> {
         let began = Instant::now();
         loop {
             if let Some(frame) = self.decoder.next_frame()? {
                 return Ok(frame);
             }
             let earned = Duration::from_secs((self.decoder.pending() / RATE_MIN) as u64);
-            if began.elapsed() > patience.saturating_add(earned) {
+            if began.elapsed() > idle_timeout.saturating_add(earned) {
                 return Err(SessionError::Violation("a frame that trickles"));
             }
-            match timeout(patience, self.stream.read(&mut self.buffer)).await?? {
+            match timeout(idle_timeout, self.stream.read(&mut self.buffer)).await?? {
                 0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 read => self.decoder.push(&self.buffer[..read]),
             }

@@ -17,7 +17,7 @@ use crate::net::MemberStream;
 use crate::platform::blocking_if;
 
 /// Connect and idle timeout of a replay session. Hole punching takes some seconds.
-pub(super) const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a source may search its streams or values (a guess).
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
@@ -80,11 +80,11 @@ impl Source {
         let encode = |round_trip| {
             let request = request(round_trip);
             if matches!(request, ReplayRequest::Read(..)) {
-                limit = PATIENCE;
+                limit = SESSION_TIMEOUT;
             }
             request.encode()
         };
-        let stream = timeout(PATIENCE, connect_with(host, member, encode)).await??;
+        let stream = timeout(SESSION_TIMEOUT, connect_with(host, member, encode)).await??;
         Ok(Reading(Inner::Remote(Box::new(FrameReader::of_replies(stream)), limit)))
     }
 }
@@ -104,7 +104,7 @@ impl Reading {
         // Yield to the executor: frames may be ready continuously, and each may cost a signature check.
         tokio::task::coop::consume_budget().await;
         match &mut self.0 {
-            Inner::Remote(frames, limit) => frames.reply(PATIENCE, *limit).await,
+            Inner::Remote(frames, limit) => frames.reply(SESSION_TIMEOUT, *limit).await,
             Inner::Local(answer, page) => loop {
                 match page.next() {
                     Some(frame) => return Ok(frame),

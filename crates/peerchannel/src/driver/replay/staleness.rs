@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn values_are_listed_again_when_an_archive_gets_a_message_that_may_have_been_skipped() {
+    fn listing_is_stale_if_archive_gets_skipped_message() {
         assert!(is_stale(2, 3, Some(3)), "it is from before the start");
         assert!(is_stale(5, 6, None) && is_stale(5, 7, Some(7)), "the archive has fetched it");
         assert!(!is_stale(3, 9, Some(4)) && !is_stale(2, 2, None));
     }
 
     #[test]
-    fn values_are_listed_again_when_an_archive_fills_a_hole() {
+    fn listing_is_stale_if_archive_fills_a_hole() {
         let mut staleness = Staleness::default();
         staleness.note_holes(&survey(&[1, 1, 3, 3], 0, 3, None));
         staleness.note_survey(&survey(&[1, 1, 3, 4], 3, 4, Some(4)));

@@ -130,16 +130,16 @@ impl Survey {
         }
     }
 
-    /// Adds a source's listing of one stream. `matters` selects the streams to keep when there are too many.
+    /// Adds a source's listing of one stream. `is_relevant` selects the streams to keep when there are too many.
     pub(super) fn add(
         &mut self,
         source: usize,
         listed: Listed,
         growth: Option<Growth>,
-        matters: impl Fn(&Listed) -> bool,
+        is_relevant: impl Fn(&Listed) -> bool,
     ) {
         let is_new = !self.streams.contains_key(&listed.stream);
-        if is_new && self.streams.len() >= WIDE_CURSOR_STREAMS_MAX / 2 && !matters(&listed) {
+        if is_new && self.streams.len() >= WIDE_CURSOR_STREAMS_MAX / 2 && !is_relevant(&listed) {
             return;
         }
         let ranges = self.ranges + listed.held.ranges().chain(listed.doubtful.ranges()).count() + 1;
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_archive_is_not_awaited_if_its_store_answered_under_another_identity() {
+    fn silent_archive_is_ignored_if_its_store_answered() {
         assert!(!awaits(1));
         assert!(awaits(2));
         assert!(awaits(0), "an archive of release 0.2.0 names no store");

@@ -83,13 +83,14 @@ impl Verifier {
         if host.config.origin_auth && !batch.signature().is_some_and(signed) {
             return Err(SessionError::Violation("a batch with a bad signature"));
         }
-        let told = self.get(stream.origin);
-        let replayed = told.filter(|(_, admitted)| *admitted).map(|(publisher, _)| publisher.clone());
+        let supplied = self.get(stream.origin);
+        let replayed = supplied.filter(|(_, admitted)| *admitted).map(|(publisher, _)| publisher.clone());
         Ok(host.with(|core, _| {
-            let publisher = replayed.or_else(|| record_of(core, stream.origin).filter(|_| told.is_none()));
+            let publisher =
+                replayed.or_else(|| record_of(core, stream.origin).filter(|_| supplied.is_none()));
             // With partial member tables, no record is required, as for live messages in the core.
             let needs_record = host.certification.is_some()
-                && ((core.members_complete() && !self.accepts_departed) || told.is_some());
+                && ((core.members_complete() && !self.accepts_departed) || supplied.is_some());
             let uncertified = needs_record && publisher.is_none();
             Checked { publisher, verdicts: core.judge_replayed(stream, batch), uncertified }
         })?)

@@ -27,7 +27,7 @@ use crate::types::{Left, PublishError};
 const CHECKS_MAX: usize = 4;
 
 /// Delay after a failed check, and the poll interval for writes without a waiter (a guess).
-const PAUSE: Duration = Duration::from_millis(250);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum size of a write that the sources echo back in a check. A larger write with a synced stamp is
 /// excluded from the query.
@@ -46,7 +46,7 @@ impl KeyedWrites {
     /// Runs due checks until the node leaves the mesh.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut tasks, mut busy) = (JoinSet::new(), HashMap::<_, ChannelName>::new());
-        let (mut readiness, mut next_look) = (self.host.readiness.clone(), Instant::now());
+        let (mut readiness, mut next_poll) = (self.host.readiness.clone(), Instant::now());
         loop {
             while busy.len() < CHECKS_MAX {
                 let due = self.lock().take_due(|channel| busy.values().any(|other| other == channel));
@@ -54,16 +54,16 @@ impl KeyedWrites {
                 let check = self.clone().check_paced(channel.clone(), archives);
                 busy.insert(tasks.spawn(check.in_current_span()).id(), channel);
             }
-            let looks = readiness.borrow_and_update().online && self.lock().has_pinned();
+            let polls = readiness.borrow_and_update().online && self.lock().has_pinned();
             tokio::select! {
                 biased;
                 Some(ended) = tasks.join_next_with_id() => {
                     busy.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
                     self.checks.send_replace(());
                 }
-                () = sleep_until(next_look), if looks => {
+                () = sleep_until(next_poll), if polls => {
                     self.lock().demand_pinned();
-                    next_look = Instant::now() + PAUSE;
+                    next_poll = Instant::now() + RECHECK_INTERVAL;
                 }
                 () = self.wanted.notified() => {}
                 changed = readiness.changed() => if changed.is_err() { return },
@@ -74,7 +74,7 @@ impl KeyedWrites {
     async fn check_paced(self: Arc<Self>, channel: ChannelName, archives_min: usize) {
         if !matches!(self.check(&channel, archives_min).await, Ok(true)) {
             self.checks.send_replace(());
-            sleep(PAUSE).await;
+            sleep(RECHECK_INTERVAL).await;
         }
     }
 
@@ -91,7 +91,8 @@ impl KeyedWrites {
         let mut findings = find(host, channel, claims, archives_min).await;
         let is_answered = findings.answers > 0 || has_legacy_neighbor(host);
         for subject in subjects.into_iter().filter(|subject| is_answered || subject.is_trusted) {
-            let verdict = subject.slot.lock().judge(subject.number, findings.rivals.remove(&subject.key.1));
+            let verdict =
+                subject.slot.lock().evaluate(subject.number, findings.rivals.remove(&subject.key.1));
             let message = match verdict {
                 Verdict::Stands => Some(subject.message.clone()),
                 Verdict::Republish => self.republish(host, &subject).await?,

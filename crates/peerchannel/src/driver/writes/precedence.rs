@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_decides_whatever_the_clocks_of_the_writers_say() {
+    fn archive_storage_time_overrides_writer_clocks() {
         for own_ms in [5, NOW - 30_000, NOW] {
             for published_ms in [NOW + 10, FAR] {
                 check(&write(own_ms), published_ms, Some(NOW - 1), Earlier);
@@ -98,20 +98,20 @@ mod tests {
     }
 
     #[test]
-    fn a_race_is_decided_only_if_the_clocks_agree() {
+    fn close_rival_is_later_only_if_clocks_agree() {
         check(&write(NOW), NOW + 1, Some(NOW + 5), Later);
         check(&write(NOW - 100), NOW + 1, Some(NOW + 5), Earlier);
     }
 
     #[test]
-    fn without_an_archive_only_agreeing_clocks_decide() {
+    fn skewed_clocks_without_archive_give_unknown() {
         check(&write(NOW), NOW + 5000, None, Later);
         check(&write(NOW), FAR, None, Unknown);
         check(&write(5), NOW - 5000, None, Unknown);
     }
 
     #[test]
-    fn doubtful_dates_decide_nothing() {
+    fn untrusted_timestamps_give_unknown_precedence() {
         check(&write(NOW), FAR, Some(FAR), Unknown);
         check(&Publication { source_ms: None, ..write(NOW) }, NOW + 5, Some(NOW + 5), Unknown);
         check(&Publication { trusts_storage_time: false, ..write(NOW) }, FAR, Some(NOW + 5000), Unknown);

@@ -20,7 +20,7 @@ use crate::platform::millis;
 
 /// Delays before each attempt to read a source's clock. A reading needs the write, which may still be in
 /// flight.
-const READING_PAUSES: [Duration; 3] =
+const READING_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(200)];
 
 /// A write to check for rivals.
@@ -171,8 +171,8 @@ async fn read_clock(host: &Arc<Host>, source: Source, own: &Published) -> Option
     }
     let range = StreamRange::new(own.stream.clone(), own.sequence, own.sequence)?;
     let memory = Source { tier: Tier::Memory, ..source };
-    for pause in READING_PAUSES {
-        sleep(pause).await;
+    for delay in READING_DELAYS {
+        sleep(delay).await;
         let asked = Instant::now();
         let mut reading =
             memory.ask(host, |tier| ReplayRequest::Read(tier, vec![range.clone()])).await.ok()?;

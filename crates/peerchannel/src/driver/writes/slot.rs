@@ -15,7 +15,7 @@ use crate::platform::SleepClock;
 
 /// How soon after a write its confirmation must be requested for an ambiguous rival to cause a republish. A
 /// later request only asks about the past.
-const PROMPT: Duration = Duration::from_secs(1);
+const CONFIRM_WINDOW: Duration = Duration::from_secs(1);
 
 /// The state shared by all write handles of one key. Only the latest write may be republished.
 #[derive(Debug, Default)]
@@ -98,13 +98,13 @@ impl State {
     pub(super) fn note_awaited(&mut self, now: Instant) {
         self.is_demanded = true;
         if let Some(Write { dating, is_awaited, .. }) = &mut self.latest {
-            *is_awaited |= !dating.was_synced || now <= dating.at + PROMPT;
+            *is_awaited |= !dating.was_synced || now <= dating.at + CONFIRM_WINDOW;
         }
     }
 
     /// Decides whether write `number` must be republished. A write that was overwritten in the meantime needs
     /// another check.
-    pub(super) fn judge(&mut self, number: u64, rival: Option<Rival>) -> Verdict {
+    pub(super) fn evaluate(&mut self, number: u64, rival: Option<Rival>) -> Verdict {
         let Some(Rival { stamp, precedence }) = rival else { return Verdict::Stands };
         let Some(write) = self.latest.as_mut().filter(|write| write.number == number) else {
             return if precedence == Precedence::Later { Verdict::Stands } else { Verdict::Undecided };

@@ -23,8 +23,8 @@ use crate::types::Left;
 const JOIN_WAIT: Duration = Duration::from_secs(3);
 
 /// Initial retry delay of a fetch, which doubles up to the maximum below (guesses).
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum number of channels fetched individually. Above it, one fetch covers all channels.
 const CHANNELS_MAX: usize = 8;
@@ -149,7 +149,7 @@ async fn fetch_until_answered(
     since: Disruptions,
     progress: watch::Sender<Progress>,
 ) {
-    let (mut answered, mut pause) = (Vec::new(), PAUSE_MIN);
+    let (mut answered, mut backoff) = (Vec::new(), BACKOFF_MIN);
     while host.core().is_ok() && *host.disruptions.borrow() == since {
         let sources = value_sources(&host, &query.channels);
         answered.retain(|source| sources.contains(source));
@@ -163,8 +163,8 @@ async fn fetch_until_answered(
             return;
         }
         progress.send_replace(Progress::Retrying);
-        sleep(pause).await;
-        pause = PAUSE_MAX.min(2 * pause);
+        sleep(backoff).await;
+        backoff = BACKOFF_MAX.min(2 * backoff);
     }
 }
 

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_channel_is_passed_over_and_sent_in_order_later() {
+    fn held_channel_is_skipped_then_sent_in_order() {
         let (disk, mut backlog) = ("abcabcabc", Backlog::new(9));
         backlog.hold(&name('a'));
         backlog.hold(&name('b'));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_that_resumes_within_a_page_keeps_its_order() {
+    fn channel_resumed_mid_page_keeps_its_order() {
         let mut backlog = Backlog::new(2);
         backlog.hold(&name('a'));
         assert!(!backlog.take(0, &name('a'), Kind::Unsent));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sent_directly_is_not_taken_when_the_scan_returns() {
+    fn rewound_scan_skips_directly_sent_entries() {
         let (disk, mut backlog) = ("abab", Backlog::new(1));
         backlog.hold(&name('a'));
         assert!(drain(&mut backlog, disk).is_empty());

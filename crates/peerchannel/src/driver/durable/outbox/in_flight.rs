@@ -19,18 +19,18 @@ pub(super) struct InFlight {
 struct Channel {
     /// Signed batches, each with the position of its first message.
     signed: VecDeque<(Sequence, Sent)>,
-    unsigned: VecDeque<(Sequence, Kept)>,
+    unsigned: VecDeque<(Sequence, EntryRef)>,
 }
 
 /// An entry's id, and its cost against the outbox's limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct EntryRef {
     pub(super) id: u64,
     pub(super) cost: u64,
 }
 
 impl InFlight {
-    pub(super) fn note_accepted(&mut self, channel: &ChannelName, position: Sequence, kept: Kept) {
+    pub(super) fn note_accepted(&mut self, channel: &ChannelName, position: Sequence, kept: EntryRef) {
         self.channels.entry(channel.clone()).or_default().unsigned.push_back((position, kept));
     }
 
@@ -39,13 +39,13 @@ impl InFlight {
         &mut self,
         name: &ChannelName,
         through: Sequence,
-    ) -> BTreeMap<Sequence, Kept> {
+    ) -> BTreeMap<Sequence, EntryRef> {
         self.update(name, |channel| {
             std::iter::from_fn(|| channel.unsigned.pop_front_if(|(at, _)| *at <= through)).collect()
         })
     }
 
-    pub(super) fn note_signed(&mut self, first: Sequence, range: StreamRange, entries: Vec<Kept>) {
+    pub(super) fn note_signed(&mut self, first: Sequence, range: StreamRange, entries: Vec<EntryRef>) {
         let channel = self.channels.entry(range.stream().channel.clone()).or_default();
         channel.signed.push_back((first, Sent::new(range, entries, Proof::Committed)));
     }
@@ -62,7 +62,7 @@ impl InFlight {
 
     /// Marks all entries unsigned, because the core signs them again after a rejoin. Returns those that were
     /// signed.
-    pub(super) fn restart(&mut self) -> Vec<Kept> {
+    pub(super) fn restart(&mut self) -> Vec<EntryRef> {
         let mut unsealed = Vec::new();
         for channel in self.channels.values_mut() {
             while let Some((first, sent)) = channel.signed.pop_back() {
@@ -92,12 +92,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejoin_makes_uncommitted_batches_unsigned_again() {
+    fn rejoin_makes_uncommitted_batches_unsigned() {
         let (channel, at) = (ChannelName::new("c").unwrap(), |number| Sequence::new(number).unwrap());
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: channel.clone() };
         let mut flight = InFlight::default();
-        (1..=5).for_each(|id| flight.note_accepted(&channel, at(id), Kept { id, cost: 1 }));
+        (1..=5).for_each(|id| flight.note_accepted(&channel, at(id), EntryRef { id, cost: 1 }));
         for (first, last) in [(at(1), at(2)), (at(3), at(4))] {
             let entries = flight.take_unsigned(&channel, last).into_values().collect();
             flight.note_signed(first, StreamRange::new(stream.clone(), first, last).unwrap(), entries);

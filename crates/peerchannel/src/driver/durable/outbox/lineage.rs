@@ -49,7 +49,7 @@ impl Lineage {
         self.with_seen(|seen| {
             for archive in archives.all(&Channels::All) {
                 if let Some((store, kept)) = archive.store().zip(archive.stated()) {
-                    seen.note_stated(store, kept, channel);
+                    seen.note_advertised(store, kept, channel);
                 }
             }
             seen.keep(channel)

@@ -35,11 +35,11 @@ use peerchannel_wire::{ChannelName, Sequence, StreamId};
 use tokio::sync::{Notify, watch};
 
 use self::backlog::{Backlog, Queue};
-use self::in_flight::{InFlight, Kept};
+use self::in_flight::{EntryRef, InFlight};
 use self::lineage::Lineage;
 use self::seal::{Staged, Syncing};
 pub(super) use self::settle::Settler;
-use self::settlement::{Fate, Sent};
+use self::settlement::{Disposition, Sent};
 use super::writer::{Receipt, Writer};
 use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
@@ -80,13 +80,13 @@ struct State {
     /// Sent batches that the settlement has not collected yet.
     arrivals: Vec<Sent>,
     /// Queued messages whose disk write is in progress.
-    writes: VecDeque<(Kept, Receipt)>,
+    writes: VecDeque<(EntryRef, Receipt)>,
     /// The waiters on queued messages, by id. Dropped waiters are pruned when the map grows to `prune_at`.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
     /// Whether the application was notified that the outbox is full and messages are sent without being
     /// stored.
-    told_full: bool,
+    reported_full: bool,
     closed: bool,
 }
 
@@ -110,7 +110,7 @@ impl Outbox {
             writes: VecDeque::new(),
             waiting: BTreeMap::new(),
             prune_at: 0,
-            told_full: false,
+            reported_full: false,
             closed: false,
         };
         let (queued, staged, sealed, arrived, publish_ready, emptied) = Default::default();
@@ -169,7 +169,7 @@ impl Outbox {
             }
             Ok(accepted) => {
                 let is_full = accepted.synced.is_none() && accepted.position > Sequence::ZERO;
-                if is_full && !std::mem::replace(&mut self.lock().told_full, true) {
+                if is_full && !std::mem::replace(&mut self.lock().reported_full, true) {
                     host.registry.event(MeshEvent::Overloaded("outbox"));
                 }
                 if let Some(receipt) = accepted.synced.as_ref().filter(|_| !host.is_online()) {
@@ -246,7 +246,7 @@ impl Outbox {
         {
             if receipt.is_synced() == Some(false) {
                 state.backlog.skip(kept.id);
-                self.finish_locked(&mut state, &[kept], Fate::Removed);
+                self.finish_locked(&mut state, &[kept], Disposition::Removed);
             }
         }
     }
@@ -299,20 +299,20 @@ impl Outbox {
     }
 
     /// Removes entries whose payloads the store has lost.
-    fn discard_damaged(&self, entries: &[Kept]) {
+    fn discard_damaged(&self, entries: &[EntryRef]) {
         if !entries.is_empty() {
             tracing::error!(count = entries.len(), "damaged messages in the outbox cannot be sent");
-            self.finish(entries, Fate::Removed);
+            self.finish(entries, Disposition::Removed);
         }
     }
 
     /// Marks entries as finished for this run, and removes them from disk unless they are postponed.
-    fn finish(&self, entries: &[Kept], fate: Fate) {
-        self.finish_locked(&mut self.lock(), entries, fate);
+    fn finish(&self, entries: &[EntryRef], disposition: Disposition) {
+        self.finish_locked(&mut self.lock(), entries, disposition);
     }
 
-    fn finish_locked(&self, state: &mut State, entries: &[Kept], fate: Fate) {
-        if fate == Fate::Removed {
+    fn finish_locked(&self, state: &mut State, entries: &[EntryRef], disposition: Disposition) {
+        if disposition == Disposition::Removed {
             // In one commit, because a seal needs all entries of its batch.
             self.writer.submit(|changes| entries.iter().for_each(|kept| changes.remove_outbox(kept.id)));
             state.bytes = state.bytes.saturating_sub(entries.iter().map(|kept| kept.cost).sum());
@@ -353,14 +353,14 @@ impl Outbox {
 
 impl State {
     /// Allocates an entry, unless the outbox is full or closed.
-    fn admit(&mut self, cost: u64, limit: u64) -> Option<Kept> {
+    fn admit(&mut self, cost: u64, limit: u64) -> Option<EntryRef> {
         (self.bytes + cost <= limit && !self.closed).then(|| self.admit_anyway(cost))
     }
 
-    const fn admit_anyway(&mut self, cost: u64) -> Kept {
+    const fn admit_anyway(&mut self, cost: u64) -> EntryRef {
         self.bytes += cost;
         self.pending += 1;
         self.next_id += 1;
-        Kept { id: self.next_id - 1, cost }
+        EntryRef { id: self.next_id - 1, cost }
     }
 }

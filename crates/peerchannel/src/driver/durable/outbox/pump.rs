@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use super::Outbox;
 use super::backlog::Kind;
-use super::in_flight::Kept;
-use super::settlement::{Fate, Proof, Sent};
+use super::in_flight::EntryRef;
+use super::settlement::{Disposition, Proof, Sent};
 use crate::driver::host::Host;
 use crate::driver::writes::learn_own_values;
 use crate::types::Left;
@@ -28,7 +28,7 @@ const MEMBERS_WAIT: Duration = Duration::from_millis(250);
 /// One page of entries with ids below `next`. All damaged entries precede the intact ones, so entries are
 /// taken in id order.
 struct Page {
-    damaged: Vec<(Kept, ChannelName)>,
+    damaged: Vec<(EntryRef, ChannelName)>,
     rows: Vec<Row>,
     next: u64,
 }
@@ -98,7 +98,7 @@ pub(super) async fn send(
             Err(Rejection::Leaving) => return Err(Left),
             Err(error) => {
                 tracing::warn!(channel = %entry.channel, %error, "a message exceeds the current limits and stays in the outbox");
-                outbox.finish(&[Kept { id, cost: entry.cost() }], Fate::Postponed);
+                outbox.finish(&[EntryRef { id, cost: entry.cost() }], Disposition::Postponed);
                 return Ok(());
             }
         }
@@ -114,7 +114,7 @@ fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, Sto
     for (id, channel, cost) in store.outbox_index(ids.start..next)? {
         match intact.binary_search_by_key(&id, |(id, ..)| *id) {
             Ok(_) => {}
-            Err(0) => damaged.push((Kept { id, cost }, channel)),
+            Err(0) => damaged.push((EntryRef { id, cost }, channel)),
             Err(_) => next = next.min(id),
         }
     }
@@ -131,7 +131,8 @@ fn read_page(store: &Store, ids: Range<u64>, inherited: u64) -> Result<Page, Sto
 
 fn sealed(SealedBatch { ids, logged, .. }: SealedBatch) -> Option<Sent> {
     let messages = ids.into_iter().zip(logged.batch.messages());
-    let entries = messages.map(|(id, (at, _))| Kept { id, cost: super::seal::entry_of(&logged, at).cost() });
+    let entries =
+        messages.map(|(id, (at, _))| EntryRef { id, cost: super::seal::entry_of(&logged, at).cost() });
     let range = StreamRange::new(logged.stream.clone(), logged.batch.first(), logged.batch.last())?;
     Some(Sent::new(range, entries.collect(), Proof::Sealed))
 }
@@ -140,5 +141,5 @@ fn marked(id: u64, entry: &OutboxEntry) -> Option<Sent> {
     let (origin, epoch, sequence) = entry.sent_as?;
     let stream = StreamId { origin, epoch, channel: entry.channel.clone() };
     let range = StreamRange::new(stream, sequence, sequence)?;
-    Some(Sent::new(range, vec![Kept { id, cost: entry.cost() }], Proof::Marked))
+    Some(Sent::new(range, vec![EntryRef { id, cost: entry.cost() }], Proof::Marked))
 }

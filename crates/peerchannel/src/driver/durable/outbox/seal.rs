@@ -14,8 +14,8 @@ use peerchannel_store::OutboxEntry;
 use peerchannel_wire::{ChannelName, LoggedBatch, Sequence, StreamId, StreamRange};
 use tokio::time::sleep;
 
-use super::in_flight::Kept;
-use super::settlement::Fate;
+use super::in_flight::EntryRef;
+use super::settlement::Disposition;
 use super::{Outbox, State};
 use crate::driver::archives::Archives;
 use crate::driver::command::Accepted;
@@ -67,10 +67,10 @@ impl Outbox {
 
     /// Records that the core has accepted an on-disk entry.
     pub(crate) fn note_accepted(&self, id: u64, entry: &OutboxEntry, accepted: &Accepted) {
-        let (mut state, kept) = (self.lock(), Kept { id, cost: entry.cost() });
+        let (mut state, kept) = (self.lock(), EntryRef { id, cost: entry.cost() });
         state.waiting.remove(&id).inspect(|waiting| _ = waiting.send_replace(Some(accepted.clone())));
         if accepted.position == Sequence::ZERO {
-            self.finish_locked(&mut state, &[kept], Fate::Removed);
+            self.finish_locked(&mut state, &[kept], Disposition::Removed);
         } else {
             state.in_flight.note_accepted(&entry.channel, accepted.position, kept);
         }
@@ -135,7 +135,7 @@ impl Outbox {
     }
 
     /// Removes the seals of entries that are about to get new sequence numbers.
-    pub(super) fn unseal(&self, entries: &[Kept]) {
+    pub(super) fn unseal(&self, entries: &[EntryRef]) {
         self.writer.submit(|changes| entries.iter().for_each(|kept| changes.unseal_outbox(kept.id)));
     }
 
@@ -191,7 +191,7 @@ impl Outbox {
     /// before a rejoin.
     fn postpone_lost(&self, state: &mut State, channel: &ChannelName, through: Sequence) {
         for kept in state.in_flight.take_unsigned(channel, through).into_values() {
-            self.finish_locked(state, &[kept], Fate::Postponed);
+            self.finish_locked(state, &[kept], Disposition::Postponed);
         }
     }
 }

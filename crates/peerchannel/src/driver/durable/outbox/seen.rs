@@ -22,7 +22,12 @@ impl SeenArchives {
     }
 
     /// Records the channels that an archive advertises, replacing those known for its store.
-    pub(super) fn note_stated(&mut self, store: NonZeroU64, kept: &[Channels], published_in: &ChannelName) {
+    pub(super) fn note_advertised(
+        &mut self,
+        store: NonZeroU64,
+        kept: &[Channels],
+        published_in: &ChannelName,
+    ) {
         if let Some(known) = self.scopes.iter_mut().find(|scope| scope.store == store) {
             if known.channels != kept {
                 (known.channels, self.changed) = (kept.to_vec(), true);
@@ -89,14 +94,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_is_expected_until_its_store_states_other_channels() {
+    fn archive_is_expected_until_its_channels_change() {
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let mut seen = SeenArchives::new(Vec::new());
         seen.note_receipt(NonZeroU64::MIN, &a);
-        seen.note_stated(NonZeroU64::MAX, &[Channels::One(b.clone())], &a);
+        seen.note_advertised(NonZeroU64::MAX, &[Channels::One(b.clone())], &a);
         assert!(seen.keep(&a) && !seen.keep(&b));
         assert!(seen.take_change().is_some() && seen.take_change().is_none());
-        seen.note_stated(NonZeroU64::MIN, &[Channels::One(b.clone())], &a);
+        seen.note_advertised(NonZeroU64::MIN, &[Channels::One(b.clone())], &a);
         assert!(!seen.keep(&a) && seen.keep(&b));
     }
 }

@@ -8,7 +8,7 @@ use peerchannel_wire::{ChannelName, Channels};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::inquiry::{Inquiry, Surveys};
-use super::settlement::{Order, Sent, Settlement};
+use super::settlement::{Action, Sent, Settlement};
 use super::{Outbox, pump};
 use crate::driver::archives::Archive;
 use crate::driver::durable::receipts::{REFRESH, Receipts};
@@ -17,7 +17,7 @@ use crate::driver::replay::Verifier;
 use crate::types::{Left, StoreId};
 
 /// Delay that batches releases, because each may cost a sync.
-const PAUSE: Duration = Duration::from_millis(5);
+const RELEASE_DELAY: Duration = Duration::from_millis(5);
 
 /// Poll interval for channels with unsettled batches.
 const TICK: Duration = Duration::from_secs(1);
@@ -47,19 +47,19 @@ impl Settler {
         loop {
             // Until the member table is loaded, the mesh appears to have no archive.
             self.host.settled().await?;
-            let mut orders = self.decide(Some(&mut surveys));
+            let mut actions = self.decide(Some(&mut surveys));
             if Instant::now() >= stale_at && surveys.expire() {
                 stale_at = Instant::now() + REFRESH;
             }
             let mut reported = false;
-            orders.retain(|order| {
-                !matches!(order, Order::Report(_)) || !std::mem::replace(&mut reported, true)
+            actions.retain(|action| {
+                !matches!(action, Action::Report(_)) || !std::mem::replace(&mut reported, true)
             });
-            for order in orders {
-                match order {
-                    Order::Offer(channel, id) => self.offer(&channel, id).await?,
-                    Order::Resend(sent) => self.resend(&sent).await?,
-                    order => self.record(order),
+            for action in actions {
+                match action {
+                    Action::Offer(channel, id) => self.offer(&channel, id).await?,
+                    Action::Resend(sent) => self.resend(&sent).await?,
+                    action => self.record(action),
                 }
             }
             let is_waiting = self.lock().channels().next().is_some();
@@ -74,13 +74,13 @@ impl Settler {
                 _ = peers.changed(), if is_waiting => stale_at = Instant::now(),
                 () = sleep_until(Instant::now() + TICK), if is_waiting => {}
             }
-            sleep(PAUSE).await;
+            sleep(RELEASE_DELAY).await;
         }
     }
 
     /// Releases the batches confirmed so far. Called when the node leaves the mesh.
     pub(in crate::driver::durable) fn finish(&self) {
-        self.decide(None).into_iter().for_each(|order| self.record(order));
+        self.decide(None).into_iter().for_each(|action| self.record(action));
     }
 
     /// Returns the archives of the channels with unsettled batches.
@@ -89,7 +89,7 @@ impl Settler {
         self.archives_of(&channels)
     }
 
-    fn decide(&self, surveys: Option<&mut Surveys>) -> Vec<Order> {
+    fn decide(&self, surveys: Option<&mut Surveys>) -> Vec<Action> {
         let (mut settlement, now) = (self.lock(), Instant::now());
         self.outbox.take_arrivals().into_iter().for_each(|sent| settlement.add(now, sent));
         // Without a neighbor, a survey would find nothing and cause everything to be resent.
@@ -98,16 +98,16 @@ impl Settler {
     }
 
     /// Executes an action that needs no disk read.
-    fn record(&self, order: Order) {
-        match order {
-            Order::Release(sent, fate) => {
+    fn record(&self, action: Action) {
+        match action {
+            Action::Release(sent, disposition) => {
                 self.withdraw(&sent);
-                self.outbox.finish(&sent.entries, fate);
+                self.outbox.finish(&sent.entries, disposition);
             }
-            Order::Follow(range) => self.outbox.lineage.note_inherited(range.stream(), range.last()),
-            Order::SetTail(range) => self.outbox.lineage.note_released(range.stream(), range.last()),
-            Order::Resume(channel) => self.outbox.resume(&channel),
-            Order::Report(channel) => {
+            Action::Follow(range) => self.outbox.lineage.note_inherited(range.stream(), range.last()),
+            Action::SetTail(range) => self.outbox.lineage.note_released(range.stream(), range.last()),
+            Action::Resume(channel) => self.outbox.resume(&channel),
+            Action::Report(channel) => {
                 let archives = self.archives_of(std::slice::from_ref(&channel));
                 let archives = archives.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
                 tracing::warn!(
@@ -117,7 +117,7 @@ impl Settler {
                      (StoreOptions::forget_archive)"
                 );
             }
-            Order::Offer(..) | Order::Resend(_) => {}
+            Action::Offer(..) | Action::Resend(_) => {}
         }
     }
 

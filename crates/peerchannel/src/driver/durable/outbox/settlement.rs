@@ -5,7 +5,7 @@
 //!  sent ────┼─ an archive lacks it, and it is sealed ───────────────────────► offer the same batch
 //!           ├─ an archive is expected ──────────────────────────────────────► wait
 //!           └─ no archive can take it ─► trace ─┬─ a member has it ─────────► release
-//!                                               └─ nobody who answers has it ► resend under a new number
+//!                                               └─ no source lists it ───────► resend under a new number
 //! ```
 //!
 //! Batches of earlier runs *hold* their channel, so that no later message overtakes them. Channels are
@@ -17,7 +17,7 @@ use std::time::Duration;
 use peerchannel_wire::{ChannelName, StreamRange};
 use tokio::time::Instant;
 
-use super::in_flight::Kept;
+use super::in_flight::EntryRef;
 use crate::driver::durable::receipts::Custody;
 
 /// Maximum number of unsettled batches evaluated per channel and round. It bounds the work per report while
@@ -26,7 +26,7 @@ const WAITING_MAX: usize = 256;
 
 /// How long a held channel waits for a live archive to store batches that the members already have (a guess:
 /// many pulls).
-const ARCHIVE_PATIENCE: Duration = Duration::from_secs(5);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a channel may be stalled before a warning is logged (a guess: longer than a restart).
 const REPORT_AFTER: Duration = Duration::from_secs(60);
@@ -55,7 +55,7 @@ struct Channel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) range: StreamRange,
-    pub(super) entries: Vec<Kept>,
+    pub(super) entries: Vec<EntryRef>,
     pub(super) proof: Proof,
     can_offer: bool,
     was_offered: bool,
@@ -101,8 +101,8 @@ pub(super) struct Trace {
 
 /// An action for the settler. Actions must be executed in sequence.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Order {
-    Release(Sent, Fate),
+pub(super) enum Action {
+    Release(Sent, Disposition),
     /// Put the sealed batch with this id into retention, from where archives fetch it.
     Offer(ChannelName, u64),
     /// Publish the entries as new messages.
@@ -119,14 +119,14 @@ pub(super) enum Order {
 
 /// The outcome for a message that this run has finished with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Disposition {
     Removed,
     /// The message stays on disk for a later run to settle.
     Postponed,
 }
 
 enum Step {
-    Release(Fate),
+    Release(Disposition),
     Offer,
     Resend,
     Wait,
@@ -156,20 +156,20 @@ impl Settlement {
         all.filter(|sent| sent.id() == id).take(1).for_each(|sent| sent.can_offer = false);
     }
 
-    pub(super) fn decide(&mut self, now: Instant, facts: &mut impl Facts) -> Vec<Order> {
-        let (mut orders, share) = (Vec::new(), self.offer_bytes / self.channels.len().max(1) as u64);
+    pub(super) fn decide(&mut self, now: Instant, facts: &mut impl Facts) -> Vec<Action> {
+        let (mut actions, share) = (Vec::new(), self.offer_bytes / self.channels.len().max(1) as u64);
         self.channels.retain(|name, channel| {
-            if channel.settle(name, share, facts, &mut orders) {
+            if channel.settle(name, share, facts, &mut actions) {
                 (channel.since, channel.is_reported) = (now, false);
             }
             let waited = now.saturating_duration_since(channel.since);
-            channel.resume(name, waited, facts, &mut orders);
+            channel.resume(name, waited, facts, &mut actions);
             if waited >= REPORT_AFTER && !std::mem::replace(&mut channel.is_reported, true) {
-                orders.push(Order::Report(name.clone()));
+                actions.push(Action::Report(name.clone()));
             }
             !channel.sent.is_empty()
         });
-        orders
+        actions
     }
 
     /// Returns the channels with unsettled batches.
@@ -185,7 +185,7 @@ impl Channel {
         name: &ChannelName,
         share: u64,
         facts: &mut impl Facts,
-        orders: &mut Vec<Order>,
+        actions: &mut Vec<Action>,
     ) -> bool {
         let (before, expects_archive) = (self.sent.len(), facts.expects_archive(name));
         let (mut waiting, mut offered) = (Vec::new(), 0);
@@ -193,22 +193,22 @@ impl Channel {
             && let Some(mut sent) = self.sent.pop_front()
         {
             match sent.step(expects_archive, facts) {
-                Step::Release(fate) => {
+                Step::Release(disposition) => {
                     if sent.is_inherited() {
-                        orders.extend(self.is_held.then(|| Order::Follow(sent.range.clone())));
+                        actions.extend(self.is_held.then(|| Action::Follow(sent.range.clone())));
                     } else if self.released < Some(sent.id()) {
                         self.released = Some(sent.id());
-                        orders.push(Order::SetTail(sent.range.clone()));
+                        actions.push(Action::SetTail(sent.range.clone()));
                     }
-                    orders.push(Order::Release(sent, fate));
+                    actions.push(Action::Release(sent, disposition));
                 }
-                Step::Resend if waiting.is_empty() => orders.push(Order::Resend(sent)),
+                Step::Resend if waiting.is_empty() => actions.push(Action::Resend(sent)),
                 Step::Offer if offered == 0 || offered + sent.cost() <= share => {
                     offered += sent.cost();
                     // The first offer also supplies the publisher record of the earlier run's identity.
                     if (sent.is_inherited() && !sent.was_offered) || !facts.is_retained(&sent.range) {
                         sent.was_offered = true;
-                        orders.push(Order::Offer(name.clone(), sent.id()));
+                        actions.push(Action::Offer(name.clone(), sent.id()));
                     }
                     waiting.push(sent);
                 }
@@ -230,13 +230,13 @@ impl Channel {
         name: &ChannelName,
         waited: Duration,
         facts: &mut impl Facts,
-        orders: &mut Vec<Order>,
+        actions: &mut Vec<Action>,
     ) {
         if !self.is_held {
             return;
         }
         if let Some(last) = self.sent.iter().rfind(|sent| sent.is_inherited()) {
-            let is_archive_due = waited < ARCHIVE_PATIENCE && facts.has_live_archive(name);
+            let is_archive_due = waited < ARCHIVE_TIMEOUT && facts.has_live_archive(name);
             if is_archive_due || !facts.expects_archive(name) {
                 return;
             }
@@ -246,15 +246,15 @@ impl Channel {
             {
                 return;
             }
-            orders.push(Order::Follow(last.range.clone()));
+            actions.push(Action::Follow(last.range.clone()));
         }
         self.is_held = false;
-        orders.push(Order::Resume(name.clone()));
+        actions.push(Action::Resume(name.clone()));
     }
 }
 
 impl Sent {
-    pub(super) fn new(range: StreamRange, entries: Vec<Kept>, proof: Proof) -> Self {
+    pub(super) fn new(range: StreamRange, entries: Vec<EntryRef>, proof: Proof) -> Self {
         Self { range, entries, proof, can_offer: proof != Proof::Marked, was_offered: false }
     }
 
@@ -276,12 +276,12 @@ impl Sent {
             return facts.trace(&self.range).map_or(Step::Wait, Trace::step);
         }
         match facts.custody(&self.range) {
-            Custody::Own | Custody::Stored(_) => Step::Release(Fate::Removed),
+            Custody::Own | Custody::Stored(_) => Step::Release(Disposition::Removed),
             Custody::Lacking if self.can_offer => Step::Offer,
-            Custody::Lacking if !facts.is_retained(&self.range) => Step::Release(Fate::Postponed),
+            Custody::Lacking if !facts.is_retained(&self.range) => Step::Release(Disposition::Postponed),
             Custody::Lacking | Custody::Pending => Step::Wait,
             Custody::NoArchive if expects_archive => Step::Wait,
-            Custody::NoArchive if !self.is_inherited() => Step::Release(Fate::Removed),
+            Custody::NoArchive if !self.is_inherited() => Step::Release(Disposition::Removed),
             Custody::NoArchive | Custody::Unsupported => {
                 facts.trace(&self.range).map_or(Step::Wait, Trace::step)
             }
@@ -294,9 +294,9 @@ impl Trace {
         match self {
             Self { is_stored: true, .. }
             | Self { is_delivered: true, custodian_answered: true, expects_archive: false, .. } => {
-                Step::Release(Fate::Removed)
+                Step::Release(Disposition::Removed)
             }
-            Self { is_delivered: true, .. } => Step::Release(Fate::Postponed),
+            Self { is_delivered: true, .. } => Step::Release(Disposition::Postponed),
             Self { expects_archive: true, archives_answered: false, .. } => Step::Wait,
             _ => Step::Resend,
         }
@@ -360,28 +360,28 @@ mod tests {
             let stream = StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() };
             let at = Sequence::new(id).unwrap();
             let range = StreamRange::new(stream, at, at).unwrap();
-            settlement.add(now, Sent::new(range, vec![Kept { id, cost: 100 }], *proof));
+            settlement.add(now, Sent::new(range, vec![EntryRef { id, cost: 100 }], *proof));
         }
         (settlement, now)
     }
 
     #[track_caller]
     fn check((settlement, start): &mut (Settlement, Instant), seconds: u64, mut mesh: Mesh, expected: &str) {
-        let describe = |order: Order| match order {
-            Order::Release(sent, fate) => format!("{fate:?} {}", sent.id()),
-            Order::Offer(_, id) => format!("Offer {id}"),
-            Order::Resend(sent) => format!("Resend {}", sent.id()),
-            Order::Follow(range) => format!("Follow {}", range.last()),
-            Order::SetTail(range) => format!("Tail {}", range.last()),
-            Order::Resume(channel) => format!("Resume {channel}"),
-            Order::Report(channel) => format!("Report {channel}"),
+        let describe = |action: Action| match action {
+            Action::Release(sent, disposition) => format!("{disposition:?} {}", sent.id()),
+            Action::Offer(_, id) => format!("Offer {id}"),
+            Action::Resend(sent) => format!("Resend {}", sent.id()),
+            Action::Follow(range) => format!("Follow {}", range.last()),
+            Action::SetTail(range) => format!("Tail {}", range.last()),
+            Action::Resume(channel) => format!("Resume {channel}"),
+            Action::Report(channel) => format!("Report {channel}"),
         };
-        let orders = settlement.decide(*start + Duration::from_secs(seconds), &mut mesh);
-        assert_eq!(orders.into_iter().map(describe).collect::<Vec<_>>().join(", "), expected);
+        let actions = settlement.decide(*start + Duration::from_secs(seconds), &mut mesh);
+        assert_eq!(actions.into_iter().map(describe).collect::<Vec<_>>().join(", "), expected);
     }
 
     #[test]
-    fn a_sealed_batch_is_offered_and_never_resent_while_an_archive_is_expected() {
+    fn sealed_batch_is_offered_to_archive_not_resent() {
         let state = &mut settlement(&[("c", Proof::Sealed)]);
         let nobody = Some(Trace { archives_answered: true, ..Trace::default() });
         check(state, 0, Mesh { trace: nobody, ..ABSENT }, "");
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_archive_delays_no_other_channel() {
+    fn missing_archive_delays_no_other_channel() {
         let state = &mut settlement(&[("c", Proof::Sealed), ("d", Proof::Sealed), ("e", Proof::Committed)]);
         check(
             state,
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_goes_on_without_its_archive_if_the_members_have_everything() {
+    fn channel_resumes_without_archive_once_delivered() {
         let state = &mut settlement(&[("c", Proof::Sealed)]);
         check(state, 0, Mesh { has_passed: true, ..LACKING }, "Offer 1");
         check(state, 1, Mesh { has_passed: true, ..ABSENT }, "Follow 1, Resume c");
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_this_run_is_offered_again_after_it_left_retention() {
+    fn batch_evicted_from_retention_is_offered_again() {
         let state = &mut settlement(&[("c", Proof::Committed)]);
         check(state, 0, Mesh { is_retained: true, ..LACKING }, "");
         check(state, 1, LACKING, "Offer 1");
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_offered_is_resent_only_if_nobody_lists_it() {
+    fn unofferable_batch_is_resent_only_if_unlisted() {
         let silent = Trace { expects_archive: true, ..Trace::default() };
         for (trace, expected) in [
             (silent, ""),

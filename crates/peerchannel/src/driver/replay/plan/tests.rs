@@ -47,25 +47,25 @@ fn survey(rows: &[Row<'_>]) -> Survey {
 fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
     let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
     let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
-    let (parts, naming) = progress.adopt(draft(&progress, rows, &cut), &cut);
-    let reader = progress.reader(&naming);
+    let (parts, additions) = progress.adopt(draft(&progress, rows, &cut), &cut);
+    let reader = progress.reader(&additions);
     let range = |part: &Part| (part.stream.origin.as_bytes()[0], part.read.get() + 1, part.end.get());
     (parts.iter().map(range).collect(), reader.cursor().clone())
 }
 
 #[test]
-fn the_last_messages_are_those_of_the_source_that_has_seen_the_newest() {
+fn last_n_window_uses_source_with_newest_messages() {
     let rows: [Row<'_>; 3] = [(0, 1, &[1, 8], Some(6)), (1, 1, &[1, 8], Some(8)), (1, 2, &[9, 10], Some(9))];
     assert_eq!(plan(History::Last(3), &rows, &[]).0, [(1, 8, 8), (2, 9, 10)]);
 }
 
 #[test]
-fn what_follows_the_cut_is_read_whatever_the_window() {
+fn messages_after_cut_are_read_despite_empty_window() {
     assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
 }
 
 #[test]
-fn a_cursor_from_before_the_first_message_resumes_with_the_same_plan() {
+fn initial_cursor_resumes_with_the_same_plan() {
     let rows: [Row<'_>; 3] =
         [(0, 1, &[1, 200], Some(100)), (0, 2, &[1, 50], None), (0, 3, &[300, 400], Some(300))];
     let (first, cursor) = plan(History::Since(Duration::from_secs(900)), &rows, &[]);
@@ -74,7 +74,7 @@ fn a_cursor_from_before_the_first_message_resumes_with_the_same_plan() {
 }
 
 #[test]
-fn a_cursor_wants_everything_of_a_new_stream_and_up_to_the_cut() {
+fn cursor_reads_new_streams_whole_and_up_to_cut() {
     let positions = [((stream(1).origin, stream(1).epoch), seq(3))].into();
     let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions };
     let rows: [Row<'_>; 2] = [(0, 1, &[5, 8], None), (0, 2, &[150, 200], Some(150))];
@@ -82,7 +82,7 @@ fn a_cursor_wants_everything_of_a_new_stream_and_up_to_the_cut() {
 }
 
 #[test]
-fn what_was_delivered_since_the_subscription_began_is_read_whatever_the_window() {
+fn live_arrivals_are_read_despite_empty_window() {
     let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
     let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
     let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
@@ -90,7 +90,7 @@ fn what_was_delivered_since_the_subscription_began_is_read_whatever_the_window()
 }
 
 #[test]
-fn a_stream_that_a_later_survey_lacks_keeps_its_position_and_its_end() {
+fn unlisted_stream_keeps_its_position_and_end() {
     let (mut progress, cut) =
         (Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 9], Some(1)), (0, 2, &[1, 9], Some(1))];
@@ -104,13 +104,13 @@ fn a_stream_that_a_later_survey_lacks_keeps_its_position_and_its_end() {
 }
 
 #[test]
-fn a_cursor_misses_a_stream_that_only_the_cut_knows() {
+fn stream_known_only_to_the_core_is_unread() {
     let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions: BTreeMap::new() };
     assert_eq!(plan(History::From(cursor), &[], &[(1, 500)]).0, [(1, 1, 500)]);
 }
 
 #[test]
-fn a_withheld_body_is_read_from_a_source_that_has_it() {
+fn withheld_body_is_read_from_another_source() {
     let set = |bounds| SequenceSet::from_bounds(bounds).unwrap();
     let offer = |held, doubtful| Offer {
         source: 0,
@@ -128,7 +128,7 @@ fn a_withheld_body_is_read_from_a_source_that_has_it() {
 }
 
 #[test]
-fn sources_fill_each_other_and_only_the_rest_is_a_hole() {
+fn only_ranges_missing_from_all_sources_are_holes() {
     let progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 3, 7, 9], Some(1)), (1, 1, &[3, 6], Some(3))];
     let draft = draft(&progress, &rows, &Cut::new());
@@ -152,7 +152,7 @@ fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_false_listing_hides_no_later_hole() {
+fn false_listing_does_not_hide_later_holes() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(0), NOW_MS, None), Cut::new());
     let mut survey = Survey::default();
     survey.sources = vec![(Source { member: None, tier: Tier::Memory }, None)];
@@ -168,14 +168,14 @@ fn a_false_listing_hides_no_later_hole() {
 }
 
 #[test]
-fn forgetting_idle_streams_keeps_the_unread_ones() {
+fn idle_stream_eviction_keeps_unread_streams() {
     let mut progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     progress.adopt(draft(&progress, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
     assert_eq!(missed(&mut progress, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
 }
 
 #[test]
-fn an_archive_that_turns_up_late_adds_only_the_last_messages() {
+fn late_archive_adds_only_the_last_n_messages() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(3), NOW_MS, None), Cut::new());
     progress.adopt(draft(&progress, &[], &cut), &cut);
     assert_eq!(progress.window(), Window::Last(3));
@@ -208,7 +208,7 @@ fn awaits_at(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now: N
 }
 
 #[test]
-fn a_clock_step_during_a_pass_does_not_change_which_runs_are_awaited() {
+fn clock_step_does_not_change_awaited_runs() {
     for wall_ms in [0, 2 * NOW_MS] {
         let (mut progress, now) = (Progress::live(NOW_MS, Cut::new()), Now { wall_ms, age_ms: 25_000 });
         let runs = [(500_000, 510_000), (480_000, 510_000)];
@@ -217,14 +217,14 @@ fn a_clock_step_during_a_pass_does_not_change_which_runs_are_awaited() {
 }
 
 #[test]
-fn a_slow_clock_makes_only_the_runs_since_the_start_recent() {
+fn slow_publisher_clock_awaits_only_recent_runs() {
     let mut progress = Progress::live(NOW_MS, Cut::new());
     let runs = [(500_000, 510_000), (490_000, 500_000), (480_000, 490_000)];
     assert_eq!(runs.map(|runs| awaits(&mut progress, runs, NOW_MS + 25_000)), [true, true, false]);
 }
 
 #[test]
-fn an_awaited_run_from_before_the_start_gets_a_position() {
+fn awaited_run_from_before_start_gets_a_position() {
     let (earlier, standing) = (run(500_000), Standing::default());
     let mut progress = Progress::live(NOW_MS, [(earlier.clone(), seq(1))].into());
     assert!(awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
@@ -232,12 +232,12 @@ fn an_awaited_run_from_before_the_start_gets_a_position() {
     let listed = Listed { held: SequenceSet::from_bounds(&[1, 1]).unwrap(), ..Listed::new(earlier) };
     survey.add(0, listed, Some(Growth::default()), |_| true);
     let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
-    assert!(progress.pursue(progress.missed(&mut survey, &live)).is_empty());
+    assert!(progress.adopt_missed(progress.missed(&mut survey, &live)).is_empty());
     assert!(!awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
 }
 
 #[test]
-fn a_history_without_its_archive_waits_for_earlier_runs_in_its_window() {
+fn history_awaits_earlier_runs_if_archive_is_absent() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
     progress.adopt(draft(&progress, &[], &cut), &cut);
     let mut survey = survey(&[]);
@@ -255,17 +255,17 @@ fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: 
     survey.add(0, Listed { held, start, last_ms: 9000, ..Listed::new(stream(1)) }, Some(growth), |_| true);
     progress.follow(standing);
     let live = Live { cut: &Cut::new(), standing, silent: None, age_ms: now_ms - 5000 };
-    progress.pursue(progress.missed(&mut survey, &live)).first().map(|part| part.read.get() + 1)
+    progress.adopt_missed(progress.missed(&mut survey, &live)).first().map(|part| part.read.get() + 1)
 }
 
 #[test]
-fn dates_make_messages_new_unless_they_are_in_the_future() {
+fn future_timestamps_do_not_make_messages_new() {
     let start = |now_ms| plain_start(Growth::default(), Some(5), &Standing::default(), now_ms);
     assert_eq!([9000, 8000].map(start), [Some(5), None]);
 }
 
 #[test]
-fn old_messages_that_an_archive_has_just_fetched_are_not_new() {
+fn old_messages_just_fetched_by_archive_are_not_new() {
     let mut growth = Growth::default();
     growth.stored_since = Some(seq(1));
     assert_eq!(
@@ -275,7 +275,7 @@ fn old_messages_that_an_archive_has_just_fetched_are_not_new() {
 }
 
 #[test]
-fn a_hole_before_the_first_delivery_is_read_only_from_the_start_on() {
+fn hole_before_first_delivery_skips_old_messages() {
     let (read, holes) = ([(stream(1), seq(2))].into(), [(stream(1), seq(9))].into());
     let mut standing = Standing { read, holes, ..Standing::default() };
     assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(3));
@@ -284,7 +284,7 @@ fn a_hole_before_the_first_delivery_is_read_only_from_the_start_on() {
 }
 
 #[test]
-fn a_hole_behind_the_watermark_is_skipped_if_it_was_stored_before_the_start() {
+fn hole_stored_before_subscription_start_is_skipped() {
     let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(6))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let unread = |through_ms| {
@@ -296,13 +296,13 @@ fn a_hole_behind_the_watermark_is_skipped_if_it_was_stored_before_the_start() {
         survey.note_end(0, ReplayEnd::default());
         progress.follow(&standing);
         let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
-        progress.pursue(progress.missed(&mut survey, &live)).len()
+        progress.adopt_missed(progress.missed(&mut survey, &live)).len()
     };
     assert_eq!([12_000, 31_000].map(unread), [0, 1]);
 }
 
 #[test]
-fn a_hole_that_a_scan_has_dated_as_new_stays_new_after_clock_steps() {
+fn hole_dated_as_new_stays_new_after_clock_steps() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(1))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let mut progress = Progress::live(30_000, Cut::new());
@@ -317,14 +317,14 @@ fn a_hole_that_a_scan_has_dated_as_new_stays_new_after_clock_steps() {
         progress.redate(now_ms, 25_000);
         progress.follow(&standing);
         let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 25_000 };
-        progress.pursue(progress.missed(&mut survey, &live)).len()
+        progress.adopt_missed(progress.missed(&mut survey, &live)).len()
     };
     assert_eq!(unread(seq(0), Some(seq(1)), 55_000), 1);
     assert_eq!(unread(seq(1), None, NOW_MS), 1, "the read failed, and both clocks stepped ahead");
 }
 
 #[test]
-fn a_beginning_that_the_archive_lacks_is_not_taken_for_history() {
+fn prefix_missing_from_archive_is_not_skipped() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(9))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let (mut progress, mut survey) = (Progress::live(500, Cut::new()), survey(&[]));
@@ -334,11 +334,11 @@ fn a_beginning_that_the_archive_lacks_is_not_taken_for_history() {
     survey.add(0, listed, Some(growth), |_| true);
     progress.follow(&standing);
     let live = Live { cut: &Cut::new(), standing: &standing, silent: None, age_ms: 9000 };
-    assert_eq!(progress.pursue(progress.missed(&mut survey, &live))[0].read, seq(0));
+    assert_eq!(progress.adopt_missed(progress.missed(&mut survey, &live))[0].read, seq(0));
 }
 
 #[test]
-fn a_plain_subscription_reads_from_memory_what_the_archive_has_evicted() {
+fn messages_evicted_by_archive_are_read_from_memory() {
     let (progress, mut survey) = (Progress::live(0, Cut::new()), survey(&[(1, 1, &[1, 9], Some(1))]));
     survey.sources[1].0.tier = Tier::Memory;
     let (held, start) = ([(seq(6), seq(9))].into_iter().collect(), Some((seq(6), 6000)));
@@ -359,7 +359,7 @@ fn compacted() -> Progress {
 }
 
 #[test]
-fn a_run_before_the_horizon_is_awaited_until_a_watermark_shows_it_was_read() {
+fn run_before_horizon_is_awaited_until_known_read() {
     for (before, is_unread) in [(seq(1), false), (Sequence::ZERO, true)] {
         let mut progress = compacted();
         assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
