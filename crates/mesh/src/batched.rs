@@ -1,4 +1,4 @@
-//! Outputs in which a whole batch of messages is one item, for drivers that care about throughput.
+//! Batched outputs: a whole batch of messages is one item, for drivers that need high throughput.
 
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ impl Deliveries {
         Self { stream, hops, batch, taken: 0 }
     }
 
-    /// Their publisher, epoch and channel.
+    /// Returns the stream of the messages: their publisher, epoch and channel.
     #[must_use]
     pub const fn stream(&self) -> &StreamId {
         &self.stream
     }
 
-    /// The batch that holds them, including messages that were taken already.
+    /// Returns the underlying batch, including messages that were already taken.
     #[must_use]
     pub fn batch(&self) -> &Batch {
         &self.batch

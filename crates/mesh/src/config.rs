@@ -1,98 +1,101 @@
-//! What a node may be told about how to behave, with the source of every default.
+//! Node configuration, with the source of every default.
 
 use std::time::Duration;
 
 use peerchannel_wire::limits;
 use thiserror::Error;
 
-/// How a node behaves in one mesh. `Config::default()` is right for most.
+/// The configuration of a node in one mesh. `Config::default()` suits most applications.
 ///
-/// Every value is checked once, by [`Config::validate`], when a node is made.
+/// [`Config::validate`] checks every value once, when a node is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Links below which repair starts at once. Default 6 (HyParView, protocol.md section 3).
+    /// Number of neighbors below which the node looks for more immediately. Default 6 (HyParView, protocol.md
+    /// section 3).
     pub neighbors_low: usize,
-    /// Links the node tries to have. Default 8: a random graph of degree 8 survives the loss
-    /// of 30 % of its nodes in one piece (measured, 10^4 nodes).
+    /// Number of neighbors that the node aims for. Default 8: a random graph of degree 8 stays connected
+    /// after losing 30 % of its nodes (measured, 10^4 nodes).
     pub neighbors_target: usize,
-    /// Links above which the least useful is dropped and strangers are refused. Default 12.
+    /// Number of neighbors above which the least useful link is dropped and new peers are refused. Default
+    /// 12.
     pub neighbors_high: usize,
-    /// The same for a node that was dialed by others in this join, in meshes of ten and more.
-    /// Default 32: some nodes cannot be dialed, and need those that can (protocol.md section
-    /// 3.4). Links above the target are given up again as soon as both ends can do without.
+    /// Replaces `neighbors_high` for a node that has been dialed since it joined, in meshes of ten or more
+    /// members. Default 32: nodes that cannot be dialed depend on those that can (protocol.md section 3.4).
+    /// Links above the target are closed as soon as neither end needs them.
     pub dialable_high: usize,
-    /// Up to this many members everyone links to everyone. Default 9: most meshes are small,
-    /// and one hop is the best route. The mesh uses no more than `neighbors_high + 1`.
+    /// Maximum number of members that form a full mesh, with a link between every pair. Default 9: most
+    /// meshes are small, and one hop is the best route. The effective value is at most `neighbors_high + 1`.
     pub full_mesh_members_max: usize,
-    /// Largest payload of a reliable message in bytes that this node publishes. Default 1 MiB, at
-    /// most 64 MiB and a quarter of `retention_bytes`. Members should agree: one takes messages of
-    /// others up to its `hold_back_bytes`, and is told of larger ones by a gap.
+    /// Maximum payload in bytes of a reliable message that this node publishes. Default 1 MiB, at most 64 MiB
+    /// and a quarter of `retention_bytes`. Members should agree: a member accepts messages up to its
+    /// `hold_back_bytes`, and reports larger ones as gaps.
     pub max_message: usize,
     /// Whether batches are signed by their origin and checked by every receiver. Default on.
     /// Links are authenticated either way. All members of a mesh must agree.
     pub origin_auth: bool,
-    /// Whether this node's messages go along trees, so that each member receives them once.
-    /// Without, they go over every link, as Peer Channel's did: some seven copies for each
-    /// member, and no need to mend anything. Default on; members need not agree.
+    /// Whether this node's messages are sent along broadcast trees, so that each member receives them once.
+    /// If off, they are flooded over every link, as in Peer Channel: each member receives about seven copies,
+    /// and no tree needs repair. Default on; members need not agree.
     pub trees: bool,
-    /// Whether own messages are delivered back, as Peer Channel did. Default off.
+    /// Whether this node's own messages are also delivered locally, as in Peer Channel. Default off.
     pub echo: bool,
-    /// Whether this node looks for neighbors among those that members tell it of, and tells
-    /// members of others. Default on. Off, it links to those that its resolvers name and to those
-    /// that dial it: whoever answers the resolvers' questions gives the mesh its shape, and has to
-    /// mend it. A resolver that shapes the mesh switches it off, too.
+    /// Whether this node exchanges referrals with other members and dials the referred nodes. Default on. If
+    /// off, it links only to nodes that its resolvers return and to nodes that dial it, so the resolvers
+    /// determine the topology and must repair it. A resolver that shapes the mesh also turns referrals off.
     pub referrals: bool,
-    /// Bytes of messages kept to serve others, shared fairly by the origins. Default 64 MiB.
+    /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     pub retention_bytes: usize,
-    /// Bytes of messages that may wait for an earlier one to arrive. Default 16 MiB, at least
-    /// `max_message`; when full, the latest are dropped and pulled again.
+    /// Bytes of out-of-order messages that may be buffered. Default 16 MiB, at least `max_message`. When the
+    /// buffer is full, the latest messages are dropped and pulled again.
     pub hold_back_bytes: usize,
-    /// Bytes of own messages that may be unacknowledged by some neighbor before `publish`
-    /// waits; other members may lack twice as many. Default 8 MiB (a guess: 80 MB/s at 100 ms); from
-    /// `max_message` to half of `retention_bytes`.
+    /// Bytes of local messages that a neighbor may leave unacknowledged before `publish` waits. Other members
+    /// may lag by twice this amount. Default 8 MiB (a guess: 80 MB/s at 100 ms); from `max_message` to half
+    /// of `retention_bytes`.
     pub publish_window_bytes: usize,
-    /// Bytes of own messages that may wait for a first neighbor. Default 4 MiB (a guess); from
-    /// `max_message` to half of `retention_bytes`.
+    /// Bytes of local messages that may be buffered until the node has a neighbor. Default 4 MiB (a guess);
+    /// from `max_message` to half of `retention_bytes`.
     pub held_alone_bytes: usize,
-    /// Streams of other origins that a node keeps positions of. Default 65 536; when full, new ones are
-    /// refused and reported. One origin may use half as many channels in one epoch, idle ones included, or
-    /// `channels_per_origin_max` if that is more. All members should agree.
+    /// Maximum number of other origins' streams that a node tracks. Default 65 536; at the limit, new streams
+    /// are refused and reported. In one epoch, an origin may use half this number of channels, idle ones
+    /// included, or `channels_per_origin_max` if that is higher. All members should agree.
     pub streams_max: usize,
-    /// Channels of one origin that may have messages under way at a time; idle ones do not count. Default 0,
-    /// which stands for half of `streams_max`, at most 16 384. A value above `streams_max` counts as that.
+    /// Maximum number of channels in which one origin may have messages in flight; idle channels do not
+    /// count. Default 0, which means half of `streams_max`, at most 16 384. The value is capped at
+    /// `streams_max`.
     ///
-    /// While only neighbors of release 0.1.0 can commit its messages, a node opens no more channels than
-    /// they are expected to follow: this many, or 256 by default.
+    /// While only neighbors of release 0.1.0 can commit its messages, a node opens no more channels than they
+    /// are expected to track: this value, or 256 by default.
     pub channels_per_origin_max: usize,
-    /// Members a node keeps records of. Default 10 000 (protocol.md section 5). In a larger
-    /// mesh it keeps a uniform sample of about that size, and an estimate of the whole. All
-    /// members should agree: a node passes on only what it keeps.
+    /// Maximum number of member records that a node stores. Default 10 000 (protocol.md section 5). In a
+    /// larger mesh, the node stores a uniform sample of about this size and estimates the total. All members
+    /// should agree, because a node forwards only the records that it stores.
     pub members_max: usize,
-    /// The passive view: nodes heard of from other members that might become neighbors.
-    /// Default 64: at 90 % sudden loss one node in a thousand knows nobody alive (0.9^64).
+    /// Capacity of the passive view: potential neighbors learned from other members. Default 64: if 90 % of
+    /// the nodes fail at once, one node in a thousand knows no live peer (0.9^64).
     pub passive_max: usize,
-    /// The same for nodes that resolvers named. Default 256 (a guess).
+    /// Maximum number of stored candidates from resolvers. Default 256 (a guess).
     pub candidates_max: usize,
-    /// Time for Connect and Welcome after admission. Default 10 s (protocol.md section 3.1;
+    /// Timeout for the Connect and Welcome handshake after admission. Default 10 s (protocol.md section 3.1;
     /// Peer Channel: 60 s).
     pub connect_timeout: Duration,
-    /// A neighbor without progress for this long no longer slows `publish` down: it is served
-    /// by pull and may see gaps. Default 10 s (protocol.md section 4, flow control).
+    /// Time without progress after which a neighbor no longer applies backpressure to `publish`. It then has
+    /// to pull messages and may see gaps. Default 10 s (protocol.md section 4, flow control).
     pub slow_after: Duration,
-    /// Bytes of messages a second that a member has to take if origins are to wait for it, in the
-    /// judgment of this node about its neighbors. Slower ones may see gaps. Default 64 KiB/s (a
-    /// guess); 0: whoever makes any progress is waited for.
+    /// Minimum rate in bytes per second at which a member must accept messages for origins to wait for it.
+    /// This node applies it to its neighbors, and slower ones may see gaps. Default 64 KiB/s (a guess); with
+    /// 0, any progress is enough.
     pub min_rate: usize,
-    /// How often resolvers are asked again while the node has enough neighbors, jittered by a
-    /// quarter. Default 5 min (Peer Channel's maintainer interval).
+    /// Interval between resolver queries while the node has enough neighbors, with 25 % jitter. Default 5 min
+    /// (Peer Channel's maintainer interval).
     pub resolve_interval: Duration,
-    /// How often a node checks one random member to which it has no link, jittered by a
-    /// quarter. Default 5 min: a dial costs about 6 KB, 20 B/s (a guess).
+    /// Interval between liveness checks of a random member that is not linked to this node, with 25 % jitter.
+    /// Default 5 min: a dial costs about 6 KB, or 20 B/s (a guess).
     pub audit_interval: Duration,
-    /// A range nobody could serve is reported as a gap after this long. Default 30 s (a guess).
+    /// Time after which a missing range that no peer could serve is reported as a gap. Default 30 s (a
+    /// guess).
     pub repair_limit: Duration,
-    /// How long `leave` waits for messages to be committed. Default 1 s: leaving takes 2 s.
+    /// Maximum time that `leave` waits for messages to be committed. Default 1 s, so that leaving takes 2 s.
     pub leave_timeout: Duration,
 }
 
@@ -129,7 +132,7 @@ impl Default for Config {
     }
 }
 
-/// A configuration that cannot work. The text names the field, its value and what to do.
+/// An invalid configuration. The message names the field, its value and the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -148,80 +151,80 @@ pub enum ConfigError {
     /// A number of bytes, messages or members is outside its range.
     #[error("{field} is {value}, it must be {min} to {max}")]
     Range {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The configured value.
         value: usize,
-        /// The smallest it may be.
+        /// The minimum allowed value.
         min: usize,
-        /// The largest it may be.
+        /// The maximum allowed value.
         max: usize,
     },
-    /// A time is outside its range.
+    /// A duration is outside its range.
     #[error("{field} is {value:?}, it must be {min:?} to {TIME_MAX:?}")]
     Time {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The configured value.
         value: Duration,
-        /// The shortest it may be; the longest is [`TIME_MAX`].
+        /// The minimum allowed duration. The maximum is [`TIME_MAX`].
         min: Duration,
     },
-    /// A value is over what another one leaves it.
+    /// A value exceeds a limit that depends on another field.
     #[error(
         "{field} is {value}, it must be at most {share}{of}, which is {of_value}: lower it to {max} or raise {of}"
     )]
     TooLarge {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The configured value.
         value: usize,
-        /// The largest it may be with the other as it is.
+        /// The maximum allowed value, given the limiting field.
         max: usize,
-        /// The part of the other that it may be, as `half of `; empty is all of it.
+        /// The allowed fraction of the limiting field as text, such as `half of `. Empty for the whole value.
         share: &'static str,
-        /// The other field.
+        /// The name of the limiting field.
         of: &'static str,
-        /// The other's value.
+        /// The value of the limiting field.
         of_value: usize,
     },
-    /// A value is under what another one asks for.
+    /// A value is below the minimum that another field sets.
     #[error("{field} is {value}, it must be at least {of}, which is {of_value}: raise it or lower {of}")]
     TooSmall {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The configured value.
         value: usize,
-        /// The other field.
+        /// The name of the field that sets the minimum.
         of: &'static str,
-        /// The other's value.
+        /// The value of the field that sets the minimum.
         of_value: usize,
     },
 }
 
-/// Longest time that may be configured: whoever waits for a day need not wait at all.
+/// Maximum configurable duration: one day. A longer timeout would serve no purpose.
 pub const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Shortest time of what is done again and again, so that no node is busy with nothing else.
+/// Minimum configurable interval or timeout, so that periodic work cannot saturate a node.
 const TIME_MIN: Duration = Duration::from_millis(100);
 
-/// Busy channels of one origin, unless `channels_per_origin_max` is set or `streams_max` is low (a guess).
+/// Default limit on one origin's active channels, unless `streams_max` is low (a guess).
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
 /// Upper limit of the retention and hold-back buffers: 16 GiB, or 1 GiB on a 32-bit target, where both must
 /// fit the address space.
 const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
 
-/// Streams of one origin that a member without the custody feature (release 0.1.0) follows by default.
+/// Default number of streams per origin that a member without the custody feature (release 0.1.0) tracks.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
 
-/// Most neighbors that may be configured: beyond, connections cost more than they bring
-/// (29 to 36 KB each, measured).
+/// Maximum configurable number of neighbors. Further connections cost more than they are worth (29 to 36 KB
+/// each, measured).
 pub const NEIGHBORS_MAX: usize = 64;
 
 impl Config {
-    /// Peer Channel's own shape: min 2, ideal 3, max 7, own messages echoed, 64 KiB messages,
-    /// flooded over every link.
+    /// Returns the settings of WCF Peer Channel: 2 to 7 neighbors with a target of 3, local echo, 64 KiB
+    /// messages, and flooding over every link.
     #[must_use]
     pub fn peer_channel() -> Self {
         Self {
@@ -237,34 +240,35 @@ impl Config {
         }
     }
 
-    /// For meshes on one local network: everybody can be dialed, everybody is near, and looking
-    /// around costs nothing.
+    /// Returns settings for a mesh on one local network, where every node can be dialed, latency is low and
+    /// discovery is cheap.
     #[must_use]
     pub fn lan() -> Self {
         Self {
-            // Nobody depends on others' room: the ordinary limit and what a crowd may need.
+            // No node depends on the spare capacity of others: the normal limit plus headroom for join
+            // bursts.
             dialable_high: 16,
-            // A local handshake takes milliseconds; a guess that forgives a busy machine.
+            // A local handshake takes milliseconds. This guess allows for a busy machine.
             connect_timeout: Duration::from_secs(3),
-            // A multicast question: six a minute for a mesh of six.
+            // One multicast query per node: six per minute in a mesh of six.
             resolve_interval: Duration::from_secs(60),
             ..Self::default()
         }
     }
 
-    /// For meshes across the internet: the default, by its name.
+    /// Returns settings for a mesh across the internet, which are the defaults.
     #[must_use]
     pub fn internet() -> Self {
         Self::default()
     }
 
-    /// Divides so many bytes among everything that keeps messages in this mesh: a half for those that are
-    /// retained, a quarter for those whose signature is being verified, an eighth for those that wait for
-    /// an earlier one, and the last eighth for what neighbors and subscriptions to history hold for a
-    /// moment. 128 MiB is the default; at least 16 times `max_message` are needed.
+    /// Divides a budget of `memory` bytes among this mesh's message buffers: half for retention, a quarter
+    /// for messages awaiting signature verification, an eighth for out-of-order messages, and an eighth for
+    /// messages that neighbors and history subscriptions hold briefly. The default corresponds to 128 MiB.
+    /// The budget must be at least 16 times `max_message`.
     ///
-    /// Beside it a node takes some 30 KB for each link, up to 1 KB for each member it knows and 1.5 KB for
-    /// each stream, and what applications leave unread.
+    /// In addition, a node uses about 30 KB per link, up to 1 KB per known member and 1.5 KB per stream, plus
+    /// the messages that the application has not read.
     #[must_use]
     pub fn within(self, memory: usize) -> Self {
         Self {
@@ -276,17 +280,18 @@ impl Config {
         }
     }
 
-    /// How long a member that keeps up may take for a message: nothing is heard of it meanwhile.
+    /// Returns the time to transfer `bytes` at the minimum rate. A member that keeps up may be silent this
+    /// long.
     pub(crate) fn time_at_least_rate(&self, bytes: usize) -> Duration {
-        // Where any progress will do there has to be some.
+        // `min_rate` may be zero, but the time must be finite.
         let rate = self.min_rate.max(1024) as u64;
         Duration::from_millis(bytes as u64 * 1000 / rate)
     }
 
-    /// Checks every value against the others.
+    /// Checks the range of every value and the constraints between values.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first field that is wrong.
+    /// [`ConfigError`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let (low, target, high) = (self.neighbors_low, self.neighbors_target, self.neighbors_high);
         if low == 0 || low > target || target > high || high > NEIGHBORS_MAX {
@@ -350,7 +355,7 @@ impl Config {
         Ok(())
     }
 
-    /// Channels of one origin that may be busy at a time.
+    /// Returns the maximum number of channels that one origin may have active at once.
     pub(crate) fn active_channels(&self) -> usize {
         match self.channels_per_origin_max {
             0 => ACTIVE_CHANNELS_DEFAULT.min(self.streams_max / 2),
@@ -358,17 +363,18 @@ impl Config {
         }
     }
 
-    /// Channels of one origin that members of release 0.1.0 follow, if they are configured like this node.
+    /// Returns how many channels per origin a member of release 0.1.0 tracks if it is configured like this
+    /// node.
     pub(crate) const fn legacy_channels(&self) -> usize {
         if self.channels_per_origin_max == 0 { LEGACY_CHANNELS_MAX } else { self.channels_per_origin_max }
     }
 
-    /// Channels that one origin may use in one epoch, idle ones included.
+    /// Returns the maximum number of channels that one origin may use in one epoch, idle ones included.
     pub(crate) fn channels_per_join(&self) -> usize {
         self.active_channels().max(self.streams_max / 2)
     }
 
-    /// Members up to which everyone links to everyone.
+    /// Returns the maximum number of members that form a full mesh.
     #[must_use]
     pub(crate) fn full_mesh(&self) -> usize {
         self.full_mesh_members_max.min(self.neighbors_high + 1)

@@ -1,8 +1,8 @@
-//! Why a subscription may lack messages that no gap names.
+//! Reasons why a subscription may have missed messages without a gap report.
 
 use std::fmt;
 
-/// Why a subscription may lack messages that no gap names.
+/// The reason why a subscription may have missed messages that no gap reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum IncompleteReason {
@@ -10,22 +10,23 @@ pub enum IncompleteReason {
     StreamLimit,
     /// A neighbor announced messages and disappeared, and no other has offered them.
     SourceLost,
-    /// This node was out of reach for longer than its neighbors remember streams.
+    /// This node was unreachable for longer than its neighbors retain stream state.
     LongAbsence,
     /// A history request was not answered.
     HistoryUnanswered,
-    /// The history has more streams or keys than a member keeps or lists, or an archive has lost records to damage.
+    /// The history has more streams or keys than a member retains or lists, or an archive has lost records to
+    /// corruption.
     HistoryTruncated,
     /// The channel name is invalid, so nothing can be received.
     InvalidChannel,
     /// The subscription ended while its history was being replayed. Its cursor is accurate.
     HistoryInterrupted,
-    /// The archives that knew what a cursor had read were replaced or restored, so older messages count as read.
+    /// The archives that a cursor refers to were replaced or restored, so older messages count as read.
     ArchiveReplaced,
 }
 
 impl IncompleteReason {
-    /// A stable identifier for logs and JSON, such as `stream_limit`.
+    /// Returns a stable identifier for logs and JSON, such as `stream_limit`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -1,212 +1,212 @@
-//! Everything that can happen to a node: facts, in the past tense.
+//! The inputs that a driver passes to a node. They are named in the past tense.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use peerchannel_wire::{AdmissionRefusal, ControlFrame, DataFrame, Features, LinkNumber, NodeId, Signature};
 
-/// A link to one neighbor: a number of the driver's, never used again within a node's life.
+/// Identifies a link. The driver assigns it, and never reuses it during a node's lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
-/// An attempt to reach a node, numbered by the core.
+/// Identifies a dial attempt. The core assigns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DialId(pub(crate) u64);
 
-/// A piece of signature work, numbered by the core.
+/// Identifies a signing or verification job. The core assigns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId(pub(crate) u64);
 
-/// Where to look for a node: its addresses, and its id if that is known.
+/// A node to dial: its addresses, and its id if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// The node that must answer there; `None` accepts any.
+    /// The expected node id. `None` accepts any node.
     pub node: Option<NodeId>,
-    /// Where to dial, best first.
+    /// The addresses to dial, best first.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// An admitted control stream: the peer proved the mesh's credential, and so did we.
+/// An admitted control stream: both ends have proved the mesh's credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkOpened {
-    /// The link's id from here on.
+    /// The id of the new link.
     pub link: LinkId,
     /// The authenticated node at the other end.
     pub peer: NodeId,
-    /// The dial this fulfils, if this node opened the stream.
+    /// The dial that opened the link, if this node opened it.
     pub dial: Option<DialId>,
     /// The remote socket address.
     pub address: SocketAddr,
-    /// What the streams and datagrams of this link would begin with.
+    /// The number that prefixes this link's streams and datagrams.
     pub number: LinkNumber,
-    /// The connection's round-trip time so far.
+    /// The connection's current round-trip time.
     pub rtt: Duration,
-    /// What both ends offered at admission.
+    /// The features that both ends offered at admission.
     pub features: Features,
 }
 
-/// A lane of a link, as queues see it.
+/// A lane of a link, each with its own send queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Control frames.
     Control,
     /// Messages of ordinary size: the interactive lane.
     Data,
-    /// Large messages, and history: the bulk lane. Nobody who publishes waits for it.
+    /// Large messages and history: the bulk lane. It applies no backpressure to publishers.
     Bulk,
 }
 
-/// Why a dial brought no link. The text fields are for people.
+/// The reason why a dial failed. Text fields are human-readable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DialFailure {
-    /// Nobody answered, or not in time.
+    /// The address did not answer, or not in time.
     Unreachable(String),
-    /// Somebody answered who is not the node that was dialed.
+    /// A different node answered than the one that was dialed.
     WrongNode(NodeId),
-    /// The node itself answered.
+    /// The dial reached this node itself.
     Oneself,
-    /// Admission was refused: by us or by the other side.
+    /// One of the two ends refused admission.
     Refused {
-        /// Why.
+        /// The reason for the refusal.
         reason: AdmissionRefusal,
-        /// When the other side asked to be tried again.
+        /// The retry delay that the peer requested.
         retry_after: Option<Duration>,
     },
-    /// This node did not accept the certificate of the other.
+    /// This node rejected the peer's certificate.
     Unacceptable {
-        /// What is wrong with it.
+        /// The reason for the rejection.
         reason: AdmissionRefusal,
     },
 }
 
-/// Why a link ended without a goodbye.
+/// The reason why a link ended without a Disconnect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LinkLoss {
-    /// Nothing came for the idle time-out.
+    /// The idle timeout expired.
     TimedOut,
-    /// The peer's transport said that it knows of no such connection: it restarted.
+    /// The peer reset the connection because it has no state for it: it has restarted.
     Reset,
     /// The peer closed the stream or the connection.
     ClosedByPeer(String),
     /// Received bytes were not valid frames.
     BadFrame(String),
-    /// This side closed it.
+    /// This node closed the link.
     ClosedLocally,
 }
 
-/// A fact the driver tells the core. One call of `Node::handle` takes one.
+/// An event that the driver reports to the core, one per call of `Node::handle`.
 #[derive(Debug)]
 pub enum Input {
     /// A control stream was admitted.
     LinkOpened(LinkOpened),
     /// A dial failed.
     DialFailed {
-        /// The dial.
+        /// The dial that failed.
         dial: DialId,
-        /// The address it was tried at last, for the event.
+        /// The last address tried, which the event reports.
         address: Option<SocketAddr>,
-        /// Why.
+        /// The reason for the failure.
         failure: DialFailure,
     },
-    /// The peer of a link sends from another address than before: its router gave it another port, or it
-    /// changed its network, and QUIC went along.
+    /// The peer's address changed through NAT rebinding or a network change, and the QUIC connection
+    /// migrated.
     Moved {
         /// The link.
         link: LinkId,
-        /// Where it is now.
+        /// The peer's new address.
         address: SocketAddr,
     },
     /// A control frame arrived.
     Control {
-        /// On this link.
+        /// The link on which the frame arrived.
         link: LinkId,
         /// The frame.
         frame: ControlFrame,
     },
     /// A data frame or datagram arrived.
     Data {
-        /// On this link.
+        /// The link on which the frame arrived.
         link: LinkId,
         /// The frame.
         frame: DataFrame,
     },
     /// The peer finished a data lane.
     LaneFinished {
-        /// On this link.
+        /// The link of the lane.
         link: LinkId,
     },
-    /// A queue rose above half: what is pushed from here on may be refused.
+    /// A send queue is more than half full. Further frames may be refused.
     QueueHigh {
-        /// Of this link.
+        /// The link of the queue.
         link: LinkId,
-        /// The lane.
+        /// The lane of the queue.
         lane: Lane,
     },
     /// A frame was refused and dropped because its queue is full.
     QueueFull {
-        /// Of this link.
+        /// The link of the queue.
         link: LinkId,
-        /// The lane.
+        /// The lane of the queue.
         lane: Lane,
     },
     /// A queue that was high or full has fallen below a quarter.
     QueueDrained {
-        /// Of this link.
+        /// The link of the queue.
         link: LinkId,
-        /// The lane.
+        /// The lane of the queue.
         lane: Lane,
     },
-    /// The link is gone. Nothing more comes from it.
+    /// A link has closed. No further input refers to it.
     LinkClosed {
         /// The link.
         link: LinkId,
-        /// Why.
+        /// The reason why the link closed.
         loss: LinkLoss,
     },
-    /// An ordered signature is ready.
+    /// A requested signature is ready.
     Signed {
-        /// The order.
+        /// The signing job.
         job: JobId,
         /// The signature.
         signature: Signature,
     },
-    /// An ordered verification is done.
+    /// A requested verification has finished.
     Verified {
-        /// The order.
+        /// The verification job.
         job: JobId,
         /// Whether the signature is valid.
         valid: bool,
     },
-    /// The record of an ordered verification is genuine, and its certificate does not make its node
-    /// a member: that is nobody's fault who passed it on.
+    /// A verified record is authentic, but its certificate does not admit its node to the mesh. The peer that
+    /// forwarded the record is not at fault.
     Unwelcome {
-        /// The order.
+        /// The verification job.
         job: JobId,
     },
-    /// The certificate of a member that was accepted is so no longer.
+    /// A member's certificate is no longer accepted.
     Expelled {
         /// The member.
         node: NodeId,
     },
-    /// The mesh's password was changed, and a node to which there are links did not prove the new one.
+    /// The mesh's password was changed, and a linked node did not prove the new one.
     PasswordOutdated {
         /// The node.
         node: NodeId,
     },
-    /// Resolvers answered (perhaps with nothing).
+    /// The resolvers returned these candidates, possibly none.
     Resolved(Vec<Candidate>),
-    /// The addresses under which this node can be dialed have changed.
+    /// The addresses at which this node can be dialed have changed.
     AddressesChanged(Vec<SocketAddr>),
-    /// The node did not run for a while: the machine slept, or the process was stopped.
-    /// Neighbors may have given it up, and its addresses may have changed.
+    /// The node was paused, because the machine slept or the process was stopped. Neighbors may have dropped
+    /// it, and its addresses may have changed.
     Resumed {
-        /// How long, as far as the driver can tell.
+        /// The driver's estimate of the length of the pause.
         paused: Duration,
     },
-    /// Network interfaces or routes changed: links may be dead, other nodes within reach.
+    /// Network interfaces or routes changed. Links may be dead, and other nodes may have become reachable.
     NetworkChanged,
-    /// The deadline of `Node::poll_timeout` has come. Spurious ones are harmless.
+    /// The deadline from `Node::poll_timeout` has expired. Spurious timeouts are harmless.
     Timeout,
 }

@@ -28,7 +28,7 @@
 //! range-based set reconciliation (digests), and WCF Peer Channel (referrals, propagation filters, hop
 //! counts). `docs/protocol.md` sections 3 to 5 are normative.
 //!
-//! # Example: two nodes and the orders between them
+//! # Example: driving a node
 //! ```
 //! use peerchannel_mesh::{Config, Event, Input, Me, Node, Output, Time};
 //! use peerchannel_wire::{ChannelName, Epoch, MemberName, MeshId, NodeId, Signature};
@@ -46,16 +46,16 @@
 //!
 //! // A message published without a neighbor is held; the node asks for signatures and addresses.
 //! node.publish(now, &ChannelName::new("chat")?, "hello".into())?;
-//! let mut orders = Vec::new();
+//! let mut outputs = Vec::new();
 //! while let Some(output) = node.poll_output() {
 //!     if let Output::Sign { job, .. } = output {
 //!         // A real driver signs the transcript with the node's identity.
 //!         node.handle(now, Input::Signed { job, signature: Signature::from_bytes([0; 64]) });
 //!     } else {
-//!         orders.push(output);
+//!         outputs.push(output);
 //!     }
 //! }
-//! assert!(matches!(orders[..], [Output::Resolve]));
+//! assert!(matches!(outputs[..], [Output::Resolve]));
 //! assert_eq!(node.stats().published, 1);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```

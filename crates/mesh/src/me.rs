@@ -4,19 +4,19 @@ use std::net::SocketAddr;
 
 use peerchannel_wire::{Epoch, MemberName, MeshId, NodeId};
 
-/// Who this node is in a mesh.
+/// The identity of this node in a mesh.
 #[derive(Debug, Clone)]
 pub struct Me {
-    /// The mesh.
+    /// The id of the mesh.
     pub mesh: MeshId,
-    /// Its id.
+    /// The id of this node.
     pub node: NodeId,
-    /// This join: higher than any earlier one of the same node in this mesh.
+    /// The epoch of this join. It must be higher than any earlier epoch of the same node in this mesh.
     pub epoch: Epoch,
-    /// The name it shows.
+    /// The display name.
     pub name: MemberName,
-    /// Where it can be dialed.
+    /// The addresses at which this node can be dialed.
     pub addresses: Vec<SocketAddr>,
-    /// The wall clock in ms since 1970 at the moment given as `now`: advisory, for messages.
+    /// The wall-clock time at `now`, in ms since 1970. Used only for advisory message timestamps.
     pub wall_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! Everything a node wants done: orders, in the imperative, and what it tells its owner.
+//! The outputs of a node: actions for the driver, and events for the application.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,30 +13,31 @@ use peerchannel_wire::{
 use crate::incomplete::IncompleteReason;
 use crate::input::{Candidate, DialFailure, DialId, JobId, LinkId, LinkLoss};
 
-/// An order to the driver. `Node::poll_output` hands them out in the order they arose.
+/// An action for the driver to execute. `Node::poll_output` returns them in the order in which they were
+/// produced.
 #[derive(Debug)]
 pub enum Output {
-    /// Reach a node and be admitted; answer with `LinkOpened` or `DialFailed`.
+    /// Dial a node and complete admission. Answer with `LinkOpened` or `DialFailed`.
     Dial {
-        /// To be named in the answer.
+        /// The id to include in the answer.
         dial: DialId,
-        /// Whom, and where.
+        /// The node and addresses to dial.
         candidate: Candidate,
     },
-    /// Send a small packet without meaning there, which whoever is there ignores: this node's router then
-    /// lets in what comes from there (docs/protocol.md section 5.11).
+    /// Send a small hole-punching packet to this address. The receiver ignores it, but this node's NAT then
+    /// accepts packets from that address (docs/protocol.md section 5.11).
     Knock(SocketAddr),
     /// Open the link's data lanes and accept the peer's. Comes before this node's Welcome, or after the
     /// peer's.
     Establish {
         /// The link.
         link: LinkId,
-        /// What its streams and datagrams begin with.
+        /// The number that prefixes the link's streams and datagrams.
         number: LinkNumber,
     },
     /// Send a control frame.
     Control {
-        /// On this link.
+        /// The link to send on.
         link: LinkId,
         /// The frame.
         frame: ControlFrame,
@@ -44,81 +45,80 @@ pub enum Output {
     /// Send a data frame: a volatile message as a datagram, a bulk batch on the bulk lane,
     /// everything else on the interactive lane.
     Data {
-        /// On this link.
+        /// The link to send on.
         link: LinkId,
         /// The frame.
         frame: DataFrame,
     },
-    /// End the link in good order: what is queued is still sent, the data lanes are finished,
-    /// then the farewell goes out.
+    /// Close the link gracefully: send the queued frames, finish the data lanes, then send the farewell.
     Finish {
         /// The link.
         link: LinkId,
         /// The last frame.
         farewell: Farewell,
     },
-    /// End the link at once.
+    /// Close the link immediately.
     Close {
         /// The link.
         link: LinkId,
-        /// Why, for the peer.
+        /// The reason to send to the peer.
         cause: CloseCause,
     },
-    /// Ask the resolvers; answer with `Resolved`.
+    /// Query the resolvers. Answer with `Resolved`.
     Resolve,
     /// Sign with the node's identity; answer with `Signed`.
     Sign {
-        /// To be named in the answer.
+        /// The id to include in the answer.
         job: JobId,
-        /// What to sign.
+        /// The data to sign.
         transcript: Transcript,
     },
     /// Check a signature; answer with `Verified`.
     Verify {
-        /// To be named in the answer.
+        /// The id to include in the answer.
         job: JobId,
-        /// Whose signature it should be.
+        /// The expected signer.
         signer: NodeId,
-        /// What it should cover.
+        /// The signed data.
         transcript: Transcript,
         /// The signature.
         signature: Signature,
     },
-    /// In a mesh with certificates: check the signature of a member record, and whether its
-    /// certificate makes its node a member of that name; answer with `Verified`, or `Unwelcome`.
+    /// Verify a member record's signature, and that its certificate admits the node under that name. Answer
+    /// with `Verified` or `Unwelcome`. Used only in meshes with certificates.
     VerifyMember {
-        /// To be named in the answer.
+        /// The id to include in the answer.
         job: JobId,
         /// The record.
         record: MemberRecord,
     },
-    /// Hand a message to the application.
+    /// Deliver a message to the application.
     Deliver(Delivery),
-    /// Begin a subscription with what `Node::history` was asked for.
+    /// Start a subscription with the history that was requested by `Node::history`.
     History {
-        /// The number that `Node::history` returned.
+        /// The token that `Node::history` returned.
         token: u64,
-        /// What it begins with.
+        /// The requested history.
         past: Past,
     },
-    /// Tell the application.
+    /// Report an event to the application.
     Event(Event),
 }
 
-/// Why a link is ended at once.
+/// The reason for closing a link immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CloseCause {
-    /// Everything was said on it.
+    /// The link has finished normally.
     Done,
-    /// There is no room for it, or the node is leaving.
+    /// The node is at its link limit, or is leaving.
     Unwanted,
     /// The peer broke the protocol before the link was up.
     Violation,
-    /// The peer did not do in time what the protocol asks for.
+    /// The peer missed a protocol deadline.
     TooLate,
 }
 
-/// The last frame of a link that ends in good order.
+/// The last frame of a link that closes gracefully.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Farewell {
     /// The link was up.
@@ -136,14 +136,14 @@ impl From<Farewell> for ControlFrame {
     }
 }
 
-/// By which way a message came.
+/// The delivery mode of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryLane {
     /// In order, exactly once or reported as a gap.
     Reliable,
     /// Hop-limited.
     Local {
-        /// Links it could still have travelled.
+        /// The number of further hops that the message was allowed.
         hops_left: u32,
     },
     /// Best effort, only the latest value of a key.
@@ -155,30 +155,30 @@ pub enum DeliveryLane {
 pub struct Delivery {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// Its number in the stream (of its own lane). Zero for an own message that the
-    /// propagation filter kept on this node.
+    /// The sequence number in the stream, counted separately for each lane. Zero for this node's own message
+    /// if the propagation filter did not let it leave the node.
     pub sequence: Sequence,
-    /// By which way it came.
+    /// The delivery mode.
     pub lane: DeliveryLane,
-    /// Links travelled; 0 for own messages.
+    /// The number of links traversed; 0 for this node's own messages.
     pub hops: u32,
     /// The origin's wall clock in ms since 1970: advisory.
     pub published_ms: u64,
-    /// The key it was published with; empty: none.
+    /// The key that the message was published with, or empty if it has none.
     pub key: Bytes,
     /// The body.
     pub payload: Bytes,
-    /// Published by this node (echo).
+    /// Whether this node published the message (local echo).
     pub own: bool,
 }
 
-/// What a subscription begins with: history, in the order of (publish time, origin, sequence) and
-/// never against that of a stream.
+/// The history with which a subscription starts. It is sorted by (publish time, origin, sequence), except
+/// that the order within each stream is always preserved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
-    /// The messages, and what is missing between them.
+    /// The messages, and the gaps between them.
     pub items: Vec<PastItem>,
-    /// Where the subscription stands before the first of them: for a [`Reader`](crate::Reader).
+    /// The subscription's position before the first item, for a [`Reader`](crate::Reader).
     pub read: Cursor,
 }
 
@@ -187,72 +187,73 @@ pub struct Past {
 pub enum PastItem {
     /// A message.
     Message(Delivery),
-    /// Messages that nobody near retains.
+    /// A range of messages that no nearby member retains.
     Gap {
         /// The stream.
         stream: StreamId,
-        /// The first missing.
+        /// The first missing sequence number.
         first: Sequence,
-        /// The last missing.
+        /// The last missing sequence number.
         last: Sequence,
-        /// Why.
+        /// The reason why the messages are missing.
         reason: GapReason,
-        /// Only a neighbor's list says that they exist. The application is told, its
-        /// [`Reader`](crate::Reader) is not: a lie would move the cursor past what is still to come.
+        /// Whether the only evidence of these messages is a neighbor's listing. Such a gap is reported to the
+        /// application but not to its [`Reader`](crate::Reader), because a false listing would move the
+        /// cursor past future messages.
         hearsay: bool,
     },
 }
 
-/// Why messages of a stream will never be delivered here.
+/// The reason why messages of a stream will never be delivered to this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum GapReason {
     /// Every neighbor that had them has dropped them from its retention.
     Gone,
-    /// Propagation filters of all neighbors bar serving them.
+    /// The propagation filters of all neighbors prevent serving the messages.
     Filtered,
-    /// Nobody served them within the repair limit.
+    /// No peer served the messages within the repair limit.
     TimedOut,
-    /// It is larger than what this node holds back at most (`Config::hold_back_bytes`): it is
-    /// configured for smaller messages than their origin.
+    /// The message exceeds `Config::hold_back_bytes`: this node is configured for smaller messages than the
+    /// origin.
     TooLarge,
-    /// They are more than a subscription may begin with: of those that came after its cursor, or of
-    /// the latest values, these are the oldest.
+    /// The history exceeds the limit for the start of a subscription. These are the oldest of the messages
+    /// after its cursor, or of the latest values.
     TooMuch,
 }
 
-/// Why a member is no longer there.
+/// The reason why a member is no longer in the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberLoss {
-    /// It said goodbye.
+    /// The member left gracefully.
     Left,
-    /// It stopped answering.
+    /// The member stopped responding.
     Failed,
-    /// Its certificate is not accepted any more.
+    /// The member's certificate is no longer accepted.
     Expelled,
 }
 
-/// Why a neighbor is no longer one.
+/// The reason why a neighbor was lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NeighborLoss {
-    /// It said goodbye, for this reason.
+    /// The neighbor disconnected, with this reason.
     Disconnected(DisconnectReason),
-    /// This node said goodbye, for this reason.
+    /// This node disconnected, with this reason.
     Dropped(DisconnectReason),
     /// The link broke.
     Lost(LinkLoss),
 }
 
-/// Why a direct message did not arrive for certain.
+/// The reason why a direct message was not acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectError {
     /// No such member is known.
     #[error("no member with this id is known: it may have left, or its record has not arrived yet")]
     UnknownMember,
-    /// This node takes a break and has no links.
+    /// This node is suspended and has no links.
     #[error("this node is suspended: resume it first")]
     Suspended,
-    /// The member takes a break and has no links.
+    /// The member is suspended and has no links.
     #[error("the member is suspended and unreachable until it resumes")]
     MemberSuspended,
     /// This node has banned the member.
@@ -261,19 +262,19 @@ pub enum DirectError {
     /// The member left the mesh.
     #[error("the member has left the mesh")]
     MemberLeft,
-    /// The member stopped answering everybody.
+    /// The member was declared failed.
     #[error("the member has failed and is unreachable until it is back")]
     MemberFailed,
     /// The member cannot be reached.
     #[error("the member could not be reached at any of its addresses")]
     Unreachable,
-    /// The link broke before the member's node acknowledged; it may have arrived.
+    /// The link broke before the member acknowledged the message, which may have arrived.
     #[error("the link broke before the member acknowledged the message; it may have arrived")]
     Lost,
-    /// Over the limit.
+    /// The message exceeds the size limit.
     #[error("the message has {size} bytes, the limit for a direct message is {limit}")]
     TooLarge {
-        /// Its size in bytes.
+        /// The size of the message in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
@@ -286,7 +287,7 @@ pub enum DirectError {
     Leaving,
 }
 
-/// What a node tells its owner. Nothing needs an answer.
+/// An event that a node reports to the application. Events need no response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -301,154 +302,154 @@ pub enum Event {
         /// Its remote address.
         address: SocketAddr,
     },
-    /// A neighbor is one no longer.
+    /// A node is no longer a neighbor.
     NeighborDown {
         /// The node.
         node: NodeId,
-        /// Why.
+        /// The reason for the loss.
         loss: NeighborLoss,
     },
-    /// A node takes part: it joined, with a new epoch, or is back though it was called failed. The
-    /// latter is told 10 s after that at the earliest, as it may have said its last words only.
+    /// A member joined with a new epoch, or returned after being declared failed. A return is reported at
+    /// least 10 s after the failure, since its evidence may predate a crash.
     ///
-    /// Above `members_max` it is told of the sample only, and not of members that the sample
-    /// drops or takes in because the mesh grew or shrank: `Node::members` tells who is in it. For
-    /// five minutes after it widened, those that join in what it added are not told either.
+    /// Above `members_max`, only members in the sample are reported. Members that enter or exit the sample
+    /// because the mesh shrank or grew are not; `Node::members` lists the current sample. For five minutes
+    /// after the sample grows, joins in the added part are not reported either.
     MemberUp {
         /// The node.
         node: NodeId,
-        /// The name it shows.
+        /// The member's display name.
         name: MemberName,
-        /// Its join.
+        /// The epoch of the member's join.
         epoch: Epoch,
     },
-    /// A member says something new of itself: its name, its addresses, its metadata, or that it
-    /// suspends or resumes. `Node::members` tells what.
+    /// A member changed its name, addresses or metadata, or it suspended or resumed. `Node::members` returns
+    /// the new state.
     MemberChanged {
         /// The node.
         node: NodeId,
-        /// The name it shows now.
+        /// The member's current display name.
         name: MemberName,
     },
-    /// The node was told of the members that its first neighbor knows: what `Node::members`
-    /// tells from here on is up to date. Once in a join.
+    /// The node has received the member table from its first neighbor, so `Node::members` is now up to date.
+    /// Emitted once per join.
     MembersKnown {
-        /// How many members the mesh has, this node included.
+        /// The number of members in the mesh, including this node.
         members: usize,
-        /// Whether each of them is in the table; if not, the number is an estimate.
+        /// Whether the table holds every member. If not, `members` is an estimate.
         complete: bool,
     },
-    /// A member is gone: it left or failed. That a sample dropped it is not told; and that one
-    /// left which a sample took in is told, although its coming was not.
+    /// A member left or failed. Removal from the sample is not reported. The departure of a member that
+    /// entered the sample silently is reported, even though it had no `MemberUp`.
     MemberDown {
         /// The node.
         node: NodeId,
-        /// The name it showed.
+        /// The member's last display name.
         name: MemberName,
-        /// Why.
+        /// The reason for the departure.
         loss: MemberLoss,
     },
-    /// A dial was refused or failed for a reason a person should know.
+    /// A dial was refused or failed for a reason that may need the user's attention.
     DialFailed {
-        /// The node, where known.
+        /// The dialed node, if known.
         node: Option<NodeId>,
-        /// Where it was tried.
+        /// The dialed address.
         address: Option<SocketAddr>,
-        /// Why.
+        /// The reason for the failure.
         failure: DialFailure,
     },
-    /// A node that was dialed is in the mesh but would not be a neighbor.
+    /// A dialed node is in the mesh but refused to become a neighbor.
     ConnectRefused {
         /// The node.
         node: NodeId,
         /// Its remote address.
         address: SocketAddr,
-        /// Why.
+        /// The reason for the refusal.
         reason: RefuseReason,
     },
-    /// Messages of a stream will never be delivered here: exactly these.
+    /// Exactly this range of a stream's messages will never be delivered to this node.
     Gap {
         /// The stream.
         stream: StreamId,
-        /// The first missing.
+        /// The first missing sequence number.
         first: Sequence,
-        /// The last missing.
+        /// The last missing sequence number.
         last: Sequence,
-        /// Why.
+        /// The reason why the messages are missing.
         reason: GapReason,
     },
-    /// Own messages of a channel are committed up to a sequence: a custodian has them.
+    /// This node's messages in a channel are committed up to a sequence number: a custodian has them.
     Committed {
         /// The channel.
         channel: ChannelName,
-        /// The last committed one.
+        /// The last committed sequence number.
         through: Sequence,
     },
-    /// Answers [`Node::count_members_with`](crate::Node::count_members_with): everybody has the
-    /// message, or the time for the answer is over.
+    /// The result of [`Node::count_members_with`](crate::Node::count_members_with): all members have the
+    /// message, or the query timed out.
     Reached {
-        /// The question's.
+        /// The token of the query.
         token: u64,
-        /// Members that have the message, this node not counted.
+        /// The number of members that have the message, excluding this node.
         members: usize,
-        /// Members that should, this node not counted: those that were there at the question, and
-        /// are still. An estimate if not all are known.
+        /// The number of members that should have the message, excluding this node: those present both at the
+        /// time of the query and now. An estimate if the member table is a sample.
         of: usize,
     },
-    /// This node has left, and no custodian acknowledged these of its messages: they are lost unless
-    /// somebody received them without saying so.
+    /// This node has left, and no custodian acknowledged this range of its messages. They are lost unless a
+    /// peer received them without acknowledging.
     Uncommitted {
         /// The channel.
         channel: ChannelName,
-        /// The first of them.
+        /// The first uncommitted sequence number.
         first: Sequence,
-        /// The last of them.
+        /// The last uncommitted sequence number.
         last: Sequence,
     },
-    /// After `PublishError::Busy`: it is worth trying again.
+    /// A publish that failed with `PublishError::Busy` can be retried.
     PublishReady,
-    /// A direct message.
+    /// A direct message arrived.
     Direct {
         /// The member that sent it.
         from: NodeId,
         /// The message.
         payload: Bytes,
     },
-    /// A direct message of this node arrived, or not.
+    /// A direct message from this node was acknowledged or has failed.
     DirectDone {
-        /// The number that `Node::send_direct` returned.
+        /// The token that `Node::send_direct` returned.
         token: u64,
         /// Whether the member's node acknowledged it.
         result: Result<(), DirectError>,
     },
-    /// A neighbor, or a node that wanted to become one, broke the protocol: the link is closed.
+    /// A neighbor or connecting peer violated the protocol, and its link was closed.
     Misbehaved {
         /// The node.
         node: NodeId,
-        /// What it did.
+        /// A description of the violation.
         what: &'static str,
     },
-    /// A ticket's grant admits nobody any more: admission is to be told.
+    /// A ticket's grant was revoked. The driver must pass the revocation to admission.
     GrantRevoked(Revocation),
-    /// Something could not be kept because a limit was reached; counted in the statistics.
+    /// The named resource reached its limit, and an item was dropped. The statistics count every occurrence.
     Overloaded(&'static str),
     /// The node has left: all links are closed.
     Left,
     /// This node has left without finding another custodian for these messages. A member that lacks
     /// them may never get them.
     HandoffFailed(StreamRange),
-    /// Messages may be missing that no [`Gap`](Self::Gap) names.
+    /// Messages may be missing that no [`Gap`](Self::Gap) reports.
     Incomplete {
-        /// The channel; `None` if it may be any.
+        /// The affected channel, or `None` if any channel may be affected.
         channel: Option<ChannelName>,
-        /// Why.
+        /// The reason why messages may be missing.
         reason: IncompleteReason,
     },
-    /// The [`Output::History`] that follows may lack more than its gaps name.
+    /// The following [`Output::History`] may lack messages that its gaps do not report.
     HistoryIncomplete {
-        /// The number that `Node::history` returned.
+        /// The token that `Node::history` returned.
         token: u64,
-        /// Why.
+        /// The reason why messages may be missing.
         reason: IncompleteReason,
     },
     /// The mesh remembers a join of this identity that is not older than this one. The driver
@@ -462,13 +463,13 @@ pub enum Event {
     IdentityConflict {
         /// The epoch of the other process.
         epoch: Epoch,
-        /// The addresses it advertises.
+        /// The addresses that the other process advertises.
         addresses: Vec<SocketAddr>,
         /// Whether this node stays offline until the other one ends.
         displaced: bool,
     },
 }
 
-/// How long a volatile message is worth forwarding if the application does not say: a guess,
-/// several times what a message takes around the world.
+/// Default time for which a volatile message is forwarded (a guess: several times the latency around the
+/// world).
 pub const VOLATILE_LIFETIME: Duration = Duration::from_secs(1);

@@ -1,66 +1,66 @@
-//! Why a publish was not accepted.
+//! The results of a publish.
 
 use peerchannel_wire::{Sequence, StreamId};
 use thiserror::Error;
 
-/// An accepted message: it is numbered, retained, and on its way.
+/// An accepted message: it is numbered, retained and queued for sending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// Its number in the stream (of its own lane). Zero if the propagation filter kept it on
-    /// this node.
+    /// The sequence number in the stream, counted separately for each lane. Zero if the propagation filter
+    /// did not let the message leave this node.
     pub sequence: Sequence,
 }
 
-/// Why a message was not accepted. Nothing was changed: it may be tried again.
+/// The reason why a message was not accepted. No state has changed, so the publish may be retried.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The message is over the limit of its lane.
+    /// The message exceeds the size limit of its lane.
     #[error(
         "the message has {size} bytes, the limit for its kind is {limit}: split it, or send it as a file \
          (peerchannel-content)"
     )]
     TooLarge {
-        /// Its size in bytes.
+        /// The size of the message in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// Members that keep up lack too much of what was published before, or a neighbor's queue is
-    /// full. `Event::PublishReady` tells when to try again.
+    /// Backpressure: too many earlier messages are unacknowledged by members that keep up, or a neighbor's
+    /// queue is full. `Event::PublishReady` signals when to retry.
     #[error("the publish window is full: try again when members have acknowledged earlier messages")]
     Busy,
-    /// No neighbor yet, and what may be held for the first one is used up.
+    /// The node has no neighbor yet, and its offline buffer is full.
     #[error("no neighbor yet, and the offline buffer is full ({held} of {limit} bytes): wait until online")]
     HeldFull {
-        /// Bytes held.
+        /// The bytes in the offline buffer.
         held: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// The key of a message is over the limit.
+    /// The message's key exceeds the size limit.
     #[error("the key has {size} bytes, the limit is {limit}")]
     KeyTooLong {
-        /// Its size in bytes.
+        /// The size of the key in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
     },
-    /// More links than a hop-limited message may travel.
+    /// The requested hop limit exceeds the maximum.
     #[error("the hop limit is at most {limit}, not {hops}")]
     TooManyHops {
-        /// What was asked.
+        /// The requested hop limit.
         hops: u32,
-        /// The limit.
+        /// The maximum hop limit.
         limit: u32,
     },
-    /// As many channels as `channels_per_origin_max` allows have unacknowledged messages. A reliable message
-    /// gets [`Busy`](Self::Busy) instead while there is a neighbor.
+    /// The number of channels with unacknowledged messages has reached `channels_per_origin_max`. While there
+    /// is a neighbor, a reliable message gets [`Busy`](Self::Busy) instead.
     ///
-    /// Or only neighbors of release 0.1.0 can commit messages, and they follow no further channel. No
-    /// `Event::PublishReady` follows then.
+    /// Also returned if only neighbors of release 0.1.0 can commit messages and they cannot track another
+    /// channel. In that case no `Event::PublishReady` follows.
     #[error(
         "{0} channels are in use by this node, which is the limit: wait for acknowledgements, upgrade neighbors of release 0.1.0, or raise channels_per_origin_max at all members"
     )]
@@ -68,7 +68,8 @@ pub enum PublishError {
     /// The node is leaving the mesh.
     #[error("the node is leaving the mesh")]
     Leaving,
-    /// This join has used as many channels as members remember of one origin. Those channels still work.
+    /// This join has used the maximum number of channels that members track per origin. The existing channels
+    /// still work.
     #[error(
         "{0} channels were used in this join, which is the limit: reuse channels, join again, or raise streams_max at all members"
     )]

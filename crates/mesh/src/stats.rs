@@ -1,34 +1,34 @@
-//! What a node counts.
+//! The statistics of a node.
 
-/// Counters since the node was made, and a few present sizes. All of one mesh.
+/// The statistics of a node in one mesh: counters since its creation, and a few gauges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Neighbors now.
+    /// Current number of neighbors.
     pub neighbors: u64,
-    /// Members known to take part now, this node included.
+    /// Current number of known active members, including this node.
     pub members: u64,
-    /// Messages of others delivered to the application.
+    /// Messages from other members that were delivered to the application.
     pub delivered: u64,
-    /// Messages received again.
+    /// Duplicate messages received.
     pub duplicates: u64,
-    /// Messages passed on, once per link.
+    /// Messages forwarded, counted once per link.
     pub forwarded: u64,
-    /// Messages kept from neighbors that do without them, once per link.
+    /// Messages not sent to neighbors that do not need them, counted once per link.
     pub spared: u64,
-    /// Own messages accepted.
+    /// Messages accepted for publishing by this node.
     pub published: u64,
     /// Payload bytes of messages received for the first time.
     pub payload_bytes_in: u64,
     /// Probes this node sent as the root of a tree.
     pub tree_rounds: u64,
-    /// Trees in which it took another neighbor as its parent.
+    /// Grafts: times this node chose a new parent in a broadcast tree.
     pub grafts: u64,
-    /// Links it cut from a tree because copies came by them.
+    /// Links pruned from a broadcast tree because they delivered duplicates.
     pub cuts: u64,
-    /// Roll calls this node began: how far are all members with its messages?
+    /// Roll calls that this node started, to learn which of its messages all members have.
     pub roll_calls: u64,
-    /// Times a neighbor did not keep up with messages of others, and was waited for no more.
+    /// Times a neighbor fell behind on forwarded messages and was excluded from flow control.
     pub left_behind: u64,
     /// Messages that arrived by pull.
     pub repairs: u64,
@@ -36,78 +36,79 @@ pub struct Stats {
     pub served: u64,
     /// Messages reported as gaps.
     pub gaps: u64,
-    /// Bytes in retention now.
+    /// Current bytes of retained messages.
     pub retained_bytes: u64,
-    /// Bytes of messages waiting for an earlier one now.
+    /// Current bytes of buffered out-of-order messages.
     pub held_back_bytes: u64,
-    /// Streams known now.
+    /// Current number of known streams.
     pub streams: u64,
     /// Batches or messages with a bad signature.
     pub bad_signatures: u64,
     /// Frames that broke the protocol; each closed its link.
     pub violations: u64,
-    /// Things not kept because a limit was reached.
+    /// Items dropped because a limit was reached.
     pub overloads: u64,
     /// Frames refused by a full queue.
     pub queue_full: u64,
-    /// Links to neighbors that this node dialed and that came up.
+    /// Outbound neighbor links that were established.
     pub links_made: u64,
-    /// Dials of a node that had no neighbor for a while.
+    /// Dials made after this node had been without neighbors for a while.
     pub isolated_retries: u64,
-    /// Neighbors refused because there was no room.
+    /// Inbound links refused because the neighbor limit was reached.
     pub refused_full: u64,
-    /// Neighbors refused so that far links of this node's own choice have room.
+    /// Inbound links refused to reserve slots for outbound far links.
     pub refused_by_quota: u64,
-    /// Neighbors refused that only looked for a nearer one.
+    /// Inbound trial links refused, whose peers were only looking for a nearer neighbor.
     pub refused_trials: u64,
-    /// Neighbors dropped for a node that had none at all.
+    /// Neighbors evicted to admit an isolated node.
     pub evicted_for_urgent: u64,
-    /// Neighbors dropped because they sent no messages, asked or not.
+    /// Neighbors dropped because they sent no messages, whether pushed or pulled.
     pub unhelpful_dropped: u64,
-    /// Neighbors dropped because there were more than wanted and both ends could do without.
+    /// Surplus neighbors dropped because neither end needed the link.
     pub pruned: u64,
     /// Near neighbors replaced by nearer ones.
     pub swaps: u64,
-    /// Attempts to find a nearer neighbor that found none.
+    /// Failed attempts to find a nearer neighbor.
     pub swaps_failed: u64,
-    /// Far neighbors taken in place of others.
+    /// Far links opened to replace older ones.
     pub rotations: u64,
-    /// Shuffles this node began.
+    /// Shuffles that this node started.
     pub shuffles_sent: u64,
-    /// Shuffles that came by.
+    /// Shuffles received, including those that were then forwarded.
     pub shuffles_received: u64,
     /// Members this node reported as failed.
     pub members_failed: u64,
     /// Suspects that another member had a link to.
     pub suspects_vouched: u64,
-    /// Suspects that spoke for themselves.
+    /// Suspicions cleared because the suspect proved to be alive.
     pub suspects_refuted: u64,
     /// Reports of its own failure that this node refuted.
     pub refutations: u64,
     /// Comparisons of member tables that found a difference.
     pub members_merged: u64,
-    /// Members called failed by a neighbor that were asked whether they are.
+    /// Members that were asked to refute a neighbor's report of their failure.
     pub members_doubted: u64,
-    /// Frames of neighbors that came over links for direct messages, and were ignored.
+    /// Neighbor-only frames that arrived on direct links and were ignored.
     pub direct_ignored: u64,
-    /// Times this node found itself late or unanswered, and became more patient.
+    /// Times this node lengthened its failure detection timeouts after a late timer or an unanswered ping.
     pub health_raised: u64,
-    /// Pauses of this node that it noticed, and breaks that it ended.
+    /// Times this node resumed after a detected pause or a suspension.
     pub resumes: u64,
-    /// Links given up because the neighbor did not answer after a pause.
+    /// Links closed because the neighbor did not answer after a pause.
     pub links_unconfirmed: u64,
-    /// Times a split was suspected.
+    /// Times a partition was suspected.
     pub splits_suspected: u64,
-    /// Members of the past that were dialed.
+    /// Dials to former members, made to heal partitions.
     pub reservoir_probes: u64,
-    /// Those of them that became neighbors.
+    /// Dials to former members that resulted in a neighbor link.
     pub reservoir_merges: u64,
-    /// Members checked to which there was no link.
+    /// Liveness checks of members that were not linked to this node.
     pub audits: u64,
-    /// Those of them that did not answer.
+    /// Liveness checks that the member did not answer.
     pub audits_failed: u64,
-    /// Batches in which own reliable messages were sent. Each costs every receiver one signature check.
+    /// Batches of reliable messages that this node published. Each costs every receiver one signature check.
     pub batches_sent: u64,
-    /// Own batches that one neighbor forwarded to the others, because this node's uplink was the limit.
+    /// Published batches that one neighbor forwarded to the others, because this node's uplink was the
+    /// bottleneck.
     pub batches_striped: u64,
 }

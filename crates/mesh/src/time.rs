@@ -4,30 +4,30 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A moment, in nanoseconds since the driver's arbitrary start.
+/// A point in time, in nanoseconds since an arbitrary start that the driver chooses.
 ///
-/// Not `std::time::Instant`, so that a simulator or a browser can make one. Monotonic by
+/// Unlike `std::time::Instant`, it can be created by a simulator or in a browser. It is monotonic by
 /// contract: the driver never passes an earlier time than before.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 
 impl Time {
-    /// The start.
+    /// The start of the driver's clock.
     pub const ZERO: Self = Self(0);
 
-    /// A moment this many nanoseconds after the start.
+    /// Returns the time `nanos` nanoseconds after the start.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
 
-    /// Nanoseconds since the start.
+    /// Returns the nanoseconds since the start.
     #[must_use]
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// How long ago `earlier` was; zero if it is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

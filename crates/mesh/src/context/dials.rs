@@ -10,32 +10,32 @@ use crate::input::DialId;
 /// The purpose of a dial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DialPurpose {
-    /// To become a neighbor.
+    /// Adds a neighbor.
     Neighbor,
-    /// For a direct message.
+    /// Opens a link for direct messages.
     Direct,
-    /// To become a neighbor, and so to mend a split.
+    /// Adds a neighbor in order to heal a partition.
     Heal,
-    /// To see whether it is there.
+    /// Checks whether a member is alive.
     Liveness,
 }
 
 /// A dial that has not been answered.
 #[derive(Debug)]
 pub(crate) struct Dial {
-    /// The candidate it is for, if it is for one.
+    /// The candidate being dialed, if any.
     pub(crate) candidate: Option<CandidateKey>,
     pub(crate) node: Option<NodeId>,
-    /// Why it was made.
+    /// The kind of link requested.
     pub(crate) kind: LinkKind,
     pub(crate) purpose: DialPurpose,
 }
 
-/// How a candidate is known.
+/// The key that identifies a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CandidateKey {
     Node(NodeId),
-    /// A place whose node is not known in advance.
+    /// An address whose node id is not known in advance.
     Place(SocketAddr),
 }
 

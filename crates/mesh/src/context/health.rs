@@ -8,19 +8,18 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// A deadline met this late says something about the node. A busy machine's usual delays are
-/// far below.
+/// Timer delay that counts against local health. The usual delays of a busy machine are far shorter.
 pub(crate) const LATE: Duration = Duration::from_millis(500);
 
-/// So late that the node must have been stopped: neighbors may have given it up. A driver tells
-/// of a pause from here on ([`Input::Resumed`](crate::Input::Resumed), docs/protocol.md
+/// Timer delay at which the node must have been stopped, so that neighbors may have dropped it. A driver
+/// reports pauses of at least this length ([`Input::Resumed`](crate::Input::Resumed), docs/protocol.md
 /// section 3.10).
 pub const STOPPED: Duration = Duration::from_secs(2);
 
-/// Highest score: waits take 8 times as long (Lifeguard's value).
+/// Maximum score, at which timeouts are 8 times as long (Lifeguard's value).
 const SCORE_MAX: u32 = 7;
 
-/// Quiet time that takes one point off the score. A guess.
+/// Time without incidents that lowers the score by one point (a guess).
 const HEALS_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -28,21 +27,21 @@ pub(crate) struct Health {
     // Invariant: at most SCORE_MAX.
     score: u32,
     since: Time,
-    // When it was late last, and what that counted.
+    // Time of the last late timer, and the points that it added.
     last: Option<(Time, u32)>,
 }
 
 impl Health {
-    /// A deadline was met late by this much. Tells whether the score rose.
+    /// Records that a timer fired `by` late. Returns whether the score rose.
     pub(crate) fn late(&mut self, now: Time, by: Duration) -> bool {
         let points = 1 + u32::try_from(by.as_secs()).unwrap_or(SCORE_MAX).min(SCORE_MAX);
-        // Of one pause its own deadlines tell, and the driver.
+        // Both the node's timers and the driver report the same pause: count it once.
         let told = self.last.filter(|(at, _)| now.since(*at) < by).map_or(0, |(_, points)| points);
         self.last = Some((now, points.max(told)));
         self.add(now, points.saturating_sub(told))
     }
 
-    /// A neighbor did not answer in time: it, or this node, is unwell.
+    /// Records an unanswered ping, which may be this node's fault. Returns whether the score rose.
     pub(crate) fn unanswered(&mut self, now: Time) -> bool {
         self.add(now, 1)
     }
@@ -59,7 +58,7 @@ impl Health {
         self.score.saturating_sub(u32::try_from(healed).unwrap_or(u32::MAX))
     }
 
-    /// How many times longer than a healthy node this one waits: 1 to 8.
+    /// Returns the multiplier for failure detection timeouts: 1 to 8.
     pub(crate) fn factor(&self, now: Time) -> u32 {
         1 + self.score_at(now)
     }

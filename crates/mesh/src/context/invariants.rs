@@ -3,13 +3,13 @@
 /// How much of the invariants to check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Depth {
-    /// What takes at most a look at each link.
+    /// Checks that take at most one pass over the links.
     Quick,
-    /// Also what takes a pass over a table.
+    /// Also checks that scan a whole table.
     Full,
 }
 
-/// Stops a debug build if something that peers can grow has outgrown its limit.
+/// Asserts in debug builds that a collection that peers can grow is within its limit.
 pub(crate) fn check_bound(what: &str, size: usize, max: usize) {
     debug_assert!(size <= max, "{what}: {size} of at most {max}");
 }

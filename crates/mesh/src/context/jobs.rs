@@ -10,11 +10,11 @@ use peerchannel_wire::{
 use super::stream_list::MessageId;
 use crate::input::{JobId, LinkId};
 
-/// Most verifications in flight. What arrives beyond is dropped and repaired: a neighbor
-/// cannot make this node queue more work than it does in about 0.2 s.
+/// Maximum number of verifications in flight. Further messages are dropped and repaired later, so a neighbor
+/// cannot queue more than about 0.2 s of work.
 const VERIFY_JOBS_MAX: usize = 4096;
 
-/// What to do with the answer.
+/// A pending job, with the data needed to handle its result.
 #[derive(Debug)]
 pub(crate) enum Job {
     SignBatch(ChannelName),
@@ -44,7 +44,7 @@ impl Job {
         )
     }
 
-    /// Whose messages they are, for fair shares.
+    /// Returns the origin whose fair share this job counts against.
     fn origin(&self) -> Option<NodeId> {
         match self {
             Self::VerifyBatch(flood) => Some(flood.stream.origin),
@@ -73,14 +73,14 @@ impl Job {
 #[derive(Debug)]
 pub(crate) struct Jobs {
     next: u64,
-    /// Most bytes of frames that wait for their verification.
+    /// Maximum bytes of frames awaiting verification.
     bytes_max: usize,
     pending: BTreeMap<JobId, Box<Job>>,
     bytes: usize,
-    // Member records to be verified: how many, and the latest of each member.
+    // Number of member records awaiting verification, and the latest job for each member.
     records: usize,
     latest: BTreeMap<NodeId, JobId>,
-    // Invariant: verifications of each origin's messages, and their bytes; none without any.
+    // Invariant: the count and bytes of each origin's pending verifications; no entry is zero.
     shares: BTreeMap<NodeId, (usize, usize)>,
 }
 
@@ -97,24 +97,25 @@ impl Jobs {
         }
     }
 
-    /// Whether a verification of this many bytes fits.
+    /// Returns whether there is capacity to verify `bytes` more.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.pending.len() < VERIFY_JOBS_MAX && self.bytes + bytes <= self.bytes_max
     }
 
-    /// The same for a member record. They come by the thousand: half is left to messages.
+    /// Returns whether there is capacity to verify a member record. Records arrive by the thousand, so half
+    /// of the jobs are reserved for messages.
     pub(crate) fn has_room_of_records(&self, bytes: usize) -> bool {
         self.records < VERIFY_JOBS_MAX / 2 && self.has_room(bytes)
     }
 
-    /// Whether somebody else has said the same of a member, and it is being verified.
+    /// Returns whether an identical member record is already being verified.
     pub(crate) fn verifies_record(&self, member: &Member) -> bool {
         let latest = self.latest.get(&member.record.facts().node).and_then(|id| self.pending.get(id));
         latest.is_some_and(|job| matches!(&**job, Job::VerifyMember { member: other, .. } if other == member))
     }
 
-    /// The same for messages of an origin, which has at most half of what the others leave: one that
-    /// says more than can be verified delays itself and not the others.
+    /// Returns whether there is capacity to verify a message from `origin`. An origin may use at most half of
+    /// the capacity that the others leave free, so one that publishes too fast delays only itself.
     pub(crate) fn has_room_of(&self, origin: NodeId, bytes: usize) -> bool {
         let (jobs, own) = self.shares.get(&origin).copied().unwrap_or_default();
         let fair = |own: usize, all: usize, max: usize| own * 2 + (all - own) <= max;
@@ -145,15 +146,15 @@ impl Jobs {
         self.pending.retain(|_, job| !matches!(**job, Job::SignBatch(_)));
     }
 
-    /// Whether an own message outside the reliable sequence waits for its signature.
+    /// Returns whether a local or volatile message of this node is awaiting its signature.
     pub(crate) fn sign_asides(&self) -> bool {
         self.pending.values().any(|job| matches!(**job, Job::SignLocal { .. } | Job::SignVolatile { .. }))
     }
 
-    /// Stops a debug build if more verifications wait than may.
+    /// Asserts in debug builds that the pending verifications are within their limits.
     pub(crate) fn check(&self) {
         debug_assert!(self.bytes <= self.bytes_max, "{} bytes to be verified", self.bytes);
-        // Own signatures wait too: bounded by the channels and by what the application publishes.
+        // Signing jobs are pending too. The channel limit and the application's publishes bound them.
         debug_assert!(
             self.pending.len() <= VERIFY_JOBS_MAX
                 || self.pending.values().filter(|job| job.verifies()).count() <= VERIFY_JOBS_MAX,
@@ -162,7 +163,8 @@ impl Jobs {
         );
     }
 
-    /// A member said goodbye before its record was verified: by then it is one that left.
+    /// Marks a member's records that await verification as left, because the member has disconnected
+    /// meanwhile.
     pub(crate) fn note_left(&mut self, node: NodeId, epoch: Epoch) {
         for job in self.pending.values_mut() {
             if let Job::VerifyMember { member, .. } = &mut **job
@@ -176,7 +178,7 @@ impl Jobs {
     pub(crate) fn take(&mut self, id: JobId) -> Option<Job> {
         let job = self.pending.remove(&id)?;
         if self.pending.is_empty() {
-            // An emptied map keeps a leaf: a quiet node has none.
+            // An emptied map retains one leaf. Free it so that an idle node holds none.
             self.pending = BTreeMap::new();
         }
         self.bytes -= job.bytes();

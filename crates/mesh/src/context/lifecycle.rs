@@ -1,12 +1,12 @@
 //! Lifecycle phases of the local node. Components read them, and only `node` advances them.
 
-/// How far leaving has come.
+/// The progress of leaving the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leaving {
     No,
     /// Messages wait for a custodian.
     Committing(Handoff),
-    /// The farewells are on their way.
+    /// The links are being closed.
     Closing,
     Done,
 }
@@ -14,7 +14,7 @@ pub(crate) enum Leaving {
 /// How long a leaving node tries to hand off the messages in its custody.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handoff {
-    /// Not once it knows of no member that stays.
+    /// Until the timeout, or until no known member remains in the mesh.
     WhileOthersStay,
     UntilTimeout,
 }
@@ -22,7 +22,7 @@ pub(crate) enum Handoff {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suspension {
     Active,
-    /// The record that says so is being signed, or nobody is there yet to hear it.
+    /// The record that announces the suspension is being signed, or has no neighbor to go to yet.
     Pausing,
     Suspended,
 }

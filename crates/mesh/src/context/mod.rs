@@ -60,14 +60,14 @@ pub(crate) struct Context {
     pub(crate) me: Me,
     /// When the node joined.
     pub(crate) started: Time,
-    /// How long the clock behind [`Time`] has stood still since.
+    /// Total time since joining during which the clock behind [`Time`] was stopped.
     pub(crate) slept: Duration,
     pub(crate) leaving: Leaving,
     pub(crate) suspension: Suspension,
     pub(crate) health: Health,
-    /// Nobody is suspected before this time, because the node was paused or its network changed.
+    /// No member is suspected before this time, because this node was paused or its network changed.
     pub(crate) withheld_until: Time,
-    /// Links that break before `withheld_until` do so through this node's own fault.
+    /// Whether link failures before `withheld_until` are attributed to this node.
     pub(crate) own_fault: bool,
     /// When the node last resumed after a pause.
     pub(crate) woke: Time,
@@ -130,19 +130,19 @@ impl Context {
 
     pub(crate) fn overloaded(&mut self, what: &'static str) {
         self.stats.overloads += 1;
-        // Once per kind of overload would need memory; once per power of two needs none.
+        // Emitting once per kind of overload would need state. Emitting at powers of two needs none.
         if self.stats.overloads.is_power_of_two() {
             self.emit(Event::Overloaded(what));
         }
     }
 
-    /// The origin's wall clock for a message published now.
+    /// Returns the wall-clock time at `now` in milliseconds, as stamped on published messages.
     pub(crate) fn wall_ms(&self, now: Time) -> u64 {
         let elapsed = now.since(self.started).saturating_add(self.slept);
         self.me.wall_ms.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// When this node's wall clock showed a time.
+    /// Converts a time of this node's wall clock to a `Moment`.
     pub(crate) fn moment_of(&self, now: Time, wall_ms: u64) -> Moment {
         Moment::at(now).minus(Duration::from_millis(self.wall_ms(now).saturating_sub(wall_ms)))
     }
@@ -151,13 +151,13 @@ impl Context {
         StreamId { origin: self.me.node, epoch: self.me.epoch, channel: channel.clone() }
     }
 
-    /// Whether a stream belongs to this join of this node.
+    /// Returns whether this node publishes `stream` in its current epoch.
     pub(crate) fn is_own(&self, stream: &StreamId) -> bool {
         stream.origin == self.me.node && stream.epoch == self.me.epoch
     }
 
-    /// Whether it is too late for new links. While own messages wait to be committed, even a
-    /// first neighbor is welcome.
+    /// Returns whether new links are refused because the node is leaving. While local messages wait to be
+    /// committed, links are still accepted.
     pub(crate) fn is_closing(&self) -> bool {
         matches!(self.leaving, Leaving::Closing | Leaving::Done)
     }
@@ -186,7 +186,7 @@ pub(crate) struct Violation {
 
 #[cfg(test)]
 impl Context {
-    /// The context of node 0 at time zero, with the default configuration.
+    /// Creates the context of node 0 at time zero, with the default configuration.
     pub(crate) fn for_tests() -> Self {
         let me = Me {
             mesh: peerchannel_wire::MeshId::from_bytes([9; 32]),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::batched::{Batched, Deliveries};
 use crate::output::Output;
 
-/// Outputs in the order in which they arose. As an iterator, it takes batches apart.
+/// A FIFO queue of outputs. As an iterator, it splits batches into single deliveries.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
     // Invariant: no item is an exhausted batch.
@@ -30,7 +30,7 @@ impl Outputs {
         }
     }
 
-    /// Items, where a batch counts once.
+    /// Returns the number of items, counting a batch as one.
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
@@ -39,7 +39,7 @@ impl Outputs {
         self.items.is_empty()
     }
 
-    /// Frees what a burst needed.
+    /// Frees the capacity left over from a burst.
     pub(crate) fn shrink(&mut self) {
         self.items.shrink_to_fit();
     }

@@ -13,8 +13,8 @@ use super::outputs::Outputs;
 use crate::input::LinkId;
 use crate::output::Output;
 
-/// Bytes that are output on a link before the driver can report a busy lane. With one frame of 64 KiB they fit into
-/// the half of the queue that is left at that report.
+/// Bytes output on a link before the driver can report a busy lane. Together with one 64 KiB frame, they fit
+/// into the half of the queue that is still free when it reports.
 const BURST: usize = 32 * 1024;
 
 /// Bytes that may wait for one link: an acknowledgement for each of 16,384 busy channels.
@@ -23,26 +23,26 @@ const LINK_MAX: usize = 4 << 20;
 /// Bytes that may wait for all links together (a guess).
 const TOTAL_MAX: usize = 16 << 20;
 
-/// Repeatable frames may use this part of both limits.
+/// Repeatable frames may use one over this value of `LINK_MAX` and `TOTAL_MAX`.
 const REPEATABLE_SHARE: usize = 4;
 
 /// Bytes of a list entry without its channel name, on the wire or in memory.
 const ENTRY_BYTES: usize = 72;
 
-/// A frame that may have to wait.
+/// The pacing class of a frame, with its size in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Paced {
-    /// It is sent again if it has no effect, so it may be dropped. With its bytes.
+    /// A frame that is retried if it has no effect, so it may be dropped.
     Repeatable(usize),
-    /// If it cannot wait, it goes to the driver, which may end the link. With its bytes.
+    /// A frame that is never dropped. If the queue is full, it goes to the driver, which may close the link.
     Essential(usize),
-    /// Part of a listing of the stream table, which waits as long as necessary and counts against no limit. The sender
-    /// bounds it: a link has at most one baseline and one listing of acknowledgements. With its bytes.
+    /// Part of a listing of the stream table, which waits as long as necessary and counts against no limit.
+    /// The sender bounds it: a link has at most one baseline and one listing of acknowledgements.
     Listing(usize),
 }
 
 impl Paced {
-    /// `None` for frames that never wait.
+    /// Classifies a frame. Returns `None` for frames that are never delayed.
     pub(super) fn of(frame: &ControlFrame) -> Option<Self> {
         let positions = |list: &[Position]| Self::bytes(list.iter().map(|position| &position.stream));
         let ranges = |list: &[StreamRange]| Self::bytes(list.iter().map(StreamRange::stream));
@@ -66,13 +66,13 @@ impl Paced {
         })
     }
 
-    /// An upper estimate of a list with one entry per stream.
+    /// Returns an upper estimate of the bytes of a list with one entry per stream.
     pub(crate) fn bytes<'a>(streams: impl IntoIterator<Item = &'a StreamId>) -> usize {
         streams.into_iter().map(|stream| ENTRY_BYTES + stream.channel.as_str().len()).sum()
     }
 }
 
-/// The frames that wait, by link.
+/// The per-link queues of delayed control frames.
 #[derive(Debug, Default)]
 pub(crate) struct Pacing {
     // Invariant: no queue is empty.
@@ -100,7 +100,7 @@ struct Waiting {
 }
 
 impl Pacing {
-    /// Outputs a frame, queues it, or drops a repeatable one for which there is no room.
+    /// Outputs or queues a frame. Drops a repeatable frame if the queue is full.
     pub(super) fn send(&mut self, outputs: &mut Outputs, link: LinkId, frame: ControlFrame, paced: Paced) {
         let (bytes, share) = match paced {
             Paced::Repeatable(bytes) => (bytes, REPEATABLE_SHARE),
@@ -154,7 +154,7 @@ impl Pacing {
         self.queues.retain(|_, queue| !queue.frames.is_empty());
     }
 
-    /// Drops what is left of a listing of acknowledgements, which a new one replaces.
+    /// Drops the unsent part of an acknowledgement listing, which a new listing replaces.
     pub(crate) fn cancel_ack_listing(&mut self, link: LinkId) {
         let Some(queue) = self.queues.get_mut(&link) else { return };
         queue.frames.retain(|waiting| !(waiting.is_listing && matches!(waiting.frame, ControlFrame::Ack(_))));
@@ -163,7 +163,7 @@ impl Pacing {
         }
     }
 
-    /// Whether frames wait for a link that is not congested.
+    /// Returns whether frames are queued for a link that is not congested.
     pub(crate) fn is_ready(&self) -> bool {
         self.queues.keys().any(|link| !self.congested.contains(link))
     }
@@ -176,7 +176,7 @@ impl Pacing {
         self.ordered.clear();
     }
 
-    /// Nothing more can be sent on a link.
+    /// Drops the queue and congestion state of a link that can no longer send.
     pub(crate) fn forget_link(&mut self, link: LinkId) {
         self.congested.remove(&link);
         self.bytes -= self.queues.remove(&link).map_or(0, |queue| queue.bytes);

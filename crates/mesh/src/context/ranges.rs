@@ -2,10 +2,10 @@
 
 use peerchannel_wire::Sequence;
 
-/// From the first to the last.
+/// An inclusive range of sequence numbers: first and last.
 pub(crate) type Span = (Sequence, Sequence);
 
-/// What is left of `spans` without what is in `holes`; both ascending, none empty.
+/// Returns `spans` minus `holes`. Both must be ascending and contain no empty range.
 pub(crate) fn without(spans: &[Span], holes: &[Span]) -> Vec<Span> {
     let mut left = Vec::new();
     let mut holes = holes.iter().peekable();
@@ -16,7 +16,7 @@ pub(crate) fn without(spans: &[Span], holes: &[Span]) -> Vec<Span> {
             if *from > next {
                 left.push((next, from.previous()));
             }
-            // The last number there is has no next one.
+            // The maximum sequence number has no successor.
             covered |= to >= last;
             next = next.max(to.next());
             if to > last {
@@ -31,7 +31,7 @@ pub(crate) fn without(spans: &[Span], holes: &[Span]) -> Vec<Span> {
     left
 }
 
-/// The same ranges in order, without overlap.
+/// Sorts ranges and merges those that overlap or touch.
 pub(crate) fn united(mut spans: Vec<Span>) -> Vec<Span> {
     spans.sort_unstable();
     let mut united: Vec<Span> = Vec::new();
@@ -71,7 +71,7 @@ mod tests {
     }
 
     proptest! {
-        /// The naive one is a set of numbers.
+        /// The reference model is a set of numbers.
         #[test]
         fn it_does_what_a_set_does(
             some in prop::collection::vec((1..40u64, 0..9u64), 0..6),

@@ -10,7 +10,8 @@ use rand_core::{Rng as _, SeedableRng as _};
 pub(crate) struct Rng(ChaCha8Rng);
 
 impl Rng {
-    /// Each purpose has its own stream, so that a roll more here shifts nothing there.
+    /// Creates the generator for one purpose. Each purpose has its own stream, so an extra draw for one does
+    /// not affect the others.
     pub(crate) fn fork(seed: [u8; 32], purpose: u64) -> Self {
         let mut rng = ChaCha8Rng::from_seed(seed);
         rng.set_stream(purpose);
@@ -21,24 +22,24 @@ impl Rng {
         self.0.next_u64()
     }
 
-    /// Uniform below `bound`; zero if the bound is. The bias of the remainder is below 2^-40
-    /// for every bound used here.
+    /// Returns a uniform value below `bound`, or zero if `bound` is zero. The modulo bias is below 2^-40 for
+    /// every bound used here.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         if bound == 0 { 0 } else { usize::try_from(self.0.next_u64() % bound as u64).unwrap_or(0) }
     }
 
-    /// `base` lengthened or shortened by up to a quarter.
+    /// Returns `base` with up to 25 % jitter in either direction.
     pub(crate) fn jitter(&mut self, base: Duration) -> Duration {
         let thousandths = 750 + u32::try_from(self.below(501)).unwrap_or(250);
         base * thousandths / 1000
     }
 
-    /// Uniform from nothing to `span`.
+    /// Returns a uniform duration from zero to `span`.
     pub(crate) fn within(&mut self, span: Duration) -> Duration {
         span * u32::try_from(self.below(1001)).unwrap_or(0) / 1000
     }
 
-    /// Up to `count` items in random order.
+    /// Returns up to `count` random items, in random order.
     pub(crate) fn sample<T>(&mut self, mut items: Vec<T>, count: usize) -> Vec<T> {
         let mut chosen = Vec::new();
         while chosen.len() < count && !items.is_empty() {

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
-/// Values by stream.
+/// A sorted map from stream id to value.
 #[derive(Debug)]
 pub(crate) struct StreamList<T> {
     // Invariant: ascending by id; the number is `head` of the id.
@@ -21,25 +21,25 @@ impl<T> Default for StreamList<T> {
     }
 }
 
-/// The first bytes of an id, in its order.
+/// Returns the first eight bytes of the origin as a number that sorts like the id.
 fn head(id: &StreamId) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *id.origin.as_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// An id that sorts before all streams of an origin with a positive epoch, for range queries.
+/// Returns an id that sorts before all of an origin's streams with a positive epoch, for range queries.
 pub(crate) fn lower_bound(origin: NodeId) -> Option<StreamId> {
     Some(StreamId { origin, epoch: Epoch::new(0)?, channel: ChannelName::new("0").ok()? })
 }
 
 impl<T> StreamList<T> {
-    /// Where a stream is, or where it belongs.
+    /// Returns the index of a stream, or the index at which to insert it.
     pub(crate) fn place(&self, id: &StreamId) -> Result<usize, usize> {
         let wanted = head(id);
         self.rows.binary_search_by(|(head, row)| head.cmp(&wanted).then_with(|| row.0.cmp(id)))
     }
 
-    /// What is at a place that [`place`](Self::place) gave.
+    /// Returns the value at an index obtained from [`place`](Self::place).
     pub(crate) fn at_mut(&mut self, place: usize) -> &mut T {
         &mut self.rows[place].1.1
     }
@@ -52,7 +52,7 @@ impl<T> StreamList<T> {
         self.place(id).ok().map(|place| self.at_mut(place))
     }
 
-    /// Adds a stream or replaces its value; gives its place.
+    /// Inserts a stream or replaces its value. Returns its index.
     pub(crate) fn insert(&mut self, id: StreamId, value: T) -> usize {
         let head = head(&id);
         match self.place(&id) {
@@ -87,13 +87,13 @@ impl<T> StreamList<T> {
         })
     }
 
-    /// The streams of one origin.
+    /// Iterates over the streams of one origin.
     pub(crate) fn of_origin(&self, origin: NodeId) -> impl Iterator<Item = (&StreamId, &T)> {
         let start = self.rows.partition_point(|(_, row)| row.0.origin < origin);
         self.rows[start..].iter().map(pair).take_while(move |(id, _)| id.origin == origin)
     }
 
-    /// The streams from one on, up to another; without one, from the first or up to the last.
+    /// Iterates over the streams in `from..until`. A missing bound is unbounded.
     pub(crate) fn between(
         &self,
         from: Option<&StreamId>,
@@ -105,13 +105,13 @@ impl<T> StreamList<T> {
         self.rows[from..until].iter().map(pair)
     }
 
-    /// The places of the streams of one epoch of an origin.
+    /// Returns the index range of an origin's streams in one epoch.
     pub(crate) fn places_of(&self, origin: NodeId, epoch: Epoch) -> Range<usize> {
         let start = self.rows.partition_point(|(_, row)| (row.0.origin, row.0.epoch) < (origin, epoch));
         start..self.rows.partition_point(|(_, row)| (row.0.origin, row.0.epoch) <= (origin, epoch))
     }
 
-    /// The streams at some places.
+    /// Iterates over the streams in an index range.
     pub(crate) fn at(&self, places: Range<usize>) -> impl Iterator<Item = (&StreamId, &T)> {
         self.rows[places].iter().map(pair)
     }
@@ -121,7 +121,7 @@ fn pair<T>((_, row): &(u64, Box<(StreamId, T)>)) -> (&StreamId, &T) {
     (&row.0, &row.1)
 }
 
-/// A message, by its stream and number.
+/// Identifies a message by its stream and sequence number.
 pub(crate) type MessageId = (StreamId, Sequence);
 
 #[cfg(test)]
@@ -144,7 +144,7 @@ mod tests {
     }
 
     proptest! {
-        /// The naive one is a map; ids that begin alike are common.
+        /// The reference model is a `BTreeMap`. Many ids share a prefix.
         #[test]
         fn it_does_what_a_map_does(
             steps in prop::collection::vec((0..3u8, 0..3u8, 0..3u8, 1..3u64, 0..3u8, 0..99u32), 0..100),

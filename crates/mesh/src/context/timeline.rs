@@ -12,7 +12,7 @@ use peerchannel_wire::{Checkpoint, Sequence};
 
 use crate::time::Time;
 
-/// Clock rates differ by at most one part in this many: twice NTP's slew limit of 500 ppm.
+/// Maximum clock drift, as one part in this number: twice NTP's slew limit of 500 ppm.
 const DRIFT: u32 = 1000;
 
 /// Checkpoints closer than this are merged, which keeps thinning off the per-batch path.
@@ -36,7 +36,7 @@ impl Moment {
         Self(self.0.saturating_sub(micros(age)))
     }
 
-    /// How long ago `earlier` was; zero if it is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
@@ -81,7 +81,7 @@ impl Timeline {
         }
     }
 
-    /// Withdraws what was recorded about messages after `position`.
+    /// Removes the information about messages after `position`.
     pub(crate) fn truncate(&mut self, position: Sequence) {
         let kept = self.checkpoints.partition_point(|(_, through)| *through <= position);
         if let Some(&(at, _)) = self.checkpoints.get(kept) {
@@ -90,7 +90,7 @@ impl Timeline {
         }
     }
 
-    /// Accounts for time that this node's clock did not count.
+    /// Ages all checkpoints by time that this node's clock did not count.
     pub(crate) fn age_by(&mut self, time: Duration) {
         self.checkpoints.iter_mut().for_each(|(at, _)| *at = at.minus(time));
     }
@@ -102,7 +102,7 @@ impl Timeline {
         }
     }
 
-    /// The checkpoints for a neighbor, none beyond `position`.
+    /// Returns the checkpoints to send to a neighbor, capped at `position`.
     pub(crate) fn export(&self, now: Time, position: Sequence) -> Vec<Checkpoint> {
         let checkpoint = |&(at, through): &(Moment, Sequence)| Checkpoint {
             through: through.min(position),
@@ -111,13 +111,13 @@ impl Timeline {
         self.checkpoints.iter().map(checkpoint).collect()
     }
 
-    /// The last message that was certainly published before `moment`.
+    /// Returns the last message that was certainly published before `moment`.
     pub(crate) fn before(&self, moment: Moment) -> Sequence {
         let earlier = self.checkpoints.iter().rev().find(|(at, _)| *at < moment);
         earlier.map_or(Sequence::ZERO, |(_, through)| *through)
     }
 
-    /// The time of the newest checkpoint.
+    /// Returns the time of the newest checkpoint.
     pub(crate) fn newest(&self) -> Option<Moment> {
         self.checkpoints.last().map(|(at, _)| *at)
     }
@@ -131,7 +131,7 @@ mod tests {
         Time::ZERO + Duration::from_millis(ms)
     }
 
-    /// Message `n` is published at `n` ms.
+    /// Builds a timeline in which message `n` is published at `n` ms.
     fn timeline(times: impl Iterator<Item = u64>) -> Timeline {
         let mut timeline = Timeline::default();
         times.for_each(|ms| timeline.record(Moment::at(time(ms)), Sequence::new(ms).unwrap()));

@@ -11,97 +11,97 @@ use peerchannel_wire::{ChannelName, NodeId, StreamId};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// What a deadline is for.
+/// The purpose of a timer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// To look for neighbors, or to drop one too many.
+    /// Runs neighbor maintenance: dials candidates or drops a surplus neighbor.
     Maintain,
-    /// To drop one neighbor of too many.
+    /// Drops one surplus neighbor.
     Prune,
-    /// To tell others of a few nodes.
+    /// Starts a shuffle, which sends peers a sample of known nodes.
     Shuffle,
-    /// To look for a nearer neighbor, or to judge one.
+    /// Looks for a neighbor with a lower RTT, or evaluates a trial link.
     Swap,
-    /// To replace a far neighbor.
+    /// Replaces a far neighbor.
     Rotate,
-    /// To ask the resolvers again.
+    /// Queries the resolvers again.
     Resolve,
-    /// To forget tombstones and streams that ended long ago.
+    /// Expires tombstones and streams that ended long ago.
     Forget,
-    /// To look for neighbors that no longer keep up with own messages.
+    /// Detects neighbors that no longer keep up with local messages.
     Slow,
-    /// To sign what has gathered in a channel.
+    /// Signs the messages that have accumulated in a channel.
     Sign(ChannelName),
-    /// To begin without a baseline.
+    /// Stops waiting for a baseline.
     Baseline,
-    /// To stop waiting while leaving.
+    /// Ends the current wait of a node that is leaving.
     Leave,
-    /// To give up a handshake, a duplicate's test, or a farewell.
+    /// Times out a link's handshake, duplicate test or shutdown.
     Link(LinkId),
-    /// To compare positions with a neighbor.
+    /// Compares stream positions with a neighbor.
     Digest(LinkId),
-    /// To announce what was not pushed.
+    /// Announces to a neighbor the messages that were not pushed to it.
     Announce(LinkId),
-    /// To go on serving pulls.
+    /// Resumes serving a neighbor's pulls.
     Serve(LinkId),
-    /// To ask for what is missing.
+    /// Requests the missing messages of a stream.
     Repair(StreamId),
-    /// To decide about a member that stopped answering.
+    /// Decides whether a suspected member has failed.
     Suspect(NodeId),
-    /// To forget a question, by its nonce and whom it is about.
+    /// Expires a probe, identified by its nonce and target.
     Probe(u64, NodeId),
-    /// To tell of a member that was called failed and is back.
+    /// Reports a member that was declared failed and has returned.
     JustFailed(NodeId),
-    /// To take the next step towards a higher epoch.
+    /// Advances the rejoin under a higher epoch.
     Rejoin,
-    /// To give up a direct message.
+    /// Times out a direct message.
     Direct(u64),
-    /// To sign a change of this node's own record.
+    /// Signs a change to this node's own record.
     OwnRecord,
-    /// To send a neighbor what it is owed of member records.
+    /// Sends a neighbor its queued member records.
     GossipFlush(LinkId),
-    /// To pass on changes of members that changed too often.
+    /// Forwards member updates that flap damping has delayed.
     Withheld,
     /// Checks the progress of a joining node's wait for the member table.
     Snapshot,
-    /// To keep a finer sample of a mesh that shrank.
+    /// Refines the member sample after the mesh has shrunk.
     Sample,
-    /// To give up links that did not answer after a pause.
+    /// Closes links that did not answer a ping after a pause.
     Confirm,
-    /// To dial a member of the past.
+    /// Dials a former member, to detect a partition.
     Reservoir,
-    /// To check a member to which there is no link.
+    /// Checks the liveness of a member that is not linked to this node.
     Liveness,
-    /// To tell neighbors by marks of members that changed.
+    /// Sends neighbors the marks of members that changed.
     Hint,
-    /// To go on with a history that is being gathered.
+    /// Continues gathering a history.
     History(u64),
-    /// To look after roll calls.
+    /// Advances the open roll calls.
     Calls,
-    /// To renew trees whose root this node is.
+    /// Renews the broadcast trees rooted at this node.
     Renew,
-    /// To look after large messages that are on their way.
+    /// Checks the chunked transfers in progress.
     Chunks,
-    /// To end a ban.
+    /// Expires bans.
     Bans,
-    /// To send more of own messages.
+    /// Sends more of the queued local messages.
     Waiting,
-    /// To have a member that does not answer a dial brought together with this node.
+    /// Requests an introduction to a member that does not answer a dial.
     Introduce(NodeId),
-    /// To re-evaluate this node's role, or to ask for a custodian again.
+    /// Re-evaluates this node's role, or retries the search for a custodian.
     Custody,
-    /// To send the next frame of timelines.
+    /// Sends the next frame of timelines.
     Timelines(LinkId),
-    /// To check on neighbors that owe a roll call.
+    /// Checks neighbors that have not answered a roll call.
     Lag,
-    /// To send more of the control frames that wait.
+    /// Sends more of the paced control frames.
     Pacing,
 }
 
-/// No deadline.
+/// Sentinel for a timer that is not set.
 const NEVER: Time = Time::from_nanos(u64::MAX);
 
-/// The timers a node has once, in their order.
+/// The timers that exist once per node, in firing order.
 const OWN: [Timer; 23] = [
     Timer::Maintain,
     Timer::Prune,
@@ -128,11 +128,11 @@ const OWN: [Timer; 23] = [
     Timer::Waiting,
 ];
 
-/// The timers each link has once, in their order.
+/// The timers that exist once per link, in firing order.
 const OF_LINK: [fn(LinkId) -> Timer; 5] =
     [Timer::Link, Timer::Digest, Timer::Announce, Timer::Serve, Timer::GossipFlush];
 
-/// Where a timer's deadline is.
+/// The location where a timer's deadline is stored.
 enum Slot {
     Own(usize),
     Link(LinkId, usize),
@@ -189,7 +189,7 @@ impl Timer {
     }
 }
 
-/// The deadlines of a node. One at the end of time (584 years) is none.
+/// The deadlines of a node. The maximum `Time` (584 years) means that a timer is not set.
 #[derive(Debug)]
 pub(crate) struct Timers {
     // Invariant: the earliest of all below; `NEVER` if there is none.
@@ -212,7 +212,7 @@ impl Timers {
         self.settle(before, at);
     }
 
-    /// Brings a deadline forward, never back.
+    /// Sets a timer to `at`, unless it is already due earlier.
     pub(crate) fn set_by(&mut self, timer: Timer, at: Time) {
         if at < self.at(&timer) {
             self.set(timer, at);
@@ -242,7 +242,7 @@ impl Timers {
         }
     }
 
-    /// Every timer that is set.
+    /// Iterates over the timers that are set.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Timer> {
         let own = OWN.iter().zip(&self.own).filter(|(_, at)| **at != NEVER).map(|(timer, _)| timer.clone());
         let of_links = self.links.iter().flat_map(|(link, row)| {
@@ -251,7 +251,7 @@ impl Timers {
         own.chain(of_links).chain(self.ordered.at.keys().cloned())
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(crate) fn check(&self) {
         let Ordered { at, order } = &self.ordered;
         debug_assert!(self.next == self.earliest(), "not the earliest deadline");
@@ -273,7 +273,7 @@ impl Timers {
         Some(timer)
     }
 
-    /// When a timer is due.
+    /// Returns a timer's deadline, or `NEVER`.
     fn at(&self, timer: &Timer) -> Time {
         match timer.slot() {
             Slot::Own(index) => self.own[index],
@@ -282,7 +282,7 @@ impl Timers {
         }
     }
 
-    /// Writes a deadline; gives the one that it replaces.
+    /// Stores a deadline and returns the previous one.
     fn put(&mut self, timer: Timer, at: Time) -> Time {
         match timer.slot() {
             Slot::Own(index) => std::mem::replace(&mut self.own[index], at),
@@ -297,7 +297,7 @@ impl Timers {
         }
     }
 
-    /// Keeps `next` after one deadline moved.
+    /// Updates the cached `next` after a deadline moved from `before` to `after`.
     fn settle(&mut self, before: Time, after: Time) {
         if after <= self.next {
             self.next = after;
@@ -312,7 +312,7 @@ impl Timers {
         own.chain(links).chain(self.ordered.next()).min().unwrap_or(NEVER)
     }
 
-    /// The first of those that are due at `next`, in the order of timers.
+    /// Returns the first timer, in `Timer` order, that is due at `next`.
     fn first(&self) -> Option<Timer> {
         let due = |at: &Time| *at == self.next;
         let own = OWN.iter().zip(&self.own).find(|(_, at)| due(at)).map(|(timer, _)| timer.clone());
@@ -337,7 +337,7 @@ impl Timers {
     }
 }
 
-/// Deadlines of which there may be many.
+/// A sorted table for the timers without a fixed slot, which can be numerous.
 #[derive(Debug, Default)]
 struct Ordered {
     // Invariant: `at` and `order` hold the same pairs.
@@ -411,7 +411,7 @@ mod tests {
     }
 
     proptest! {
-        /// The naive table is a set of pairs, ordered by time and timer.
+        /// The reference model is a set of pairs, ordered by time and timer.
         #[test]
         fn it_does_what_an_ordered_set_does(
             steps in prop::collection::vec((0..5u8, any_timer(), 0..20u64), 0..120),

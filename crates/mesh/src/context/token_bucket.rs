@@ -11,17 +11,18 @@ pub(crate) struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// When it is full again.
+    /// Returns the time at which the bucket is full again.
     pub(crate) const fn full_at(&self) -> Time {
         self.full_at
     }
 
-    /// Takes one of `burst`, which all come back within `window`. Tells whether there was one.
+    /// Takes one token from a bucket that holds `burst` tokens and refills within `window`. Returns whether
+    /// one was available.
     pub(crate) fn take(&mut self, now: Time, burst: usize, window: Duration) -> bool {
         self.take_several(now, 1, burst, window)
     }
 
-    /// Takes as many, or none.
+    /// Takes `count` tokens if all are available, and otherwise none. Returns whether it took them.
     pub(crate) fn take_several(&mut self, now: Time, count: usize, burst: usize, window: Duration) -> bool {
         let one = window / u32::try_from(burst).unwrap_or(u32::MAX).max(1);
         let full_at = self.full_at.max(now) + one.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
@@ -32,7 +33,7 @@ impl TokenBucket {
         able
     }
 
-    /// Whether [`take`](Self::take) would succeed.
+    /// Returns whether [`take`](Self::take) would succeed.
     pub(crate) fn has_token(mut self, now: Time, burst: usize, window: Duration) -> bool {
         self.take(now, burst, window)
     }

@@ -19,66 +19,68 @@ use crate::links::{Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// How long a question is remembered: as long as a direct message may take.
+/// Lifetime of an introduction request, equal to the timeout of a direct message.
 const LIFETIME: Duration = Duration::from_secs(10);
 
-/// While a member is wanted, it is asked for so often: it may have lost its links for a moment.
+/// Retry interval for introduction requests. The target may have lost its links briefly.
 const ASKED_AGAIN: Duration = Duration::from_secs(3);
 
-/// Most questions remembered. When full, the oldest is forgotten, and its answer finds no way back.
+/// Maximum number of open requests. At the limit, the oldest is evicted and its reply cannot be routed back.
 const OPEN_MAX: usize = 1024;
 
-/// Questions that are passed on within [`WINDOW`]: of a neighbor itself, each of which reaches the whole
-/// mesh, and of all behind it, so that nobody uses up what the others have.
+/// Maximum number of requests forwarded per neighbor within [`WINDOW`]. Each reaches the whole mesh. The
+/// neighbor's own requests and those that it forwards have separate limits, so that one cannot exhaust the
+/// other.
 const OWN_MAX: usize = 64;
 const OTHERS_MAX: usize = 256;
 
-/// Neighbors to which a question of others is passed on, any of them: enough to reach everybody, and
-/// with them a byte of it costs the mesh's other links less than eight.
+/// Number of random neighbors to which a request is forwarded. This reaches every member, and limits the
+/// amplification on the mesh's other links to less than eight.
 const PASSED_MAX: usize = 7;
 
-/// Places at which a caller may be seen: the first may be on a network of somebody's own.
+/// Maximum number of observed addresses per caller. The first may belong to a private network.
 const SEEN_MAX: usize = 3;
 
-/// Different answers to a question, and those of them by one neighbor, so that nobody silences the others.
+/// Maximum number of distinct replies per request, in total and per neighbor, so that one neighbor cannot
+/// crowd out the others.
 const ANSWERS_MAX: usize = 6;
 const ANSWERS_OF_NEIGHBOR: usize = 2;
 
-/// Callers to whom this node opens its router within [`WINDOW`]. That is one small packet each.
+/// Maximum number of hole-punching packets sent within [`WINDOW`], one small packet per caller.
 const KNOCKS_MAX: usize = 1024;
 
-/// Callers that this node dials within [`WINDOW`], and how long it leaves each of them in peace after that.
+/// Maximum number of callers dialed within [`WINDOW`], and the minimum interval between dials to one caller.
 const DIALED_MAX: usize = 32;
 const DIALED_AGAIN: Duration = Duration::from_secs(10);
 
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Questions on their way.
+/// The open introduction requests, and the rate limits on acting on them.
 #[derive(Debug, Default)]
 pub(crate) struct Introductions {
-    // Invariant: at most OPEN_MAX. By nonce and who is wanted.
+    // Invariant: at most `OPEN_MAX` entries. Keyed by nonce and target.
     open: BTreeMap<(u64, NodeId), Question>,
-    /// Callers to whom this node may still open its router.
+    /// Rate limit on hole-punching packets.
     knocks: TokenBucket,
-    /// Dials that others may still ask for.
+    /// Rate limit on dials that other members request.
     dials: TokenBucket,
-    // Invariant: no more than are dialed in DIALED_AGAIN, a few more than DIALED_MAX.
+    // Invariant: holds only the dials of the last `DIALED_AGAIN`, so slightly more than `DIALED_MAX` at most.
     dialed: BTreeMap<NodeId, Time>,
 }
 
 #[derive(Debug)]
 struct Question {
     since: Time,
-    /// Where the answer goes; nobody: it is this node's own.
+    /// The link to which replies are forwarded, or `None` for this node's own request.
     from: Option<LinkId>,
-    /// Where its caller was said to be.
+    /// The reported addresses of the caller.
     seen: Vec<Option<SocketAddr>>,
-    /// Who answered what.
+    /// The replies so far: the link and the target address that it reported.
     answers: Vec<(LinkId, SocketAddr)>,
 }
 
 impl Question {
-    /// Whether it names another place of its caller than before, and not one too many.
+    /// Records an observed address of the caller. Returns whether it is new and within the limit.
     fn is_news(&mut self, seen: Option<SocketAddr>) -> bool {
         let news = self.seen.len() < SEEN_MAX && !self.seen.contains(&seen);
         if news {
@@ -87,7 +89,7 @@ impl Question {
         news
     }
 
-    /// Whether an answer is news, and not one too many.
+    /// Records a reply. Returns whether it is new and within the limits.
     fn is_answered(&mut self, by: LinkId, address: SocketAddr) -> bool {
         let told = |answers: &[(LinkId, SocketAddr)]| answers.iter().filter(|(link, _)| *link == by).count();
         let news = self.answers.len() < ANSWERS_MAX
@@ -101,7 +103,7 @@ impl Question {
 }
 
 impl Introductions {
-    /// Takes note of a question.
+    /// Records a request, evicting the oldest if the table is full.
     fn add(&mut self, key: (u64, NodeId), from: Option<LinkId>, now: Time) {
         self.open.retain(|_, question| now.since(question.since) < LIFETIME);
         if self.open.len() >= OPEN_MAX
@@ -118,13 +120,13 @@ impl Introductions {
         self.open.get_mut(&key).filter(|question| now.since(question.since) < LIFETIME)
     }
 
-    /// Whether this node has just asked for a member.
+    /// Returns whether this node has recently requested an introduction to `node`.
     fn awaits(&self, node: NodeId, now: Time) -> bool {
         let own = |question: &Question| question.from.is_none() && now.since(question.since) < ASKED_AGAIN;
         self.open.iter().any(|((_, wanted), question)| *wanted == node && own(question))
     }
 
-    /// Whether a caller may be dialed, which counts.
+    /// Returns whether `caller` may be dialed now, and if so counts the dial against the limits.
     fn may_dial(&mut self, caller: NodeId, now: Time) -> bool {
         self.dialed.retain(|_, dialed| now.since(*dialed) < DIALED_AGAIN);
         let may = !self.dialed.contains_key(&caller) && self.dials.take(now, DIALED_MAX, WINDOW);
@@ -140,8 +142,8 @@ const fn introduces(link: &Link) -> bool {
 }
 
 impl Direct {
-    /// Has a member let this node in, or dial it, if somebody can tell it to. Says whether that may be
-    /// expected.
+    /// Requests an introduction, so that the member punches a hole or dials this node. Returns `false` if no
+    /// neighbor supports introductions.
     pub(super) fn ask_for_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
         if self.introductions.awaits(to, now) {
             return true;
@@ -159,7 +161,7 @@ impl Direct {
         true
     }
 
-    /// Neighbors that a question can go to.
+    /// Returns the neighbors that support introductions.
     fn introducers(&self, links: &Links, except: Option<LinkId>) -> Vec<LinkId> {
         let neighbors = links.flooding().filter(|link| introduces(link) && Some(link.id) != except);
         neighbors.map(|link| link.id).collect()
@@ -183,10 +185,10 @@ impl Direct {
         }
         let is_own = link.peer == question.caller;
         if is_own {
-            // Where it can be reached from outside it does not know itself.
+            // The caller does not know its own public address.
             question.seen = Some(link.address);
         }
-        // Where the caller is seen on somebody's own network it is found by nobody else.
+        // Forward a repeated request if it has a new address, as the first one may be private.
         if let Some(known) = self.introductions.get(key, now)
             && !known.is_news(question.seen)
         {
@@ -225,7 +227,8 @@ impl Direct {
         }
     }
 
-    /// Somebody wants to talk to this node, and cannot dial it.
+    /// Handles an introduction request for this node: punches a hole towards the caller, and dials it if
+    /// possible.
     fn be_introduced(&mut self, env: &mut Env<'_>, now: Time, question: &Introduce) {
         let caller = question.caller;
         let is_welcome = env.cx.leaving == Leaving::No
@@ -236,7 +239,7 @@ impl Direct {
         if !is_welcome {
             return;
         }
-        // What others say of a caller costs it, or whoever is there, no more than it cost them.
+        // The address is unverified, so send it no more than the request cost its sender.
         let seen = question.seen.and_then(|seen| NodeAddress::new(caller, [seen]));
         if let Some(address) =
             seen.as_ref().and_then(|seen| Some(*env.links.dialable_part(env.cx, seen)?.addresses().first()?))
@@ -246,8 +249,8 @@ impl Direct {
             }
             env.cx.push_output(Output::Knock(address));
         }
-        // Whoever can be dialed needs no router to let it in, which that of this node may never do.
-        // Where it is seen, since its record may begin with an address of its own network.
+        // Dial a dialable caller, because hole punching may never work with this node's NAT. Prefer the
+        // observed address, since the caller's record may begin with a private one.
         let own = env.membership.members().get(caller).and_then(|member| member.record.address());
         if question.dialable
             && let Some(told) = seen.or(own)
@@ -265,7 +268,7 @@ impl Direct {
         let Some(question) = self.introductions.get(key, now) else { return };
         let Some(address) = answer.node.addresses().first() else { return };
         if !question.is_answered(from, *address) {
-            return; // each neighbor of the wanted one says so
+            return; // every neighbor of the target replies
         }
         let asker = question.from;
         match asker {
@@ -273,13 +276,13 @@ impl Direct {
                 env.cx.send_control(asker, ControlFrame::Introduced(answer));
             }
             Some(_) => {}
-            // Who was banned meanwhile, or is gone, is not wanted any more.
+            // The target may have been banned or have left meanwhile.
             None if self.wants(key.1) => self.dial_told(env, &answer.node),
             None => {}
         }
     }
 
-    /// Dials a member at the first address that it is said to have.
+    /// Dials a member at the first of its reported addresses.
     fn dial_told(&mut self, env: &mut Env<'_>, told: &NodeAddress) {
         if env.links.up_to(told.node()).is_some() {
             return;

@@ -15,31 +15,32 @@ use crate::links::LinkState;
 use crate::output::{DirectError, Event, Farewell, Output};
 use crate::time::Time;
 
-/// Direct messages that may wait for their acknowledgement: with 32 KiB each, 32 MiB.
+/// Maximum number of unacknowledged direct messages: 32 MiB at 32 KiB each.
 const PENDING_MAX: usize = 1024;
 
-/// Unacknowledged bytes on one link: half of the control queue, which ends the link when it overflows.
+/// Maximum unacknowledged bytes per link: half of the control queue, whose overflow closes the link.
 const WINDOW_BYTES: usize = 128 * 1024;
 
-/// What a message takes of the control queue beside its payload.
+/// Overhead of a message in the control queue, in bytes.
 const FRAME_BYTES: usize = 96;
 
-/// Links that one message may be sent on. A peer that keeps ending them cannot cause more dials.
+/// Maximum number of links on which one message is sent, so that a peer that keeps closing them cannot cause
+/// more dials.
 const ATTEMPTS_MAX: u8 = 3;
 
-/// How long a direct message may take in all.
+/// Overall timeout for a direct message.
 const DIRECT_LIMIT: Duration = Duration::from_secs(10);
 
-/// A member that does not answer so soon may be behind a router: others are asked to bring the two together.
-/// Longer than a handshake to the other side of the world.
+/// Time after which a dialed member is assumed to be behind NAT, and an introduction is requested. Longer
+/// than a handshake across the globe.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Pending {
     to: NodeId,
-    /// `None`: only a link is wanted, for streams of the application.
+    /// The payload, or `None` if only a link is needed, for the application's byte streams.
     payload: Option<Bytes>,
-    /// The link it was sent on.
+    /// The link on which the message was sent.
     sent: Option<LinkId>,
     attempts: u8,
 }
@@ -50,13 +51,13 @@ impl Pending {
     }
 }
 
-/// Whether only the link ends: the two nodes are still willing to exchange messages.
+/// Returns whether `reason` only closes the link, and the two nodes are still willing to exchange messages.
 fn is_routine(reason: DisconnectReason) -> bool {
     use DisconnectReason::{DuplicateNeighbor, Idle, NotUsefulNeighbor};
     matches!(reason, DuplicateNeighbor | NotUsefulNeighbor | Idle)
 }
 
-/// Whether a link to a node is up or being made.
+/// Returns whether a link to `node` is up or being established.
 fn is_dialed(env: &Env<'_>, node: NodeId) -> bool {
     let ends = |state: &LinkState| matches!(state, LinkState::Draining(_) | LinkState::Finishing);
     env.links.iter().any(|link| link.peer == node && !ends(&link.state))
@@ -128,7 +129,7 @@ impl Direct {
                 }
                 _ => {}
             }
-            // Also where it is being dialed for another purpose, which may come to nothing.
+            // Also set the timer if a dial for another purpose is pending, since that dial may fail.
             env.cx.timers.set_by(Timer::Introduce(to), now + HEAD_START);
         }
         let token = self.expect(env.cx, now, to, payload);
@@ -138,7 +139,7 @@ impl Direct {
         Ok(token)
     }
 
-    /// Waits for a link to a member, and for what is to be sent over it.
+    /// Registers a pending message or link request, starts its timeout and returns its token.
     fn expect(&mut self, cx: &mut Context, now: Time, to: NodeId, payload: Option<Bytes>) -> u64 {
         let token = self.next_token;
         self.next_token += 1;
@@ -158,7 +159,7 @@ impl Direct {
         if let Some(link) = env.links.up_to(member).filter(|link| link.purpose == LinkPurpose::Direct) {
             let id = link.id;
             env.links.keep_direct_link(env.cx, now, id);
-            // The other end sees no stream on the link either.
+            // The peer's core does not see the stream either, so reset its idle timer with a ping.
             let nonce = env.cx.rng.number();
             env.cx.send_control(id, ControlFrame::Ping(nonce));
         }
@@ -186,8 +187,8 @@ impl Direct {
         Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
     }
 
-    /// Sends what waits for a peer, as far as the window allows. To keep the order, messages wait while
-    /// earlier ones are unacknowledged on another link.
+    /// Sends the messages queued for a peer, as far as the window allows. To preserve the order, messages
+    /// wait while earlier ones are unacknowledged on another link.
     pub(crate) fn send_waiting_directs(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId, id: LinkId) {
         let in_flight =
             || self.pending.values().filter(|pending| pending.to == peer && pending.sent.is_some());
@@ -215,7 +216,7 @@ impl Direct {
         env.links.keep_direct_link(env.cx, now, id);
     }
 
-    /// Messages to a peer are no longer in flight: those that wait go on, over a new link if need be.
+    /// Sends the messages queued for `peer` after earlier ones completed, dialing a new link if necessary.
     fn send_next(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId) {
         if !self.wants(peer) {
             return;
@@ -250,13 +251,14 @@ impl Direct {
         if self.pending.get(&nonce).is_some_and(|pending| pending.sent == Some(from)) {
             self.finish_direct(env.cx, nonce, Ok(()));
         }
-        // Also a late one shows that the queue moves again.
+        // Even a late acknowledgement shows that the queue is moving again.
         if let Some(link) = env.links.get(from) {
             self.send_next(env, now, link.peer);
         }
     }
 
-    /// No other message takes the place of an expired one, whose bytes may still be queued.
+    /// Fails a message that timed out. No further message is sent in its place, because its bytes may still
+    /// be queued.
     pub(crate) fn on_direct_deadline(&mut self, cx: &mut Context, token: u64) {
         if let Some(pending) = self.pending.get(&token) {
             let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
@@ -275,8 +277,8 @@ impl Direct {
         }
     }
 
-    /// A fault ends a link whose routine farewell waits. The peer must not take it for routine: an
-    /// acknowledgement may have been dropped, and it would send that message again.
+    /// Replaces a delayed routine farewell with one that reports a fault. The peer must not treat the close
+    /// as routine: an acknowledgement may have been dropped, and it would resend that message.
     pub(crate) fn override_farewell(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let fault = matches!(&farewell, Farewell::Disconnect(disconnect) if !is_routine(disconnect.reason));
         if fault && self.farewells.get_mut(&link).and_then(Option::take).is_some() {
@@ -294,7 +296,8 @@ impl Direct {
         true
     }
 
-    /// A link whose farewell waits still carries direct messages: the peer's may be waiting too.
+    /// Handles a frame on a link whose farewell is delayed. The link still carries direct messages, because
+    /// the peer's farewell may be delayed too.
     pub(crate) fn on_finishing_link(
         &mut self,
         env: &mut Env<'_>,
@@ -315,8 +318,8 @@ impl Direct {
         }
     }
 
-    /// The peer acknowledges all that it accepts before its Disconnect, so the rest can be sent again
-    /// without being delivered twice.
+    /// Resends the unacknowledged messages after a routine Disconnect. The peer acknowledges every accepted
+    /// message before it disconnects, so none is delivered twice.
     pub(crate) fn on_disconnect(
         &mut self,
         env: &mut Env<'_>,
@@ -350,7 +353,8 @@ impl Direct {
         }
     }
 
-    /// The link broke: what was not acknowledged may or may not have arrived.
+    /// Removes a broken link. Its unacknowledged messages fail as lost, since they may or may not have
+    /// arrived.
     pub(crate) fn forget_link(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.introduction_limits.remove(id);
         self.farewells.remove(&id);
@@ -361,14 +365,14 @@ impl Direct {
         self.send_next(env, now, peer);
     }
 
-    /// A member that was dialed for them did not answer: it may be able to dial this node.
+    /// Handles a failed dial by requesting an introduction, since the member may be able to dial this node.
     pub(crate) fn no_way_to(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.wants(node) && env.links.up_to(node).is_none() && !self.ask_for_introduction(env, now, node) {
             self.fail_waiting_directs(env.cx, node);
         }
     }
 
-    /// It was dialed a moment ago.
+    /// Requests an introduction if the dial to `node` has produced no link within `HEAD_START`.
     pub(crate) fn on_head_start_over(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if !self.wants(node) {
             return;
@@ -376,11 +380,11 @@ impl Direct {
         if !env.links.reaches(node) && env.links.up_to(node).is_none() {
             self.ask_for_introduction(env, now, node);
         }
-        // A link that is being made may come to nothing, and an answer may be lost.
+        // Check again later: a pending link may fail, and a reply may be lost.
         env.cx.timers.set(Timer::Introduce(node), now + HEAD_START);
     }
 
-    /// No new link to a node can be made. With one that is up, messages only wait for their turn.
+    /// Fails the messages queued for a node that cannot be dialed, unless a link to it is already up.
     pub(crate) fn on_dial_refused(&mut self, env: &mut Env<'_>, node: NodeId) {
         if env.links.up_to(node).is_none() {
             self.fail_waiting_directs(env.cx, node);
@@ -395,7 +399,7 @@ impl Direct {
         );
     }
 
-    /// A member refused a link. Whoever has enough neighbors may still take a message.
+    /// Handles a refused link. A member that refuses a neighbor link may still accept a direct link.
     pub(crate) fn refused_by(&mut self, env: &mut Env<'_>, peer: NodeId, purpose: LinkPurpose) {
         if !self.wants(peer) || env.links.reaches(peer) || env.links.up_to(peer).is_some() {
             return;
@@ -406,25 +410,25 @@ impl Direct {
         }
     }
 
-    /// What waits for a link gets none.
+    /// Fails all messages that have not been sent yet.
     pub(crate) fn fail_directs_unsent(&mut self, cx: &mut Context, error: DirectError) {
         self.fail_directs(cx, |pending| pending.sent.is_none(), error);
     }
 
-    /// A member left, failed or suspended: what was not sent yet will not be.
+    /// Fails the unsent messages to a member that has left, failed or suspended.
     pub(crate) fn fail_directs_to_absent(&mut self, env: &mut Env<'_>, node: NodeId) {
         if let Some(absent) = self.absence(env, node) {
             self.fail_directs(env.cx, |pending| pending.to == node && pending.sent.is_none(), absent);
         }
     }
 
-    /// Why a member cannot be reached, as far as its last word or that of others tells.
+    /// Returns the error for a member that the member table lists as left, failed or suspended.
     fn absence(&self, env: &Env<'_>, node: NodeId) -> Option<DirectError> {
         let member = env.membership.members().get(node)?;
         let ends = |state: &LinkState| matches!(state, LinkState::Draining(_) | LinkState::Finishing);
         match member.status {
             MemberStatus::Left => Some(DirectError::MemberLeft),
-            // Whoever makes a link is there, whatever others say.
+            // A member with an open link is alive, whatever other members report.
             MemberStatus::Failed => {
                 let linking = env.links.iter().any(|link| link.peer == node && !ends(&link.state));
                 (!linking).then_some(DirectError::MemberFailed)
@@ -453,7 +457,7 @@ impl Direct {
         cx.emit(Event::DirectDone { token, result });
     }
 
-    /// Links that carry direct messages only.
+    /// Dials a link that carries only direct messages.
     pub(super) fn dial_for_direct(&mut self, env: &mut Env<'_>, node: NodeId, candidate: Candidate) {
         debug_assert!(
             env.links.iter().all(|l| l.peer != node || l.purpose == LinkPurpose::Direct || !l.is_up())
@@ -467,7 +471,7 @@ impl Direct {
         env.cx.push_output(Output::Dial { dial, candidate });
     }
 
-    /// Whether something waits for a link to a member, or for room in its window.
+    /// Returns whether a request is waiting for a link to `node`, or for capacity in its window.
     pub(super) fn wants(&self, node: NodeId) -> bool {
         self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
     }

@@ -30,7 +30,8 @@ pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
-    /// Farewells that wait for the acknowledgements of their links. `None`: it waited, and is sent.
+    /// Farewells delayed until their link's messages are acknowledged. `None` once a delayed farewell has
+    /// been sent.
     farewells: BTreeMap<LinkId, Option<Farewell>>,
     introductions: Introductions,
     /// Limits each neighbor's own introductions, and those that it forwards.
@@ -61,7 +62,7 @@ macro_rules! direct_env {
 pub(crate) use direct_env;
 
 impl Direct {
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(crate) fn check(&self, links: &Links) {
         self.introduction_limits.check(links);
     }

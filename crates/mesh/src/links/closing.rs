@@ -11,13 +11,13 @@ use crate::input::{DialId, LinkId};
 use crate::output::NeighborLoss;
 use crate::time::Time;
 
-/// How long messages may still come after a Disconnect.
+/// Maximum time to keep receiving messages after a Disconnect.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
 
-/// How long a farewell may take.
+/// Timeout for sending a farewell.
 pub(crate) const FINISH_LIMIT: Duration = DRAIN_LIMIT.saturating_mul(2);
 
-/// What was known about a link when it closed.
+/// The state of a link at the time when it closed.
 pub(crate) struct Closed {
     pub(crate) peer: NodeId,
     pub(crate) epoch: Option<Epoch>,
@@ -31,7 +31,7 @@ pub(crate) struct Closed {
 }
 
 impl Links {
-    /// Sets the reason that the application will be given, unless there is one already.
+    /// Sets the loss reason to report to the application, unless one is already set.
     pub(crate) fn note_loss(&mut self, id: LinkId, loss: NeighborLoss) {
         if let Some(link) = self.get_mut(id) {
             link.verdict.get_or_insert(loss);
@@ -49,7 +49,8 @@ impl Links {
         Some(was_present)
     }
 
-    /// The peer sent Disconnect. Returns whether messages may still arrive on its data lanes.
+    /// Starts draining a link after the peer's Disconnect. Returns whether messages may still arrive on its
+    /// data lanes.
     pub(crate) fn begin_draining(
         &mut self,
         cx: &mut Context,
@@ -68,15 +69,15 @@ impl Links {
         pending
     }
 
-    /// The peer finished a data lane. Returns whether that ends the draining of the link.
+    /// Records that the peer finished a data lane. Returns whether the link has now drained.
     pub(crate) fn note_lane_finished(&mut self, id: LinkId) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         link.lanes_finished = link.lanes_finished.saturating_add(1);
         link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_))
     }
 
-    /// Takes a link out of service. It stays readable until [`discard`](Self::discard).
-    /// Returns `None` if it is unknown, or has to stand in for its replacement a little longer.
+    /// Takes a link out of service. It stays readable until [`discard`](Self::discard). Returns `None` if the
+    /// link is unknown, or must remain until its replacement is up.
     pub(crate) fn close(
         &mut self,
         cx: &mut Context,
@@ -111,7 +112,7 @@ impl Links {
         cx.timers.cancel_link(id);
     }
 
-    /// A duplicate link to this peer whose replacement is up, or never will be.
+    /// Returns a replaced duplicate link to `peer`, once its replacement is up or has failed.
     pub(crate) fn replaced_link(&self, peer: NodeId) -> Option<LinkId> {
         let of_peer = || self.iter().filter(|link| link.peer == peer);
         if of_peer().any(|link| link.counts() && !link.is_up()) {
@@ -120,8 +121,8 @@ impl Links {
         of_peer().find(|link| link.replaced).map(|link| link.id)
     }
 
-    /// Whether a duplicate was dropped by its peer in favor of a link that is not up here yet:
-    /// its Welcome may still be on the way, and the peer is a neighbor all along.
+    /// Returns whether the peer dropped this link as a duplicate of one that is not up here yet. The
+    /// replacement's Welcome may still be in flight, and the peer remains a neighbor meanwhile.
     fn awaits_replacement(&self, id: LinkId) -> bool {
         let Some(link) = self.get(id) else { return false };
         link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)

@@ -16,14 +16,14 @@ use crate::context::{Context, Dial, DialPurpose, Timer};
 use crate::input::{LinkId, LinkOpened};
 use crate::time::Time;
 
-/// Most links of one mesh at once, handshakes and direct ones included. Beyond, new ones are
-/// closed unanswered: three times the neighbor limit, and room for direct messages.
+/// Maximum number of links per mesh, including handshakes and direct links: three times the neighbor limit,
+/// plus capacity for direct messages. Further links are closed without a reply.
 pub(crate) const LINKS_MAX: usize = 256;
 
-/// How long a link that mends a split is not dropped for another's sake.
+/// Time for which a link that heals a partition is protected from pruning.
 pub(crate) const HEALING: Duration = Duration::from_secs(30);
 
-/// Links above the limit that there may be to mend a split. A guess: one is enough.
+/// Maximum number of links above the neighbor limit that may heal a partition (a guess; one is enough).
 pub(crate) const HEALING_MAX: usize = 4;
 
 pub(crate) enum DuplicateVerdict {
@@ -33,15 +33,15 @@ pub(crate) enum DuplicateVerdict {
     Stale,
 }
 
-/// A link that is up for less than this may have been dialed by one end while the other dialed
-/// too. After that, nobody dials who still has the link: it is tested. Longer than any frame is
-/// on its way, shorter than the transport takes to notice a dead peer.
+/// Link age below which a duplicate may result from a simultaneous dial. After that, a peer that still had
+/// the link would not dial, so the old link is tested. Longer than any frame's transit time, and shorter than
+/// the transport's detection of a dead peer.
 const FRESH: Duration = Duration::from_secs(5);
 
-/// Shortest test of an older link to the same node.
+/// Minimum timeout for the ping that tests an older link to the same node.
 const TEST_MIN: Duration = Duration::from_millis(50);
 
-/// A link made for direct messages closes when unused for this long.
+/// Idle timeout of a direct link.
 const DIRECT_IDLE: Duration = Duration::from_secs(30);
 
 impl Links {
@@ -88,25 +88,25 @@ impl Links {
         cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
     }
 
-    /// Whether we opened a neighbor link to `peer` that it has not answered yet.
+    /// Returns whether this node has opened a neighbor link to `peer` that is still unanswered.
     ///
-    /// No second one may start meanwhile: the peer keeps the link that it welcomes last, and its answers
-    /// on two links can arrive in either order, so each end could close the link that the other keeps.
+    /// No second one may start meanwhile: the peer keeps the link that it welcomes last, and its answers on
+    /// two links can arrive in either order, so each end could close the link that the other keeps.
     pub(crate) fn awaits_welcome(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.opened_by_us() && link.counts() && !link.is_up())
     }
 
-    /// Our Connect is being sent.
+    /// Records that this node's Connect was sent.
     pub(crate) fn note_connect_sent(&mut self, id: LinkId) {
         if let Some(link) = self.get_mut(id) {
             link.state = LinkState::Connecting;
         }
     }
 
-    /// Records what the peer's Connect says about the link.
+    /// Records the link parameters from the peer's Connect.
     pub(crate) fn note_connect(&mut self, id: LinkId, connect: &Connect) {
         let peer = connect.member.facts().node;
-        // A further link to the same peer is no better than the first.
+        // A further link to the same peer inherits the flag from the first.
         let came_to_heal = self.flooding().any(|link| link.peer == peer && link.came_to_heal);
         let Some(link) = self.get_mut(id) else { return };
         link.purpose = connect.purpose;
@@ -116,7 +116,7 @@ impl Links {
         link.coordinate = connect.coordinate;
     }
 
-    /// Records what the peer's Welcome says about the link.
+    /// Records the link parameters from the peer's Welcome.
     pub(crate) fn note_welcome(&mut self, id: LinkId, welcome: &Welcome) {
         if let Some(link) = self.get_mut(id) {
             link.epoch = Some(welcome.epoch);
@@ -133,14 +133,14 @@ impl Links {
         self.keep_direct_link(cx, now, id);
     }
 
-    /// A link for direct messages lives on while it is used.
+    /// Restarts the idle timeout of a direct link.
     pub(crate) fn keep_direct_link(&self, cx: &mut Context, now: Time, id: LinkId) {
         if self.get(id).is_some_and(|l| l.purpose == LinkPurpose::Direct && l.is_up()) {
             cx.timers.set(Timer::Link(id), now + DIRECT_IDLE);
         }
     }
 
-    /// Compares a link with the one there is to the same node, `except` apart. `known` is the
+    /// Decides between a new link and an existing link to the same node, ignoring `except`. `known` is the
     /// peer's epoch in the member table.
     pub(crate) fn judge_duplicate(
         &self,
@@ -169,7 +169,7 @@ impl Links {
         if new.opened_by_us() == old.opened_by_us() || now.since(old.since) >= FRESH {
             return DuplicateVerdict::Test(old.id);
         }
-        // One was dialed by each side, at once: the one dialed by the larger id is closed.
+        // Simultaneous dial: the link dialed by the larger id is closed.
         let dialed_by_larger = |link: &Link| link.opened_by_us() == (cx.me.node > link.peer);
         if dialed_by_larger(new) {
             DuplicateVerdict::KeepOld
@@ -188,7 +188,7 @@ impl Links {
     ) {
         let fresh = cx.rng.number();
         let Some(link) = self.get_mut(old) else { return };
-        // A test that is under way answers for this one too.
+        // Reuse the nonce of a test in progress, so that one pong answers both.
         let nonce = link.ping.map_or(fresh, |(nonce, _)| nonce);
         let wait = TEST_MIN.max(link.rtt * 2);
         link.ping = Some((nonce, now));
@@ -199,7 +199,7 @@ impl Links {
         }
     }
 
-    /// The new links that wait for the test of this older one.
+    /// Returns the new links that wait for the test of `old`.
     pub(crate) fn waiting_for(&self, old: LinkId) -> Vec<LinkId> {
         let waits =
             |link: &&Link| matches!(link.state, LinkState::Testing { old: tested, .. } if tested == old);

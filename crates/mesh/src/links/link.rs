@@ -42,21 +42,21 @@ use crate::time::Time;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LinkState {
-    /// They opened it; their Connect is due. Also: we opened it and our record is not signed yet.
+    /// Waiting for the peer's Connect or, if this node opened the link, for the signature of its own record.
     Awaiting,
-    /// We sent Connect.
+    /// This node has sent Connect.
     Connecting,
-    /// Their Connect waits for a test of the older link to the same node.
+    /// The peer's Connect is on hold while an older link to the same node is tested.
     Testing { old: LinkId, connect: Box<Connect> },
-    /// Frames of every kind may travel.
+    /// The link is established and carries all frame types.
     Up,
-    /// Their Disconnect came; their data lanes may still bring messages.
+    /// The peer sent Disconnect. Its data lanes may still deliver messages.
     Draining(DisconnectReason),
-    /// Our farewell is on its way, or waits for the acknowledgements of direct messages.
+    /// This node's farewell is being sent, or waits until direct messages are acknowledged.
     Finishing,
 }
 
-/// How full a queue is.
+/// The fill level of a send queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
     Low,
@@ -74,51 +74,51 @@ pub(crate) struct Link {
     pub(crate) state: LinkState,
     pub(crate) peer: NodeId,
     pub(crate) purpose: LinkPurpose,
-    /// Why its opener wanted it. A trial that was passed is near.
+    /// The kind of link that the opener requested. A successful trial link becomes a near link.
     pub(crate) kind: LinkKind,
     pub(crate) level: Level,
-    /// Since when it is not low, if it is not.
+    /// When the interactive queue last rose above the low level.
     pub(super) high_since: Time,
-    /// The same of the bulk lane.
+    /// The fill level of the bulk queue.
     pub(crate) bulk: Level,
     pub(super) bulk_high_since: Time,
-    /// We told the neighbor that we announce instead of pushing.
+    /// Whether the neighbor was notified that this node announces messages instead of pushing them.
     pub(super) told_congested: bool,
-    /// It is over, and only stands for its peer until the link that replaces it is up.
+    /// Whether the link has ended and only represents its peer until the replacement is up.
     pub(crate) replaced: bool,
     pub(super) lanes_finished: u8,
-    /// The round-trip time: the connection's until the first ping was answered, then the
-    /// least of the recent ones.
+    /// The round-trip time: the connection's estimate until the first pong, then the minimum of the recent
+    /// samples.
     pub(crate) rtt: Duration,
-    /// When its last control frame came.
+    /// When the last control frame arrived.
     pub(crate) heard: Time,
     pub(crate) epoch: Option<Epoch>,
     pub(crate) dial: Option<DialId>,
     pub(crate) since: Time,
     pub(crate) address: SocketAddr,
     pub(crate) number: LinkNumber,
-    /// What both ends understand beyond the first release.
+    /// The protocol features that both ends support beyond the first release.
     pub(crate) features: Features,
-    /// Why it will be reported down, if that was decided before it closed.
+    /// The loss reason to report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,
-    /// The nonce and time of a test that was not answered yet.
+    /// The nonce and send time of an unanswered duplicate test.
     pub(super) ping: Option<(u64, Time)>,
-    /// The same of a ping that measures the link.
+    /// The nonce and send time of an unanswered RTT ping.
     pub(super) measuring: Option<(u64, Time)>,
-    /// When it was last measured.
+    /// When the last RTT ping was sent.
     pub(crate) measured: Time,
-    /// What pings took.
+    /// The recent RTT samples.
     pub(crate) round_trips: RoundTrips,
-    /// Where the neighbor says it is.
+    /// The network coordinate that the neighbor advertised.
     pub(crate) coordinate: Option<Coordinate>,
-    /// What links the neighbor says it could lose.
+    /// The neighbor's report of how many links it can spare.
     pub(crate) balance: Option<Balance>,
     /// The nonce of a ping that must be answered for the link to stay.
     pub(crate) confirming: Option<u64>,
     /// The link was made to heal a partition, and is not dropped before this time.
     pub(crate) heals_until: Option<Time>,
-    /// The neighbor opened it to heal a partition, and was accepted for that alone.
+    /// Whether the neighbor opened the link to heal a partition, and was accepted only for that reason.
     pub(crate) came_to_heal: bool,
 }
 
@@ -131,18 +131,19 @@ impl Link {
         matches!(self.state, LinkState::Up)
     }
 
-    /// Whether messages may be sent on it: an up link between neighbors.
+    /// Returns whether the link carries broadcasts: it is up and connects neighbors.
     pub(crate) fn carries_floods(&self) -> bool {
         self.is_up() && self.purpose == LinkPurpose::Neighbor
     }
 
-    /// Whether the application counts its peer as a neighbor: up, or still draining.
+    /// Returns whether the application sees the peer as a neighbor: the link is up or still draining.
     pub(crate) fn is_present(&self) -> bool {
         let present = matches!(self.state, LinkState::Up | LinkState::Draining(_));
         present && self.purpose == LinkPurpose::Neighbor
     }
 
-    /// Whether it counts towards the neighbor limits, now or soon.
+    /// Returns whether this is a neighbor link that is up or in its handshake, and so counts towards the
+    /// limits.
     pub(crate) fn counts(&self) -> bool {
         self.purpose == LinkPurpose::Neighbor
             && matches!(
@@ -151,17 +152,17 @@ impl Link {
             )
     }
 
-    /// Whether it was made to mend a split, and may not have yet.
+    /// Returns whether the link is still protected because it is healing a partition.
     pub(crate) fn is_healing(&self, now: Time) -> bool {
         self.heals_until.is_some_and(|until| now < until)
     }
 
-    /// Whether both ends compare tables.
+    /// Returns whether the two ends compare their member tables.
     pub(crate) fn compares(&self) -> bool {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
     }
 
-    /// Since when the queue of a lane is more than half full, if it is.
+    /// Returns when the lane's queue became more than half full, or `None` if it is low.
     pub(crate) fn high_since(&self, lane: DataLane) -> Option<Time> {
         match lane {
             DataLane::Interactive => (self.level != Level::Low).then_some(self.high_since),

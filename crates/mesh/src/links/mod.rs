@@ -1,8 +1,8 @@
 //! The link table: one state machine per admitted control stream.
 //!
 //! Owns each link's state, negotiated features, queue levels and round-trip time, and this node's network
-//! coordinate (Vivaldi; Dabek et al., SIGCOMM 2004). `link` has the state diagram. Whether a link is wanted
-//! is for `overlay` to say, and `node` tells the other components when one comes or goes.
+//! coordinate (Vivaldi; Dabek et al., SIGCOMM 2004). `link` has the state diagram. `overlay` decides which
+//! links to keep, and `node` notifies the other components when a link opens or closes.
 //!
 //! # Invariants
 //! - Only this folder can obtain a `&mut Link`. Other components keep their state in a `PerLink`.
@@ -32,11 +32,11 @@ use crate::input::LinkId;
 
 /// All links of a node in one mesh.
 ///
-/// A node has about ten: a search through a short list costs less than a walk down a tree, and
-/// each link lies by itself, so that a look at the others touches only their first lines.
+/// A node has about ten, so a sorted vector is faster than a tree. Each link is boxed, so a scan touches only
+/// its first cache lines.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    // Invariant: ascending by id, each link under its own.
+    // Invariant: ascending by id, and each key equals its link's id.
     table: Vec<(LinkId, Box<Link>)>,
     /// This node's network coordinate.
     vivaldi: Vivaldi,
@@ -78,7 +78,7 @@ impl Links {
         self.table.iter_mut().map(|(_, link)| &mut **link)
     }
 
-    /// Links that carry floods, in order of their ids.
+    /// Iterates over the links that carry floods, in id order.
     pub(crate) fn flooding(&self) -> impl Iterator<Item = &Link> {
         self.iter().filter(|link| link.carries_floods())
     }
@@ -87,23 +87,23 @@ impl Links {
         self.flooding().map(|link| link.id).collect()
     }
 
-    /// Whether the application counts a node as a neighbor.
+    /// Returns whether the application sees `peer` as a neighbor.
     pub(crate) fn has_neighbor(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.is_present())
     }
 
-    /// Whether it counts anyone as a neighbor.
+    /// Returns whether the application sees at least one neighbor.
     pub(crate) fn has_neighbors(&self) -> bool {
         self.iter().any(Link::is_present)
     }
 
-    /// The up link to a node; of two, the one that carries floods.
+    /// Returns an established link to `peer`, preferring the one that carries floods.
     pub(crate) fn up_to(&self, peer: NodeId) -> Option<&Link> {
         let up = || self.iter().filter(move |link| link.peer == peer && link.is_up());
         up().find(|link| link.carries_floods()).or_else(|| up().next())
     }
 
-    /// Whether a link to this node is up or being made.
+    /// Returns whether a neighbor link to `peer` is up or in its handshake.
     pub(crate) fn reaches(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.counts())
     }
@@ -120,7 +120,7 @@ impl Links {
         &self.vivaldi
     }
 
-    /// Stops a debug build if the link table breaks a rule of docs/protocol.md section 3.
+    /// Asserts in debug builds that the link table follows docs/protocol.md section 3.
     pub(crate) fn check(&self, cx: &Context) {
         debug_assert!(self.len() <= LINKS_MAX, "{} links", self.len());
         let mut neighbors = 0;

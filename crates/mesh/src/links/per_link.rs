@@ -48,7 +48,7 @@ impl<T: Default> PerLink<T> {
         self.entries.iter_mut().map(|(_, value)| value)
     }
 
-    /// Stops a debug build if an entry has outlived its link.
+    /// Asserts in debug builds that no entry has outlived its link.
     pub(crate) fn check(&self, links: &Links) {
         debug_assert!(self.entries.iter().all(|(id, _)| links.get(*id).is_some()), "state of a closed link");
     }

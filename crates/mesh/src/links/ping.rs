@@ -12,15 +12,15 @@ use crate::context::Context;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// A ping that was not answered for this long is not waited for.
+/// Timeout for an RTT ping.
 const PING_LIMIT: Duration = Duration::from_secs(10);
 
-/// Once a link has enough measurements, one in this time will do, however often digests go: the
-/// pings of a quiet mesh are a seventh of its traffic with 10 s.
+/// Minimum interval between pings once a link has enough samples, however often digests are sent. At 10 s,
+/// pings would be a seventh of an idle mesh's traffic.
 const MEASURED_PAUSE: Duration = Duration::from_secs(60);
 
 impl Links {
-    /// Measures a link, unless that was done just now.
+    /// Sends an RTT ping, unless one was sent recently.
     pub(crate) fn measure(&mut self, cx: &mut Context, now: Time, id: LinkId) {
         let nonce = cx.rng.number();
         let Some(link) = self.get_mut(id).filter(|link| link.carries_floods()) else { return };
@@ -34,11 +34,11 @@ impl Links {
         cx.send_control(id, ControlFrame::Ping(nonce));
     }
 
-    /// Asks a neighbor, now, what links it can spare.
+    /// Pings a neighbor immediately to learn how many links it can spare.
     pub(crate) fn ask_balance(&mut self, cx: &mut Context, now: Time, id: LinkId) {
         let nonce = cx.rng.number();
         let Some(link) = self.get_mut(id).filter(|link| link.carries_floods()) else { return };
-        // A ping that is under way will be answered with the same.
+        // The pong to an outstanding ping carries the balance too.
         if link.measuring.is_none_or(|(_, sent)| now.since(sent) >= PING_LIMIT) {
             link.measuring = Some((nonce, now));
             link.measured = now;
@@ -56,7 +56,7 @@ impl Links {
         cx.send_control(id, ControlFrame::Pong(pong));
     }
 
-    /// Takes what a pong tells; returns whether it completed a measurement.
+    /// Records a pong's coordinate, balance and RTT. Returns whether it completed a measurement.
     pub(crate) fn on_measured(&mut self, cx: &mut Context, now: Time, id: LinkId, pong: &Pong) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         link.coordinate = pong.coordinate.or(link.coordinate);
@@ -72,7 +72,7 @@ impl Links {
         true
     }
 
-    /// What this node tells of its coordinate in a handshake, where the other side knows the word.
+    /// Returns the coordinate to advertise in a handshake, if the peer supports coordinates.
     pub(crate) fn place_for(&self, id: LinkId) -> Option<Coordinate> {
         self.vivaldi.told().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
     }

@@ -11,14 +11,14 @@ use crate::time::Time;
 /// connect timeout). The margin only costs timelines that the neighbor turns out not to need.
 const TRANSIT_MAX: Duration = Duration::from_secs(10);
 
-/// Where a new neighbor comes from.
+/// The situation of a new neighbor when its link came up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Arrival {
-    /// It has no baseline yet.
+    /// The neighbor has no baseline yet.
     Joining,
-    /// It, or this node, was out of reach.
+    /// The neighbor or this node was unreachable.
     Returning,
-    /// It was part of the same mesh all along.
+    /// The neighbor was connected to the same mesh throughout.
     #[default]
     Connected,
 }
@@ -27,7 +27,7 @@ pub(crate) enum Arrival {
 #[derive(Debug, Default)]
 pub(crate) struct NeighborStatus {
     arrival: Arrival,
-    /// Since when this node may have been cut off from it.
+    /// The time since which this node may have been partitioned from the neighbor.
     apart_since: Option<Moment>,
     joined: Option<Moment>,
     transient: bool,
@@ -39,7 +39,8 @@ impl NeighborStatus {
         Self { arrival, apart_since, ..Self::default() }
     }
 
-    /// Takes a status. Returns whether the neighbor is now to be told what it may have missed.
+    /// Applies a status frame. Returns whether the neighbor must now be sent timelines of what it may have
+    /// missed.
     pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> bool {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
         let first = self.joined.is_none();
@@ -47,13 +48,14 @@ impl NeighborStatus {
         first && (status.was_offline || self.arrival != Arrival::Connected)
     }
 
-    /// Whether the neighbor has forgotten messages from the time the two were apart. True once at most.
+    /// Returns whether the neighbor has expired messages from the time when the two were partitioned. Returns
+    /// `true` at most once.
     pub(super) fn forgot_while_apart(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.apart_since.take().is_some_and(|since| forgotten >= Some(since))
     }
 
-    /// The earliest time at which it may have joined.
+    /// Returns the earliest time at which the neighbor may have joined.
     pub(crate) const fn joined(&self) -> Option<Moment> {
         self.joined
     }

@@ -14,18 +14,19 @@ use crate::context::{Context, Paced};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// What a neighbor's status frame changed.
+/// The effects of a neighbor's status frame.
 pub(crate) struct StatusChange {
     /// The neighbor has become a custodian.
     pub(crate) promoted: bool,
-    /// It may have missed messages, and is to be sent timelines.
+    /// The neighbor may have missed messages and must be sent timelines.
     pub(crate) missed: bool,
-    /// It has forgotten messages of this age, from the time the two nodes were apart.
+    /// The age of messages that the neighbor has expired, if they date from when the two nodes were
+    /// partitioned.
     pub(crate) forgotten: Option<Duration>,
 }
 
 impl Links {
-    /// A control frame arrived.
+    /// Records the arrival time of a control frame.
     pub(crate) fn note_heard(&mut self, now: Time, id: LinkId) {
         if let Some(link) = self.get_mut(id) {
             link.heard = now;
@@ -54,14 +55,14 @@ impl Links {
         })
     }
 
-    /// Records the level of the data lane, and tells the neighbor when congestion begins or ends.
-    /// Returns whether the lane has drained and takes messages again.
+    /// Records the level of the data lane, and notifies the neighbor when congestion begins or ends. Returns
+    /// whether the lane has drained and accepts messages again.
     pub(crate) fn set_data_level(&mut self, cx: &mut Context, now: Time, id: LinkId, level: Level) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         if link.level == Level::Low {
             link.high_since = now;
         }
-        // A later report of "high" does not soften "full".
+        // A later report of "high" does not downgrade "full".
         link.level = if level == Level::Low { level } else { link.level.max(level) };
         let (congested, up) = (link.level == Level::Full, link.carries_floods());
         if up && (congested || level == Level::Low) && congested != link.told_congested {
@@ -81,14 +82,15 @@ impl Links {
         level == Level::Low && link.carries_floods()
     }
 
-    /// A trial link is an ordinary near link from here on.
+    /// Turns a trial link into an ordinary near link.
     pub(crate) fn end_trial(&mut self, id: LinkId) {
         if let Some(link) = self.get_mut(id).filter(|link| link.kind == LinkKind::Trial) {
             link.kind = LinkKind::Near;
         }
     }
 
-    /// The peer says that it comes to heal a partition. Until `protected_until` the link is not pruned.
+    /// Records that the peer opened the link to heal a partition. The link is not pruned before
+    /// `protected_until`.
     pub(crate) fn note_healer(&mut self, id: LinkId, protected_until: Option<Time>) {
         if let Some(link) = self.get_mut(id) {
             link.came_to_heal = true;
@@ -103,7 +105,7 @@ impl Links {
         }
     }
 
-    /// Whether both ends of a link know a feature.
+    /// Returns whether both ends of a link support a feature.
     pub(crate) fn supports(&self, id: LinkId, feature: Features) -> bool {
         self.get(id).is_some_and(|link| link.features.contains(feature))
     }
@@ -125,8 +127,8 @@ impl Links {
         }
     }
 
-    /// What others say of where a node is, without this node's own addresses, and without loopback ones
-    /// unless it is itself known by one, or has a neighbor there: it would dial its own machine.
+    /// Filters a node's reported addresses so that this node does not dial its own machine. Removes this
+    /// node's addresses, and loopback addresses unless this node or one of its links uses loopback.
     pub(crate) fn dialable_part<'a>(
         &self,
         cx: &Context,

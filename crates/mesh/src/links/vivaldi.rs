@@ -1,7 +1,7 @@
 //! Network coordinates that predict round-trip times (Vivaldi, SIGCOMM 2004).
 //!
 //! Each neighbor acts on this node's coordinate like a spring whose rest length is the measured RTT. The
-//! space is a plane plus a height for the last mile, as in Serf. Coordinates only select whom to dial. Which
+//! space is a plane plus a height for the last mile, as in Serf. Coordinates only select dial targets. Which
 //! links stay depends on RTTs that this node measured itself (docs/protocol.md section 3).
 //!
 //! The code uses only `+ - * /` and square roots, which IEEE 754 rounds identically everywhere, so the same
@@ -14,27 +14,27 @@ use peerchannel_wire::limits::COORDINATE_MAX_US;
 
 use crate::context::Rng;
 
-/// How far one sample moves the coordinate at most. Vivaldi (section 3.4) has 0.25 for raw samples;
-/// ours are the least of several, and so may pull harder (simulated: half the pings until
-/// predictions are useful).
+/// Maximum gain with which one sample moves the coordinate. Vivaldi (section 3.4) uses 0.25 for raw samples.
+/// Ours are minima of several, which allows a higher gain (simulated: half the pings until predictions are
+/// useful).
 const GAIN: f64 = 0.5;
 
-/// How far one sample moves the error at most (Vivaldi section 3.4).
+/// Maximum gain with which one sample changes the error estimate (Vivaldi section 3.4).
 const ERROR_GAIN: f64 = 0.25;
 
-/// How often the springs to all neighbors pull after each ping. What the others measured last
-/// is still true: with 3 rounds, about 24 pings bring predictions that find the nearest of 40
-/// candidates, instead of more than 100 (simulated, 8 neighbors, 8 regions).
+/// Number of relaxation rounds over all neighbors after each ping, which reuse their last samples. With 3
+/// rounds, predictions find the nearest of 40 candidates after about 24 pings instead of more than 100
+/// (simulated, 8 neighbors, 8 regions).
 const ROUNDS: usize = 3;
 
-/// Pull towards the origin, so that the whole mesh does not drift: a node this far out (µs) is
-/// pulled by its own distance, nearer ones by the square of it (Serf's rho: 150 ms).
+/// Scale in µs of the gravity towards the origin, which stops the whole mesh from drifting. The pull is the
+/// square of the distance divided by this value (Serf's rho: 150 ms).
 const GRAVITY_US: f64 = 150_000.0;
 
-/// Smallest height: two nodes are never at no distance (Serf: 10 µs).
+/// Minimum height, so that the distance between two nodes is never zero (Serf: 10 µs).
 const HEIGHT_MIN_US: f64 = 10.0;
 
-/// Above this error a coordinate is too vague to predict anything (a guess).
+/// Maximum error, in thousandths, at which a coordinate is used for predictions (a guess).
 const TRUSTED_ERROR: u32 = 500;
 
 /// This node's coordinate, moved by each measurement.
@@ -55,7 +55,7 @@ impl Default for Vivaldi {
 }
 
 impl Vivaldi {
-    /// What is told to others; `None` before the first measurement.
+    /// Returns the coordinate to advertise, or `None` before the first measurement.
     pub(crate) fn told(&self) -> Option<Coordinate> {
         (self.error < 1.0).then(|| self.coordinate())
     }
@@ -66,14 +66,14 @@ impl Vivaldi {
         })
     }
 
-    /// The round-trip time to another coordinate, if both are known well enough to rely on it.
+    /// Predicts the round-trip time to `other`, if both coordinates are accurate enough.
     pub(crate) fn predict(&self, other: &Coordinate) -> Option<Duration> {
         let trusted =
             whole(self.error * 1000.0) <= TRUSTED_ERROR.cast_signed() && other.error() <= TRUSTED_ERROR;
         trusted.then(|| self.coordinate().distance(other))
     }
 
-    /// The springs to all neighbors pull: where each says it is, and what pings to it take.
+    /// Updates the coordinate from each neighbor's advertised coordinate and measured RTT.
     pub(crate) fn settle(&mut self, springs: &[(Coordinate, Duration)], rng: &mut Rng) {
         for _ in 0..ROUNDS {
             for (other, rtt) in springs {
@@ -92,19 +92,19 @@ impl Vivaldi {
         let plane = (dx * dx + dy * dy).sqrt();
         let distance = plane + self.height + theirs.2;
 
-        // Whoever is less sure moves more.
+        // The node with the larger error moves more.
         let weight = self.error / (self.error + their_error);
         let off = ((distance - rtt).abs() / rtt).min(1.0);
         self.error = (off * ERROR_GAIN * weight + self.error * (1.0 - ERROR_GAIN * weight)).clamp(0.001, 1.0);
 
         let force = GAIN * weight * (rtt - distance);
         if plane > 1.0 {
-            // The force is shared by the plane and the height as the distance is (section 2.6).
+            // The force is split between plane and height in proportion to the distance (section 2.6).
             self.x += dx / distance * force;
             self.y += dy / distance * force;
             self.height += (self.height + theirs.2) / distance * force;
         } else {
-            // Two nodes in one place part in a direction of their own.
+            // Two nodes at the same point separate in a random direction.
             let (ux, uy) = direction(rng);
             self.x += ux * force;
             self.y += uy * force;
@@ -121,13 +121,13 @@ impl Vivaldi {
     }
 }
 
-/// Rounded towards zero; what does not fit is cut off (there is nothing that does not).
+/// Rounds towards zero. The cast saturates, but all values are in range.
 #[allow(clippy::cast_possible_truncation, reason = "a float to int cast saturates")]
 fn whole(value: f64) -> i32 {
     value as i32
 }
 
-/// A random unit vector: a random point of the square, if it is in the ring.
+/// Returns a random unit vector, by rejection sampling from a square.
 fn direction(rng: &mut Rng) -> (f64, f64) {
     for _ in 0..16 {
         let mut side = || f64::from(u32::try_from(rng.below(2001)).unwrap_or(1000)) / 1000.0 - 1.0;
@@ -140,16 +140,16 @@ fn direction(rng: &mut Rng) -> (f64, f64) {
     (1.0, 0.0)
 }
 
-/// The recent round-trip times of a link: their least is the path, the rest is waiting.
+/// The recent RTT samples of a link. Their minimum is the path delay, and any excess is queueing.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RoundTrips {
-    // A ring: microseconds.
+    // Ring buffer of samples in microseconds.
     recent: [u32; RECENT],
     count: u32,
 }
 
-/// Round-trip times kept: enough to see past a few late answers, few enough that a path that
-/// got longer is noticed within some ten minutes (8 pings, a minute and more apart).
+/// Number of RTT samples retained: enough to filter out a few late pongs, and few enough to notice a longer
+/// path within about ten minutes (8 pings, at least a minute apart).
 const RECENT: usize = 8;
 
 impl RoundTrips {
@@ -161,17 +161,17 @@ impl RoundTrips {
         self.count = self.count.saturating_add(1);
     }
 
-    /// Whether there are as many as are kept.
+    /// Returns whether the sample buffer is full.
     pub(crate) const fn is_full(&self) -> bool {
         self.count as usize >= RECENT
     }
 
-    /// How many there were.
+    /// Returns the total number of samples taken.
     pub(crate) const fn count(&self) -> u32 {
         self.count
     }
 
-    /// The shortest of the recent ones.
+    /// Returns the minimum of the recent samples.
     pub(crate) fn least(&self) -> Option<Duration> {
         let known = self.recent.iter().take(self.count as usize);
         known.min().map(|micros| Duration::from_micros(u64::from(*micros)))
@@ -184,8 +184,8 @@ mod tests {
 
     const NODES: usize = 64;
 
-    /// Nodes on a 100 x 60 ms map with a last mile, each with 8 random neighbors that it pings
-    /// in turn. Returns the mean relative error of the predictions for all pairs.
+    /// Simulates nodes on a 100 x 60 ms map with a last mile, each pinging 8 random neighbors in turn.
+    /// Returns the mean relative error of the predictions for all pairs.
     fn converge(pings: usize) -> f64 {
         let mut rng = Rng::fork([3; 32], 0);
         let real: Vec<(f64, f64, f64)> = (0..NODES)

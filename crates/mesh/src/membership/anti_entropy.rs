@@ -26,17 +26,17 @@ use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Pause between two comparisons on a link that agreed: below the longest pause of stream
-/// digests, with one of which each travels.
+/// Interval between comparisons on a link whose tables agreed. It is below the maximum interval of stream
+/// digests, with which each comparison is sent.
 const COMPARE_AGREED: Duration = Duration::from_secs(22);
 
-/// The same after a difference was found.
+/// Interval between comparisons after a difference was found.
 const COMPARE_AGAIN: Duration = Duration::from_secs(5);
 
-/// A table with no more members than this in a range is told the whole range unasked.
+/// A neighbor with at most this many members in a range is sent the whole range without a request.
 const NEARLY_EMPTY: u32 = 4;
 
-/// Most marks in a frame of hints: what `by_weight` allows with some room.
+/// Maximum number of marks in a hint frame: what `by_weight` allows, less a margin.
 const HINTS_MAX: usize = 200;
 
 /// The member count in the digests of a node that still waits for its first complete table.
@@ -58,7 +58,7 @@ impl Membership {
             env.cx.stats.reservoir_merges += 1;
         }
         if !compares {
-            // An older node: every member, those that are gone included, as it does.
+            // An older peer exchanges all records, including those of departed members.
             let nodes: Vec<NodeId> = self.members.iter().map(|m| m.record.facts().node).collect();
             return self.queue_records(env, now, id, nodes);
         }
@@ -89,7 +89,8 @@ impl Membership {
         }
     }
 
-    /// Joining neighbors can confirm the table from now on, so a request to one of them is repeated.
+    /// Records that the baseline is known. Joining neighbors can now confirm the table, so a request to one
+    /// of them is repeated.
     pub(crate) fn on_baseline_known(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>) {
         self.knows_baseline = true;
         if let Some(link) = from.and_then(|id| env.links.get(id)) {
@@ -101,7 +102,7 @@ impl Membership {
         }
     }
 
-    /// Tells the neighbors that still wait for a complete table that this node has one now.
+    /// Notifies the neighbors that still wait for a complete table that this node now has one.
     pub(crate) fn offer_table(&mut self, env: &mut Env<'_>, now: Time) {
         for id in env.links.flooding_ids() {
             if self.peers.by_id(id).has_partial_table {
@@ -110,17 +111,17 @@ impl Membership {
         }
     }
 
-    /// Whether this node has neighbors, and none of them will have a complete table before it.
+    /// Returns whether this node has neighbors, none of which will have a complete table before it does.
     fn has_no_upstream(&self, links: &Links) -> bool {
         links.has_neighbors() && !links.flooding().any(|link| self.peers.of(link).is_upstream())
     }
 
-    /// Whether no established member can be missing from the own table.
+    /// Returns whether the local table is known to contain every established member.
     const fn is_authoritative(&self) -> bool {
         self.synced || self.is_founder
     }
 
-    /// Records what a digest says about its sender's table.
+    /// Records the size and completeness of the sender's table from a digest.
     fn note_table(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let Some(link) = env.links.get(from) else { return };
         self.is_founder &= self.peers.of(link).newcomer || digest.members == PARTIAL;
@@ -165,14 +166,15 @@ impl Membership {
         }
     }
 
-    /// The wait for the table, if the neighbor on this link can end it: one that is joining knows too little.
+    /// Returns the pending snapshot if the neighbor on this link can complete it. A joining neighbor cannot.
     pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
         let is_established = links.get(id).is_some_and(|link| self.peers.of(link).is_established());
         self.snapshot.as_mut().filter(|_| is_established)
     }
 
-    /// Whether both ends are joining, and this one awaits the table from an upstream neighbor. A comparison
-    /// could make either take a partial table for complete. The peer repeats its request.
+    /// Returns whether both ends are joining while this node awaits the table from an upstream neighbor. A
+    /// comparison could make either end mistake a partial table for a complete one. The peer repeats its
+    /// request.
     fn is_comparison_premature(&self, links: &Links, id: LinkId) -> bool {
         let is_upstream = |link: &Link| self.peers.of(link).is_upstream();
         self.snapshot.is_some()
@@ -180,7 +182,7 @@ impl Membership {
             && links.iter().any(|link| link.compares() && is_upstream(link))
     }
 
-    /// Compares tables on a link, if it is time.
+    /// Compares member tables on a link if a comparison is due.
     pub(crate) fn compare_members_if_due(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if env.links.get(id).is_some_and(|link| now >= self.peers.of(link).compare_at) {
             self.compare_members(env, now, id);
@@ -200,7 +202,7 @@ impl Membership {
         self.send_member_ranges(env.cx, id, level, vec![MemberRange { from: None, until: None, content }]);
     }
 
-    /// Marks of members that changed: whoever lacks one pulls its record.
+    /// Sends the marks of members that changed. The neighbor pulls the records that it lacks.
     pub(super) fn send_hints(&mut self, cx: &mut Context, id: LinkId, marks: &[MemberMark]) {
         for marks in marks.chunks(HINTS_MAX) {
             let content = MemberContent::Marks { marks: marks.to_vec(), reply: false };
@@ -209,8 +211,8 @@ impl Membership {
         }
     }
 
-    /// Sends ranges with the level they were looked at: an answer to a neighbor that keeps a
-    /// coarser sample is about that sample, or the two would begin anew with every frame.
+    /// Sends ranges with the sampling level at which they were computed. A reply to a neighbor with a coarser
+    /// sample must use that level, or the comparison would restart with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
         for ranges in by_weight(ranges) {
@@ -227,13 +229,13 @@ impl Membership {
         self.sum_of_range(cx, now, level, (None, None))
     }
 
-    /// The sum of this node's marks of a range, its own included.
+    /// Returns the sum of the marks in a range, including this node's own.
     fn sum_of_range(&mut self, cx: &Context, now: Time, level: u32, range: Range) -> MemberSum {
         let sum = self.members.sum(level, range, now);
         self.own_mark(cx, level, range).map_or(sum, |own| sum.plus(MemberSum::of(&own)))
     }
 
-    /// This node's marks of a range in order, its own included.
+    /// Returns the marks in a range in order, including this node's own.
     fn marks(&self, cx: &Context, now: Time, level: u32, range: Range) -> Marks {
         let compared = self.members.compared(level, range, now);
         let mut marks: Marks = compared.map(|row| (MemberMark::of(&row.member), row.sum)).collect();
@@ -244,11 +246,11 @@ impl Membership {
         marks
     }
 
-    /// This node's own mark, where a range and a level hold it.
+    /// Returns this node's own mark, if it falls within the range and the sampling level.
     fn own_mark(&self, cx: &Context, level: u32, (from, until): Range) -> Option<MemberMark> {
         let me = cx.me.node;
         let inside = from.is_none_or(|f| f <= me) && until.is_none_or(|u| me < u);
-        // Its place is judged at this node's own level: a coarser one only asks for less.
+        // This node's own mark is subject to sampling like any other: a coarser level covers fewer ids.
         if !inside || !self.members.is_inside_at(me, level) {
             return None;
         }
@@ -290,11 +292,11 @@ impl Membership {
             let ids = (range.from, range.until);
             let part = ids != (None, None);
             if part && digest.level == mine {
-                // Parts are looked at only of tables that differ.
+                // Subranges are compared only if the tables differ.
                 self.note_difference(env, now, from);
             }
             match range.content {
-                // Its sum is over members this node does not keep: it is told this node's.
+                // The peer's sum covers members outside this node's sample, so reply with this node's sum.
                 MemberContent::Sum(_) if digest.level < mine => coarser |= ids == (None, None),
                 MemberContent::Sum(theirs) => {
                     let ours = self.sum_of_range(env.cx, now, level, ids);
@@ -338,12 +340,12 @@ impl Membership {
         self.send_member_ranges(env.cx, from, level, answer);
     }
 
-    /// Takes over the level of most neighbors, if they see a far larger mesh. One of them alone
-    /// could make this node forget whom it knows.
+    /// Adopts the median sampling level of the neighbors if they see a far larger mesh. Trusting a single
+    /// neighbor would let it make this node drop its members.
     fn hear_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let whole =
             |range: &MemberRange| range.until.is_none() && matches!(range.content, MemberContent::Sum(_));
-        // An answer is at the coarser of two levels, only a question at its sender's own.
+        // A reply uses the coarser of the two levels. Only a request shows the sender's own level.
         if !digest.ranges.iter().any(|range| range.from.is_none() && whole(range)) {
             return;
         }
@@ -360,8 +362,8 @@ impl Membership {
         }
     }
 
-    /// The level in the middle of those that neighbors claim; of two, the lower. Of those whose
-    /// table is not full it may be left open how far they should go.
+    /// Returns the lower median of the sampling levels that neighbors advertise. With `full_only`, a neighbor
+    /// whose table is not full counts as level 0.
     pub(super) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
         let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
@@ -370,7 +372,7 @@ impl Membership {
         levels.get(levels.len().saturating_sub(1) / 2).copied()
     }
 
-    /// Who begins on a new link learns that there is nothing to learn; later it need not know.
+    /// Notifies the neighbor that the tables agree, once per new link or resolved difference.
     fn tell_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
         let Some(link) = env.links.get(id) else { return };
         if !std::mem::replace(&mut self.peers.of_mut(link).agreement_told, true) {
@@ -393,7 +395,7 @@ impl Membership {
         }
     }
 
-    /// Tables differ: they are compared until they do not, and then both ends are told.
+    /// Records that the tables differ. They are compared until they agree, and both ends are then notified.
     fn note_difference(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         self.peers.of_mut(link).differs = true;
@@ -403,7 +405,7 @@ impl Membership {
         env.cx.timers.set_by(Timer::Digest(id), at);
     }
 
-    /// What a joining node was to be told of the members, it was told.
+    /// Marks the initial member table as complete, and emits `MembersKnown` once.
     fn members_known(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.synced, true) {
             cx.timers.cancel(&Timer::Snapshot);
@@ -414,7 +416,7 @@ impl Membership {
         }
     }
 
-    /// Tells a neighbor the whole range, but what it says itself meanwhile.
+    /// Queues all records in a range for a neighbor, except those that it sends meanwhile.
     fn queue_range(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: u32, range: Range) {
         env.cx.stats.members_merged += 1;
         if let Some(link) = env.links.get(id) {
@@ -424,9 +426,9 @@ impl Membership {
         self.queue_records(env, now, id, nodes);
     }
 
-    /// Compares a neighbor's marks with this node's. Tells whether nothing differs, and those of
-    /// this node that call failed whom the neighbor calls alive. `whole` is the range of which the marks
-    /// are all it has; it then wants to hear of what differs.
+    /// Compares a neighbor's marks with the local ones. Returns whether they are equal, and the local marks
+    /// of failed members that the neighbor lists as alive. `whole` is the range that `theirs` lists
+    /// completely, if the neighbor wants a reply with the differences.
     fn settle_marks(
         &mut self,
         env: &mut Env<'_>,
@@ -445,7 +447,7 @@ impl Membership {
             };
             match known {
                 None if self.members.get(mark.node).is_some() || mark.node == env.cx.me.node => {
-                    // Known, but too long gone or too far out to be compared.
+                    // The member is known, but departed too long ago or is outside the compared sample.
                     self.doubt_if_buried(env, now, from, mark);
                 }
                 None if self.members.is_inside(mark.node) => wanted.push(mark.node),
@@ -478,7 +480,7 @@ impl Membership {
             owed.extend(self.own_mark(env.cx, level, range).map(|own| own.node).filter(lacks));
         }
         if whole.is_none() {
-            // Of what just changed several neighbors tell at once: the first is asked.
+            // Several neighbors announce a fresh change at once: pull it only from the first.
             wanted.retain(|node| self.rumors.may_ask(*node, now));
         }
         if whole == Some((None, None))

@@ -18,29 +18,29 @@ use crate::links::{Link, Links};
 use crate::output::{Event, MemberLoss, Output};
 use crate::time::Time;
 
-/// How long a neighbor may go without a verified record.
+/// Maximum time that a neighbor may stay linked without a verified record.
 const UNPROVEN_MAX: Duration = Duration::from_secs(10);
 
 /// Whether the messages of a publisher are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Certification {
     Accepted,
-    /// Its record has not arrived yet.
+    /// The publisher's record has not arrived yet.
     Unknown,
     Expelled,
 }
 
-/// Expelled nodes that are remembered. Whoever is forgotten is judged by its record again.
+/// Maximum number of expelled nodes that are tracked. After eviction, a node's record is checked again.
 const EXPELLED_MAX: usize = 4096;
 
-/// What only meshes with certificates need.
+/// State that only meshes with certificates use.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates {
-    /// This node's certificate; without one the mesh asks for none.
+    /// This node's certificate. `None` if the mesh does not use certificates.
     own: Option<Arc<MemberCertificate>>,
 
     expelled: BTreeSet<NodeId>,
-    // Invariant: the same nodes, the longest expelled first.
+    // Invariant: the nodes of `expelled`, in the order of expulsion.
     expelled_in_turn: VecDeque<NodeId>,
 }
 
@@ -77,7 +77,7 @@ impl Membership {
         self.amend_own_record(cx, now);
     }
 
-    /// Orders that a record is verified.
+    /// Asks the driver to verify a member record.
     pub(super) fn verify_member(&mut self, cx: &mut Context, from: LinkId, member: Member) {
         let record = member.record.clone();
         let job = cx.jobs.add(Job::VerifyMember { from, member });
@@ -89,13 +89,11 @@ impl Membership {
         });
     }
 
-    /// A record is genuine, but its certificate is not accepted: not any more, not yet, or not
-    /// here. Whoever passed it on may have an older revocation list, and is not to blame.
-    /// Returns whether to expel its join.
+    /// Returns whether to expel a member whose record is authentic but whose certificate is rejected. The
+    /// peer that forwarded the record is not at fault, since it may have an older revocation list.
     pub(crate) fn is_unwelcome_join(&self, member: &Member) -> bool {
         let facts = member.record.facts();
-        // Somebody may replay an old record of a member that is known by a newer one. In a join of
-        // its own a member is not what it was before.
+        // An old record of a known member may be a replay. Only a record from a newer epoch counts.
         let known = self.members.get(facts.node).map(|known| known.record.facts().epoch);
         member.status == MemberStatus::Alive && known < Some(facts.epoch)
     }
@@ -119,7 +117,7 @@ impl Membership {
         }
     }
 
-    /// A record is genuine, and its certificate is accepted.
+    /// Records that a member's signature and certificate were accepted.
     pub(super) fn note_certified(&mut self, node: NodeId) {
         if self.certificates.expelled.remove(&node) {
             self.certificates.expelled_in_turn.retain(|expelled| *expelled != node);
@@ -145,7 +143,8 @@ impl Membership {
         self.clear_suspicion(env, node);
     }
 
-    /// Links whose peer showed a certificate only in admission. Without a record it could never be revoked.
+    /// Returns the links whose peer presented a certificate at admission but has sent no record. Without a
+    /// record, its certificate could never be revoked.
     pub(crate) fn unproven_links(&self, links: &Links, now: Time) -> Vec<LinkId> {
         if self.certificates.own.is_none() {
             return Vec::new();

@@ -5,21 +5,21 @@ use peerchannel_wire::{MemberContent, MemberDigest, MemberMark, MemberRange, Mem
 
 use super::range_sums::Range;
 
-/// Up to this many marks are listed at once; more are split into parts.
+/// Maximum number of marks that are listed directly. Larger ranges are split.
 pub(super) const LISTED: usize = 64;
 
-/// Into how many parts a range is split.
+/// Number of subranges into which a range is split.
 const PARTS: usize = 16;
 
 /// Marks with their sums, in the order of ids.
 pub(super) type Marks = Vec<(MemberMark, MemberSum)>;
 
-/// Whether a digest only announces changed records, and is no step of a comparison.
+/// Returns whether a digest only announces changed records, rather than being part of a comparison.
 pub(super) fn is_hint(digest: &MemberDigest) -> bool {
     matches!(digest.ranges[..], [MemberRange { content: MemberContent::Marks { reply: false, .. }, .. }])
 }
 
-/// Whether a digest is a step in the comparison of a table that is too large to be listed whole.
+/// Returns whether a digest belongs to the comparison of a table that is too large to list at once.
 pub(super) fn is_of_large_table(digest: &MemberDigest) -> bool {
     digest.ranges.iter().any(|range| {
         (range.from, range.until) != (None, None)
@@ -27,8 +27,8 @@ pub(super) fn is_of_large_table(digest: &MemberDigest) -> bool {
     })
 }
 
-/// Whether each range begins where the one before ends, or after: what is asked of a node once
-/// costs it one look at its table.
+/// Returns whether the ranges are ascending and disjoint, which limits a digest's cost to one pass over the
+/// table.
 pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
     ranges.windows(2).all(|pair| match pair {
         [a, b] => a.until.is_some() && b.from.is_some() && a.until <= b.from,
@@ -36,7 +36,8 @@ pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
     })
 }
 
-/// What to say of a range whose sums differ.
+/// Builds the reply for a range whose sums differ: its marks if they are few, otherwise the sums of
+/// subranges.
 pub(super) fn narrower(marks: &[(MemberMark, MemberSum)], (from, until): Range) -> Vec<MemberRange> {
     let list = marks.len() <= LISTED;
     let size = if list { LISTED } else { marks.len().div_ceil(PARTS) };
@@ -58,7 +59,7 @@ pub(super) fn narrower(marks: &[(MemberMark, MemberSum)], (from, until): Range) 
         .collect()
 }
 
-/// Frames of at most 256 marks each, so that every frame keeps its limit.
+/// Packs ranges into frames of at most 256 marks each, so that no frame exceeds the size limit.
 pub(super) fn by_weight(ranges: Vec<MemberRange>) -> Vec<Vec<MemberRange>> {
     let mut frames: Vec<Vec<MemberRange>> = Vec::new();
     let mut weight = POSITIONS_MAX;

@@ -11,27 +11,27 @@ use crate::context::{Context, Leaving};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// A doubt about one member is passed on this often at most: long enough for its answer.
+/// Minimum interval between forwarded doubts about one member, long enough for its reply.
 const DOUBT_PAUSE: Duration = Duration::from_secs(10);
 
-/// A doubt that the member did not answer becomes a suspicion after this and the longest time
-/// its answer may take.
+/// Time after which an unanswered doubt becomes a suspicion, in addition to the maximum reply jitter.
 const DOUBT_LIMIT: Duration = Duration::from_secs(3);
 
-/// Doubts that a neighbor may bring at once, beside one of every member: two halves that buried
-/// each other meet at one link.
+/// Burst limit for a neighbor's doubts, in addition to one per member. Two partitions that declared each
+/// other failed may merge over a single link.
 const DOUBTS_BURST: usize = 64;
 
-/// In this time all of them come back.
+/// Refill time of the rate limit on doubts.
 const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 
-/// Longest time over which the answers to doubts are spread, and what each member adds to it:
-/// a thousand members that were all called failed answer within two seconds.
+/// Maximum jitter of replies to doubts, and the jitter added per member: a thousand members that were all
+/// declared failed reply within two seconds.
 const ANSWER_SPREAD_MAX: Duration = Duration::from_secs(5);
 const ANSWER_SPREAD: Duration = Duration::from_millis(2);
 
 impl Membership {
-    /// A neighbor knows as alive whom this node buried long ago.
+    /// Reconciles a neighbor's mark for a known member that is excluded from comparisons, such as one that
+    /// failed long ago.
     pub(super) fn doubt_if_buried(
         &mut self,
         env: &mut Env<'_>,
@@ -47,7 +47,7 @@ impl Membership {
         }
     }
 
-    /// Somebody says that a member failed whom this node knows as alive: the member is asked.
+    /// Handles a failure report about a member that this node lists as alive, by asking the member itself.
     pub(super) fn doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
         if mark.node == env.cx.me.node {
             return self.answer_doubt(env.cx, now, &mark);
@@ -60,18 +60,19 @@ impl Membership {
         }
     }
 
-    /// This node itself wants to hear from a member. Tells whether there is anybody to pass it on.
+    /// Floods this node's own doubt about a member. Returns whether any neighbor can forward it.
     pub(super) fn doubt_openly(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
         let others: Vec<LinkId> = env.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
         for id in &others {
             self.queue_doubt(env, now, *id, mark);
         }
-        // Its answer serves for what others ask meanwhile.
+        // The member's reply also answers doubts that other nodes raise meanwhile.
         self.members.may_doubt(mark.node, DOUBT_PAUSE, now);
         !others.is_empty()
     }
 
-    /// Whether a doubt is passed on: each costs the mesh a flood, and its answer another.
+    /// Returns whether the rate limits allow forwarding a doubt. Each doubt costs one flood, and its reply
+    /// another.
     fn may_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, node: NodeId) -> bool {
         if !self.members.may_doubt(node, DOUBT_PAUSE, now) {
             return false;
@@ -121,7 +122,7 @@ impl Membership {
         }
     }
 
-    /// Somebody says that this node failed. Of many that are asked at once each takes its time.
+    /// Refutes a doubt about this node. The reply is jittered, because many members may be doubted at once.
     fn answer_doubt(&mut self, cx: &mut Context, now: Time, mark: &MemberMark) {
         let current = (cx.me.epoch, self.incarnation);
         if (mark.epoch, mark.incarnation) != current || cx.leaving != Leaving::No {

@@ -15,16 +15,16 @@ use crate::context::{Context, Timer};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Longer than it takes from the first neighbor that notices a crash to the last one, 3.5 s, and
-/// to its verdict, 3 s.
+/// Minimum delay before a failed member's return is reported. It exceeds the 3.5 s between the first and the
+/// last neighbor noticing a crash, plus 3 s for the verdict.
 const LASTING: Duration = Duration::from_secs(10);
 
-/// Members that the application was just told to have failed, and in which join. Bounded by the
-/// reports of members that are gone which neighbors may make in [`LASTING`].
+/// Members recently reported to the application as failed, with their epochs. Bounded by the departure
+/// reports that neighbors may send within [`LASTING`].
 pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {
-    /// Whether the application is told of a change now. Asking counts as telling.
+    /// Returns whether to report a change to the application now, and if so records it as reported.
     pub(super) fn should_report(
         &mut self,
         cx: &mut Context,
@@ -49,7 +49,7 @@ impl Membership {
         }
     }
 
-    /// Tells of a member that is back meanwhile.
+    /// Ends the damping period of a failed member, and reports its return if it is alive again.
     pub(crate) fn on_failed_for_a_while(&mut self, cx: &mut Context, node: NodeId) {
         if self.just_failed.remove(&node).is_some()
             && let Some(member) = self.members.get(node).filter(|member| member.status == MemberStatus::Alive)

@@ -19,13 +19,12 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Pause between two frames of records on a link, while there is more than one frame to send or
-/// after a quiet time: with the frames' size 640 KB/s, which no control queue (256 KiB) fills up
-/// under.
+/// Interval between record frames on a link, when it has a backlog or has been idle. With full frames this is
+/// 640 KB/s, which does not fill a control queue (256 KiB).
 const PACE: Duration = Duration::from_millis(25);
 
-/// Longest pause, on a link that had something to send after each shorter one: a change then
-/// crosses six links in half a second.
+/// Maximum coalescing interval, reached on a continuously busy link. A change then crosses six links in half
+/// a second.
 const PACE_MAX: Duration = Duration::from_millis(100);
 
 /// Bytes of records in one frame. A frame may exceed it by one record.
@@ -34,21 +33,21 @@ const FRAME_BYTES: usize = 16 * 1024;
 /// The records and doubts that wait to be sent on one link.
 #[derive(Debug, Default)]
 pub(crate) struct GossipQueue {
-    /// Members whose record changed. Bounded by the table, as the others are.
+    /// Members whose record changed. Like the other sets, it is bounded by the member table.
     fresh: BTreeSet<NodeId>,
-    /// Members the neighbor lacks, after a comparison.
+    /// Members that a comparison showed the neighbor to lack.
     missing: BTreeSet<NodeId>,
-    /// Doubts to be told.
+    /// Doubts to send.
     doubts: BTreeMap<NodeId, MemberMark>,
     sent: Time,
     /// How long queued changes are coalesced.
     pause: Duration,
-    /// When the last is sent, tables are compared once more.
+    /// Whether to compare tables again once the queue is empty.
     pub(super) compare_after: bool,
 }
 
 impl GossipQueue {
-    /// The neighbor told it itself.
+    /// Dequeues a member whose record the neighbor already has.
     fn settle(&mut self, node: NodeId) {
         self.fresh.remove(&node);
         self.missing.remove(&node);
@@ -60,7 +59,7 @@ impl GossipQueue {
 }
 
 impl Membership {
-    /// A neighbor told of a member itself: it is owed nothing of it.
+    /// Records that a neighbor already has a member's current record, so that it is not sent back.
     pub(crate) fn settle(&mut self, links: &Links, id: LinkId, node: NodeId) {
         if let Some(link) = links.get(id) {
             self.gossip.of_mut(link).settle(node);
@@ -68,13 +67,13 @@ impl Membership {
         self.rumors.note_known(node, id);
     }
 
-    /// Tells all neighbors of a member, as it then stands, but the one it comes from: where
-    /// many members change, most of them later and by its mark.
+    /// Gossips a member's current record to all neighbors but `except`. When many members change, most
+    /// neighbors get only a delayed mark.
     pub(crate) fn spread(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, except: Option<LinkId>) {
         let mut links = env.links.flooding_ids();
         links.retain(|id| Some(*id) != except);
         let calm = self.rumors.is_calm(now);
-        // Who is gone is told to all at once: the mark of a failed member would be a doubt.
+        // Departures go to all neighbors at once, because the mark of a failed member would act as a doubt.
         if calm || links.len() <= EAGER || !(node == env.cx.me.node || self.members.is_alive(node)) {
             self.rumors.forget(node);
         } else {
@@ -101,7 +100,7 @@ impl Membership {
         }
     }
 
-    /// Tells neighbors by marks of what changed and they may not have heard of.
+    /// Sends neighbors the marks of recent changes that they may have missed.
     pub(crate) fn hint(&mut self, env: &mut Env<'_>, now: Time) {
         let links: Vec<(LinkId, bool)> =
             env.links.iter().filter(|l| l.compares()).map(|l| (l.id, l.opened_by_us())).collect();
@@ -113,7 +112,7 @@ impl Membership {
         self.hint_in_time(env.cx, now);
     }
 
-    /// The mark of a member that is alive and not a neighbor's private affair.
+    /// Returns a member's mark if the member is alive and in the sample.
     fn mark_alive(&self, cx: &Context, node: NodeId) -> Option<MemberMark> {
         if node == cx.me.node {
             let record = self.record.clone()?;
@@ -124,7 +123,7 @@ impl Membership {
         told.then(|| MemberMark::of(member))
     }
 
-    /// Sends a neighbor the records of these, in time.
+    /// Queues the records of `nodes` for a neighbor.
     pub(super) fn queue_records(
         &mut self,
         env: &mut Env<'_>,
@@ -135,7 +134,7 @@ impl Membership {
         self.queue_gossip(env, now, id, |queue| queue.missing.extend(nodes));
     }
 
-    /// Tells a neighbor that somebody says these failed.
+    /// Queues a doubt about a member for a neighbor.
     pub(super) fn queue_doubt(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, mark: MemberMark) {
         self.queue_gossip(env, now, id, |queue| {
             queue.doubts.insert(mark.node, mark);
@@ -158,7 +157,7 @@ impl Membership {
         }
     }
 
-    /// What gathered before the link was up may go now.
+    /// Starts sending the gossip that was queued before the link came up.
     pub(super) fn start_gossip(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.queue_gossip(env, now, id, |_| ());
     }
@@ -179,7 +178,7 @@ impl Membership {
             } else {
                 self.members.get(node).cloned()
             };
-            // Forgotten meanwhile: nothing to tell.
+            // The member was removed from the table meanwhile.
             let Some(member) = member else { continue };
             bytes += member.record.encoded_len();
             members.push(member);

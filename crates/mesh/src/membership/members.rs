@@ -2,12 +2,12 @@
 //!
 //! Of two statements about one node, the higher (epoch, incarnation) wins. On a tie, *left* beats *failed*,
 //! which beats *alive*. Only the node itself raises its incarnation, so a false report lasts until the node
-//! hears and refutes it (SWIM, section 4.2).
+//! receives and refutes it (SWIM, section 4.2).
 //!
 //! Up to its limit the table holds every member. Above it, the table holds a uniform *sample*: the members
-//! whose [place](MemberMark::place) is below a threshold, which drops by an eighth per *level* until they
-//! fit. Nodes at the same level keep the same members, so samples are compared, merged and flooded like full
-//! tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
+//! whose [sampling hash](MemberMark::place) is below a threshold, which drops by an eighth per *level* until
+//! they fit. Nodes at the same level keep the same members, so samples are compared, merged and flooded like
+//! full tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
 //! docs/decisions/0006). Neighbors are always kept.
 
 use std::collections::BTreeMap;
@@ -23,47 +23,45 @@ use super::table::{Row, Table};
 use crate::context::TokenBucket;
 use crate::time::Time;
 
-/// How long it is remembered that a member left or failed, so that old news of it does not
-/// bring it back. A guess: longer than any gossip is under way.
+/// How long a departed member's tombstone blocks stale gossip (a guess: longer than any is in flight).
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(600);
 
-/// A member that suspended and was not heard of again has failed after this: nobody misses it
-/// sooner, as it has no links. A guess: a machine that is put away over night comes back.
+/// Time after which a suspended member is declared failed. It has no links, so its failure cannot be detected
+/// sooner (a guess: a machine may sleep overnight).
 const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// Most levels: a share of one in 10^11 is below any mesh.
+/// Maximum sampling level. It samples one member in 10^11, which suffices for any mesh.
 const LEVELS_MAX: u32 = 192;
 
-/// Changes of facts that one member may have passed on at once; more wait their turn, one
-/// a second. A guess: people rename themselves, they do not flicker.
+/// Burst limit for forwarding one member's record changes, then one per second (a guess: changes are rare).
 const FACTS_BURST: u32 = 5;
 
-/// How long one such turn takes.
+/// Interval between forwarded record changes of one member after the burst.
 pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For this long it is remembered that a doubt was passed on: above every pause between two.
+/// How long a forwarded doubt is remembered. It exceeds the minimum interval between doubts.
 const LATELY: Duration = Duration::from_secs(60);
 
-/// After a finer level was taken, members that it adds are taken in silently for this long: they
-/// were there before. Longer than it takes until all neighbors keep that level too (a guess).
+/// Time after the sample grows during which the added members cause no events, since they are not new to the
+/// mesh. Longer than neighbors take to reach the same level (a guess).
 const WIDENED_FOR: Duration = Duration::from_secs(300);
 
 /// A member as the application sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberView {
-    /// The node.
+    /// The member's node id.
     pub node: NodeId,
-    /// The name it shows.
+    /// The member's display name.
     pub name: MemberName,
-    /// Whether it takes part.
+    /// Whether the member is alive, has left or has failed.
     pub status: MemberStatus,
-    /// It takes a break: it is a member without links, and comes back or leaves.
+    /// Whether the member is suspended: it has no links until it resumes or leaves.
     pub suspended: bool,
-    /// Its join.
+    /// The epoch of the member's join.
     pub epoch: Epoch,
-    /// Where it says it can be dialed.
+    /// The addresses that the member advertises.
     pub addresses: Vec<SocketAddr>,
-    /// What its application says of it.
+    /// The metadata that the member's application has set.
     pub metadata: Bytes,
 }
 
@@ -74,7 +72,7 @@ impl MemberView {
             node: facts.node,
             name: facts.name.clone(),
             status: member.status,
-            // Whoever left or failed takes no break any more.
+            // A member that left or failed is no longer suspended.
             suspended: facts.suspended && member.status == MemberStatus::Alive,
             epoch: facts.epoch,
             addresses: facts.addresses.clone(),
@@ -83,56 +81,55 @@ impl MemberView {
     }
 }
 
-/// What a member lately did too often, or was doubted for.
+/// The rate-limiting state of one member.
 #[derive(Debug)]
 struct Lately {
-    /// When somebody's doubt about it was last passed on, and about which state of it.
+    /// When a doubt about the member was last forwarded, and the epoch and incarnation that it concerned.
     doubted: Option<(Time, (Epoch, u32))>,
-    /// Limits the changes of its facts that are passed on.
+    /// Rate limit on forwarding the member's record changes.
     changes: TokenBucket,
 }
 
-/// What a statement changed.
+/// The effect of a statement on the member table.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Nothing: known, or older than what is known.
+    /// The statement is already known or outdated.
     Nothing,
-    /// It was not there before.
+    /// A new member joined.
     Up,
-    /// It came back with a new epoch, or after being reported gone.
+    /// The member returned with a new epoch, or after it was reported gone.
     Back,
-    /// Its name, addresses, metadata, or whether it takes a break.
+    /// The member's name, addresses, metadata or suspension changed.
     Facts,
-    /// Nothing of that: it only spoke.
+    /// Only the incarnation changed.
     Restated,
-    /// It left or failed.
+    /// The member left or failed.
     Down,
-    /// It left, which others took for a failure.
+    /// A member that was listed as failed has in fact left.
     Left,
-    /// It is not one of those this node keeps.
+    /// The member is outside this node's sample.
     Outside,
-    /// The statement is older than a report that the node is gone: its sender should know.
+    /// The statement predates a report that the member is gone, so its sender must be corrected.
     Contradicted,
 }
 
 #[derive(Debug)]
 pub(crate) struct Members {
     pub(crate) table: Table,
-    /// Of some of those in the table; most never change.
+    /// Rate-limiting state, only for members that recently changed or were doubted.
     lately: BTreeMap<NodeId, Lately>,
     mesh: MeshId,
     alive: usize,
-    /// Of those below the bound: how many take part. Invariant: as counted.
+    /// Number of present members in the sample. Invariant: matches the table.
     sampled: usize,
     pub(crate) level: u32,
-    /// Places below it are in the sample. Invariant: `share(level)`.
+    /// Members whose sampling hash is below this bound are in the sample. Invariant: `share(level)`.
     pub(crate) bound: u64,
-    /// The sum of what neighbors compare at this level. Invariant: of the rows that are `counted`.
+    /// The running sum that neighbors compare at this level. Invariant: covers the rows that are `counted`.
     pub(crate) sum: MemberSum,
-    /// When the first of those that are gone and counted became so; they are compared for a
-    /// while only.
+    /// The departure time of the oldest tombstone in `sum`. Tombstones are compared only for a limited time.
     pub(super) grave: Option<Time>,
-    /// The bound before finer levels were taken, and until when what they added counts as known.
+    /// The bound before the sample last grew, and the time until which the added members cause no events.
     widened: Option<(u64, Time)>,
     max: usize,
 }
@@ -154,12 +151,12 @@ impl Members {
         }
     }
 
-    /// Members in the table, those that are gone included.
+    /// Returns the number of rows, including tombstones.
     pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(crate) fn check(&self) {
         let present = || self.table.iter().filter(|row| is_present(&row.member));
         let inside = |row: &&Row| self.level == 0 || row.place < self.bound;
@@ -169,49 +166,49 @@ impl Members {
         debug_assert!(self.sampled <= self.max || self.level == LEVELS_MAX, "{} in the sample", self.sampled);
     }
 
-    /// Members that take part, this node not counted.
+    /// Returns the number of members that are alive and not suspended, excluding this node.
     pub(crate) const fn alive(&self) -> usize {
         self.alive
     }
 
-    /// Which share of the members is kept: (7/8)^level.
+    /// Returns the sampling level. The table holds (7/8)^level of the members.
     pub(crate) const fn level(&self) -> u32 {
         self.level
     }
 
-    /// Whether every member is kept that this node ever heard of.
+    /// Returns whether the table holds all known members rather than a sample.
     pub(crate) const fn is_complete(&self) -> bool {
         self.level == 0
     }
 
-    /// Whether a node belongs to what is kept at this level, neighbor or not.
+    /// Returns whether a node is in the sample at the current level, regardless of links.
     pub(crate) fn is_inside(&self, node: NodeId) -> bool {
         self.is_inside_at(node, self.level)
     }
 
-    /// The same at another level, for the coarser of two.
+    /// Returns whether a node is in the sample at `level`.
     pub(super) fn is_inside_at(&self, node: NodeId, level: u32) -> bool {
         let place =
             || self.table.get(node).map_or_else(|| MemberMark::place(&self.mesh, &node), |row| row.place);
         level == 0 || place() < if level == self.level { self.bound } else { share(level) }
     }
 
-    /// Notes that a finer level was taken than that of a bound.
+    /// Records that the sample has grown beyond the previous bound `from`.
     pub(super) fn note_widened(&mut self, from: u64, now: Time) {
         let before = self.widened.filter(|(_, until)| now < *until);
         let from = before.map_or(from, |(before, _)| before.min(from));
         self.widened = Some((from, now + WIDENED_FOR));
     }
 
-    /// Whether a member that was not known is probably one that a finer level added, rather than
-    /// one that just joined.
+    /// Returns whether a previously unknown member probably appeared because the sample grew, rather than
+    /// because it just joined.
     pub(super) fn is_added(&self, node: NodeId, now: Time) -> bool {
         let place = || MemberMark::place(&self.mesh, &node);
         self.widened.is_some_and(|(from, until)| now < until && place() >= from)
     }
 
-    /// How many members the mesh has, `me` counted if it belongs to the sample. Within 15 % in
-    /// nineteen of twenty meshes: the deviation of a sample of 192 to 256 is 6 to 7 %.
+    /// Estimates the mesh size, counting `me` if it is in the sample. The error is within 15 % for 19 of 20
+    /// meshes: a sample of 192 to 256 has a standard deviation of 6 to 7 %.
     pub(crate) fn estimate(&self, me: NodeId) -> usize {
         if self.level == 0 {
             return self.alive + 1;
@@ -232,8 +229,7 @@ impl Members {
         self.table.iter().map(|row| &row.member)
     }
 
-    /// Whether a statement could change anything, its record being genuine. `linked` tells of
-    /// an unknown node that it is a neighbor.
+    /// Returns whether an authentic statement would change the table. `linked` tests for a neighbor.
     pub(crate) fn is_news(&self, member: &Member, linked: impl FnOnce() -> bool) -> bool {
         let node = member.record.facts().node;
         match self.table.get(node) {
@@ -242,7 +238,7 @@ impl Members {
         }
     }
 
-    /// Takes in a statement whose record is verified. `linked` says that it is a neighbor.
+    /// Applies a statement whose record is verified. `linked` is set if the member is a neighbor.
     pub(super) fn apply(&mut self, member: Member, linked: bool, now: Time) -> Change {
         let node = member.record.facts().node;
         let present = is_present(&member);
@@ -298,7 +294,7 @@ impl Members {
         }
     }
 
-    /// Notes whether a node is a neighbor. One that was kept only for that is forgotten.
+    /// Records whether a node is a neighbor. A former neighbor outside the sample is removed.
     pub(super) fn set_linked(&mut self, node: NodeId, linked: bool) {
         let Some(row) = self.table.get_mut(node) else { return };
         row.linked = linked;
@@ -307,8 +303,8 @@ impl Members {
         }
     }
 
-    /// Whether a doubt about a member, as it is known now, has not been passed on for `pause`; a
-    /// tenth of it does if that was about an older state. Asking notes that it is.
+    /// Returns whether a doubt about a member may be forwarded, and if so records it. The minimum interval is
+    /// `pause`, or a tenth of it if the last doubt concerned an older incarnation.
     pub(super) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
         let Some(known) = self.table.get(node).map(|row| MemberMark::of(&row.member)) else { return false };
         let state = (known.epoch, known.incarnation);
@@ -322,7 +318,7 @@ impl Members {
         may
     }
 
-    /// Whether a change of a member's facts may be passed on now. Asking counts as one.
+    /// Takes a token for forwarding a change of a member's record. Returns whether one was available.
     pub(super) fn may_pass_facts(&mut self, node: NodeId, now: Time) -> bool {
         let window = FACTS_INTERVAL * FACTS_BURST;
         self.lately(node).is_some_and(|lately| lately.changes.take(now, FACTS_BURST as usize, window))
@@ -333,14 +329,14 @@ impl Members {
         Some(self.lately.entry(node).or_insert(Lately { doubted: None, changes: TokenBucket::default() }))
     }
 
-    /// Takes the next coarser level.
+    /// Moves to the next coarser sampling level.
     pub(super) fn raise_level(&mut self) {
         if self.level < LEVELS_MAX {
             self.set_level(self.level + 1);
         }
     }
 
-    /// The share of a mesh that grew beyond this node's sight.
+    /// Sets the sampling level, and removes the members outside the new sample unless they are neighbors.
     pub(super) fn set_level(&mut self, level: u32) {
         let level = level.min(LEVELS_MAX);
         (self.level, self.bound) = (level, share(level));
@@ -356,13 +352,13 @@ impl Members {
         );
         self.sampled = self.table.iter().filter(|row| is_present(&row.member) && !outside(row)).count();
         if self.sampled > self.max && level < LEVELS_MAX {
-            // Neighbors, kept whatever their place, are part of the finer sample.
+            // Neighbors are retained at every level, and may overfill the finer sample.
             return self.set_level(level + 1);
         }
         self.sum_anew();
     }
 
-    /// Takes the next finer level if there is room for what it adds. Tells whether it did.
+    /// Moves to the next finer level if the added members would fit. Returns whether the level changed.
     pub(super) fn lower_level(&mut self) -> bool {
         let before = self.level;
         if self.has_room() {
@@ -371,7 +367,7 @@ impl Members {
         self.level < before
     }
 
-    /// Whether what a finer level adds would fit.
+    /// Returns whether the members that a finer level adds would fit.
     pub(crate) const fn has_room(&self) -> bool {
         self.level > 0 && self.sampled * 4 < self.max * 3
     }
@@ -380,7 +376,7 @@ impl Members {
         while self.sampled > self.max && self.level < LEVELS_MAX {
             self.raise_level();
         }
-        // Those that are gone take no more room than those that are there: the oldest goes.
+        // Tombstones get no more capacity than live members: evict the oldest.
         while self.table.len() > 2 * self.max {
             let gone = self.table.iter().filter(|row| !is_present(&row.member) && !row.linked);
             let Some(node) = gone.min_by_key(|row| row.since).map(Row::node) else { return };
@@ -405,21 +401,21 @@ impl Members {
         }
     }
 
-    /// Forgets a member at once.
+    /// Removes a member immediately, without a tombstone.
     pub(crate) fn expel(&mut self, node: NodeId) -> Option<Member> {
         let member = self.get(node).cloned();
         self.remove(node);
         member
     }
 
-    /// Members that suspended so long ago that they are not expected back.
+    /// Returns the members that have been suspended for longer than `SUSPENDED_LIFETIME`.
     pub(super) fn overdue(&self, now: Time) -> Vec<Member> {
         let rows = self.table.iter().filter(|row| row.is_alive() && !is_present(&row.member));
         let overdue = rows.filter(|row| now.since(row.since) >= SUSPENDED_LIFETIME);
         overdue.map(|row| row.member.clone()).collect()
     }
 
-    /// Forgets members that are gone for long.
+    /// Removes expired tombstones and idle rate-limiting state.
     pub(crate) fn forget_old(&mut self, now: Time) {
         let (sum, lately) = (&mut self.sum, &mut self.lately);
         self.table.retain(
@@ -436,19 +432,19 @@ impl Members {
         });
     }
 
-    /// Whether a member takes a break, as far as is known.
+    /// Returns whether the table lists a member as suspended.
     pub(crate) fn is_suspended(&self, node: NodeId) -> bool {
         let member = self.get(node).filter(|member| member.status == MemberStatus::Alive);
         member.is_some_and(|member| member.record.facts().suspended)
     }
 }
 
-/// Whether a member takes part: alive, and not on a break.
+/// Returns whether a member is alive and not suspended.
 pub(crate) fn is_present(member: &Member) -> bool {
     member.status == MemberStatus::Alive && !member.record.facts().suspended
 }
 
-/// The bound of a level: (7/8)^level of all places.
+/// Returns the sampling bound of a level: (7/8)^level of the hash space.
 pub(super) fn share(level: u32) -> u64 {
     (0..level.min(LEVELS_MAX)).fold(u64::MAX, |bound, _| bound - bound / 8)
 }
@@ -470,7 +466,7 @@ const fn rank_of_status(status: MemberStatus) -> u8 {
     }
 }
 
-/// Whether two records of one node were signed by different processes in the same epoch.
+/// Returns whether two records of one node were signed by different processes in the same epoch.
 pub(crate) fn share_epoch(a: &MemberRecord, b: &MemberRecord) -> bool {
     a.facts().epoch == b.facts().epoch && a.instance().zip(b.instance()).is_some_and(|(a, b)| a != b)
 }
@@ -550,14 +546,14 @@ pub(crate) mod tests {
             assert!(estimate * 4 >= (n + 1) * 3 && estimate * 3 <= (n + 2) * 4, "{estimate} of {n}");
         }
         assert!(!members.is_complete());
-        // Two nodes that heard in another order keep the same members.
+        // Two nodes that learn of members in a different order keep the same sample.
         let mut other = self::members(256);
         for n in (0..10_000).rev() {
             other.apply(of(id(n), 1, 0, MemberStatus::Alive), false, Time::ZERO);
         }
         assert_eq!(other.level(), members.level());
         assert!(other.iter().eq(members.iter()));
-        // When the mesh shrinks the share grows.
+        // When the mesh shrinks, the sampled fraction grows.
         let gone: Vec<Member> = members.iter().take(100).cloned().collect();
         for member in gone {
             let failed = Member { status: MemberStatus::Failed, ..member };

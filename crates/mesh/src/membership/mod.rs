@@ -53,7 +53,7 @@ use crate::input::LinkId;
 use crate::links::{LINKS_MAX, Links, PerLink};
 use crate::time::Time;
 
-/// What this node knows of the members of its mesh.
+/// The member table of this node, with its gossip and failure detection state.
 #[derive(Debug)]
 pub(crate) struct Membership {
     members: Members,
@@ -62,22 +62,23 @@ pub(crate) struct Membership {
     incarnation: u32,
     instance: NonZeroU32,
     metadata: Bytes,
-    /// This node keeps messages on disk and serves them.
+    /// Whether this node stores messages on disk and serves them.
     archive: bool,
     scope: Option<ArchiveScope>,
-    /// Another node has dialed this one.
+    /// Whether another node has dialed this one.
     dialable: bool,
-    /// When the own record last changed.
+    /// When this node's record last changed.
     own_changed: Time,
     refuting: Refuting,
     certificates: Certificates,
-    /// The application was told that the member table is up to date.
+    /// Whether the application was notified that the member table is up to date.
     synced: bool,
-    /// The wait for that, from the first link on.
+    /// The wait for the first complete member table, which starts with the first link.
     snapshot: Option<Snapshot>,
-    /// The search for an established member is over: one has answered, directly or not, or there is none.
+    /// Whether the search for an established member is over: one has answered, directly or indirectly, or
+    /// none exists.
     knows_baseline: bool,
-    /// That search found none, so there is no table to wait for.
+    /// Whether no established member was found, so that there is no table to wait for.
     is_founder: bool,
     rumors: Rumors,
     withheld: Withheld,
@@ -130,7 +131,7 @@ impl Membership {
         }
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(crate) fn check(&self, env: &Env<'_>, depth: Depth) {
         check_bound("members", self.members.len(), 2 * env.cx.config.members_max + LINKS_MAX);
         check_bound("suspects", self.suspects.len(), self.members.len());
@@ -182,15 +183,15 @@ impl Membership {
         self.synced
     }
 
-    /// Whether this node has as many neighbors as there are other members.
+    /// Returns whether this node has at least as many neighbors as there are other members.
     pub(crate) fn are_all_neighbors(&self, links: &Links) -> bool {
-        // A newcomer knows its first neighbors and nobody else for a while.
+        // For a while, a joining node knows only its first neighbors.
         let informed = self.is_synced() && self.members().is_complete();
         informed && (1..=links.flooding().count()).contains(&self.members().alive())
     }
 }
 
-/// What this component reports to `node`, which routes it to other components.
+/// An event for `node`, which routes it to other components.
 #[derive(Debug)]
 pub(crate) enum MembershipEvent {
     /// A member's status or record changed.
@@ -203,7 +204,8 @@ pub(crate) enum MembershipEvent {
     SuspectVouched,
     /// The certificate in a member's record was accepted.
     Certified(NodeId),
-    /// A neighbor sent a record of a member's current epoch. `joined` is set if that join is news.
+    /// A neighbor sent a record of a member's current epoch. `joined` is set if this node had not seen that
+    /// join.
     EpochSeen { link: LinkId, node: NodeId, epoch: Epoch, joined: bool },
     /// A neighbor sent a record in the epoch of `known` that another process signed.
     InstanceConflict { link: LinkId, known: Member },

@@ -17,35 +17,35 @@ use crate::context::{Context, Job, Leaving, Rng, Timer, TokenBucket};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Own changes that come closer together than this are one change.
+/// Minimum interval between changes of this node's record. Faster changes are coalesced.
 const OWN_PAUSE: Duration = Duration::from_millis(100);
 
-/// By when it is told at the latest that this node can be dialed. Nobody waits for it, and a
-/// change of every record costs a mesh of a thousand as much as that all join once more: so it
-/// goes with the next change, or takes its time. Until then those know that met the node.
+/// Maximum delay before this node advertises that it is dialable. It is not urgent, and changing every record
+/// costs a mesh of a thousand as much as a rejoin of all members, so it preferably goes with the next change.
+/// Until then, only nodes that have dialed this one know.
 const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
 
-/// Own refutations at once: what others pass on of one member.
+/// Burst limit for refutations, equal to the changes of one member that other nodes forward at once.
 const REFUTATIONS_BURST: usize = 5;
 
-/// In this time they come back; beyond, one a second.
+/// Refill time of the rate limit on refutations: one per second.
 const REFUTATIONS_WINDOW: Duration = Duration::from_secs(5);
 
-/// What a refutation beyond the burst waits.
+/// Delay of a refutation that exceeds the burst limit.
 const REFUTATION_PAUSE: Duration = Duration::from_secs(1);
 
-/// Metadata that is too long. Nothing has changed.
+/// The metadata exceeds the size limit. The member record is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("metadata of {size} bytes exceeds the limit of {limit}")]
 #[non_exhaustive]
 pub struct MetadataTooLong {
-    /// Its size in bytes.
+    /// The size of the metadata in bytes.
     pub size: usize,
     /// The limit in bytes.
     pub limit: usize,
 }
 
-/// Which own incarnation is being refuted, and from when on that may be told.
+/// The incarnation being refuted, and the earliest time at which the refutation may be sent.
 #[derive(Debug, Default)]
 pub(crate) struct Refuting {
     incarnation: Option<u32>,
@@ -56,7 +56,7 @@ pub(crate) struct Refuting {
 /// The stream of [`Rng`] that the instance is drawn from.
 const INSTANCE_STREAM: u64 = u64::MAX;
 
-/// A random number that tells this process from a clone with the same identity and epoch.
+/// Derives a random number that distinguishes this process from a clone with the same identity and epoch.
 pub(crate) fn instance_of(seed: [u8; 32]) -> NonZeroU32 {
     let random = u32::try_from(Rng::fork(seed, INSTANCE_STREAM).number() >> 32).ok();
     random.and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MIN)
@@ -94,12 +94,12 @@ impl Membership {
         self.amend_own_record(cx, now);
     }
 
-    /// Has a change told, already in the first record if that is not out yet.
+    /// Publishes a change to this node's record, as part of the first record if that is not signed yet.
     pub(super) fn amend_own_record(&mut self, cx: &mut Context, now: Time) {
         if self.record.is_some() {
             return self.change_own_record(cx, now, Duration::ZERO);
         }
-        // The record that is being signed does not have it.
+        // The record that is being signed lacks the change.
         self.incarnation = self.incarnation.saturating_add(1);
         self.sign_own_record(cx);
     }
@@ -129,7 +129,7 @@ impl Membership {
         cx.push_output(Output::Sign { job, transcript });
     }
 
-    /// Has a change signed and told, with whatever else changes by then.
+    /// Schedules the signing of a new record, which includes all changes made until then.
     pub(crate) fn change_own_record(&mut self, cx: &mut Context, now: Time, within: Duration) {
         let at = (now + within).max(self.own_changed + OWN_PAUSE);
         cx.timers.set_by(Timer::OwnRecord, at);
@@ -141,7 +141,7 @@ impl Membership {
         self.sign_own_record(cx);
     }
 
-    /// Somebody dialed this node: whoever is to be checked by a dial may be.
+    /// Records that a peer dialed this node, and schedules advertising that liveness probes can dial it.
     pub(crate) fn found_dialable(&mut self, cx: &mut Context, now: Time) {
         if !std::mem::replace(&mut self.dialable, true) {
             let within = cx.rng.within(DIALABLE_WITHIN);
@@ -149,8 +149,8 @@ impl Membership {
         }
     }
 
-    /// Someone believes that this node is gone, or knows an older state of it. A higher
-    /// incarnation than its own is not from it, and proves nothing.
+    /// Refutes a report that this node left or failed. Reports about another epoch or incarnation are
+    /// ignored: a higher one is not from this node and proves nothing.
     pub(super) fn refute(
         &mut self,
         cx: &mut Context,
@@ -165,7 +165,7 @@ impl Membership {
         }
     }
 
-    /// Has a new incarnation told within a time, or as soon as others would pass it on.
+    /// Schedules a new incarnation after `within`, or later if other nodes' rate limits would delay it.
     pub(super) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
         cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {

@@ -1,4 +1,4 @@
-//! What the membership component keeps per neighbor, apart from its gossip queue.
+//! Per-neighbor membership state, apart from the gossip queue.
 
 use peerchannel_wire::NodeId;
 
@@ -11,27 +11,27 @@ use crate::time::Time;
 /// The state of the table comparison with one neighbor, and its rate limits.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
-    /// When tables are to be compared next.
+    /// Time of the next table comparison.
     pub(super) compare_at: Time,
-    /// The last comparison found no difference.
+    /// Whether the last comparison found no difference.
     pub(super) agreed: bool,
-    /// The last one found one: tables are compared soon again, however quiet the link is.
+    /// Whether the last comparison found a difference. It is then repeated soon, even on an idle link.
     pub(super) differs: bool,
-    /// The neighbor was told so once.
+    /// Whether the neighbor was notified that the tables agree.
     pub(super) agreement_told: bool,
-    /// The level of the sample that the neighbor keeps, and whether it is well filled, as it says.
+    /// The sampling level that the neighbor advertises, and whether its table is well filled.
     pub(super) claims: Option<(u32, bool)>,
-    /// The neighbor was joining when the link came up: it knew as little as any newcomer.
+    /// Whether the neighbor was still joining when the link came up.
     pub(super) newcomer: bool,
-    /// Its last digest said that it still waits for a complete table.
+    /// Whether the neighbor's last digest showed that it still waits for a complete table.
     pub(super) has_partial_table: bool,
-    /// It sent this node's baseline, so it is closer to the established members than this node is.
+    /// Whether the neighbor sent this node's baseline, and so is closer to the established members.
     pub(super) sent_baseline: bool,
-    /// Limits its reports that members are gone.
+    /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,
-    /// Limits its doubts about members.
+    /// Rate limit on the neighbor's doubts about members.
     pub(super) questioned: TokenBucket,
-    /// Limits its probes of suspects.
+    /// Rate limit on the neighbor's probes of suspects.
     pub(super) asks: TokenBucket,
 }
 
@@ -43,19 +43,19 @@ impl Peer {
         completed
     }
 
-    /// Whether the neighbor's table is complete.
+    /// Returns whether the neighbor's table is complete.
     pub(super) const fn is_established(&self) -> bool {
         !self.newcomer && !self.has_partial_table
     }
 
-    /// Whether the neighbor's table is complete, or will be before this node's.
+    /// Returns whether the neighbor's table is complete, or will be before this node's.
     pub(super) const fn is_upstream(&self) -> bool {
         !self.newcomer || self.sent_baseline
     }
 }
 
 impl Membership {
-    /// Whether the last comparison with this neighbor found a difference.
+    /// Returns whether the last comparison with this neighbor found a difference.
     pub(crate) fn differs_from(&self, id: LinkId) -> bool {
         self.peers.by_id(id).differs
     }
@@ -67,14 +67,14 @@ impl Membership {
         }
     }
 
-    /// A link to a member is up: it is alive, whatever was suspected.
+    /// Handles a new link to a member, which clears any suspicion of it.
     pub(crate) fn on_member_linked(&mut self, env: &mut Env<'_>, node: NodeId) {
         self.clear_suspicion(env, node);
         self.members.set_linked(node, true);
         self.answer_questions(env, node);
     }
 
-    /// A link closed. If it broke, its peer becomes a suspect.
+    /// Handles a closed link. If it broke, its peer becomes a suspect.
     pub(crate) fn on_member_unlinked(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         self.gossip.remove(id);

@@ -18,16 +18,16 @@ use crate::links::Links;
 use crate::output::{Event, MemberLoss};
 use crate::time::Time;
 
-/// How often a node whose sample has room looks whether a finer one fits.
+/// Interval between checks whether a finer sample would fit.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Reports that members are gone that a neighbor may bring at once, beside one of every member.
+/// Burst limit for a neighbor's reports of departed members, in addition to one per member.
 const ENDS_BURST: usize = 64;
 
-/// In this time all of them come back: a mesh whose members all fail is told of in one burst.
+/// Refill time of the rate limit on departure reports. One burst can report the failure of all members.
 const ENDS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Over how long those that belong to a finer sample again say so.
+/// Maximum jitter before a member that has re-entered the sample announces itself.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
 impl Membership {
@@ -59,7 +59,7 @@ impl Membership {
         }
         let known = self.members.get(node);
         if status == MemberStatus::Alive && known.is_some_and(|known| rank(known) == rank(&member)) {
-            // What most neighbors say of a change: the same as the first.
+            // The common case: another neighbor has already sent this change.
             self.settle(env.links, from, node);
             return self.complete_snapshot(env.cx, now, node);
         }
@@ -99,12 +99,12 @@ impl Membership {
             return self.note_certified(node);
         }
         env.cx.stats.bad_signatures += 1;
-        // Whoever passes on a record has checked it, or should have.
+        // A peer must verify a record before forwarding it.
         env.cx.report_violation(from, "a member record with a bad signature");
     }
 
-    /// Whether a neighbor may tell of one more member that is gone: others tell it too, and what
-    /// is missed shows when tables are compared.
+    /// Takes a token for a neighbor's report of a departed member. Dropping a report is safe: other neighbors
+    /// send it too, and anti-entropy repairs the rest.
     fn may_report_end(&mut self, links: &Links, now: Time, from: LinkId) -> bool {
         let burst = ENDS_BURST + self.members.len();
         links.get(from).is_some_and(|link| self.peers.of_mut(link).ends.take(now, burst, ENDS_WINDOW))
@@ -118,10 +118,10 @@ impl Membership {
             && let Some(link) = env.links.up_to(node)
             && link.id != from
         {
-            // We talk to it right now: let it answer the report itself.
+            // The member is linked to this node, so let it refute the report itself.
             let link = link.id;
             if env.links.get(link).is_none_or(|link| link.purpose == LinkPurpose::Direct) {
-                // A link for direct messages carries no statements: it is asked across the mesh.
+                // A direct link carries no statements, so flood a doubt instead.
                 let mark = MemberMark { status: MemberStatus::Failed, ..MemberMark::of(&member) };
                 return self.doubt(env, now, from, mark);
             }
@@ -136,12 +136,12 @@ impl Membership {
         let facts = record.facts();
         let node = facts.node;
         let level = self.members.level();
-        // Of one that is known the table knows it.
+        // For a known member, the table already has the flag.
         let linked = self.members.get(node).is_none() && env.links.reaches(node);
         let change = self.members.apply(member.clone(), linked, now);
         self.rumors.note_heard(node);
         self.check_member_epoch(env, now, from, member, &change);
-        // Of a sample the application hears; a neighbor outside it is a neighbor, no more.
+        // Only members in the sample cause member events, even if they are neighbors.
         let inside = self.members.is_inside(node);
         let was_failed = self.just_failed.contains_key(&node);
         let told = inside && self.should_report(env.cx, now, member, &change);
@@ -153,7 +153,7 @@ impl Membership {
             Change::Nothing => return from.into_iter().for_each(|from| self.settle(env.links, from, node)),
             Change::Outside => return,
             Change::Contradicted => return self.contradict(env, now, from, node),
-            // It was there all along: only this node's sight grew.
+            // The member is not new: only this node's sample grew.
             Change::Up if inside && !was_failed && self.members.is_added(node, now) => {}
             Change::Up | Change::Back if told => {
                 env.cx.emit(Event::MemberUp { node, name: facts.name.clone(), epoch: facts.epoch });
@@ -169,7 +169,7 @@ impl Membership {
                     self.events.push_back(MembershipEvent::Failed { node, alive: self.members.alive() });
                 }
             }
-            // Told as failed already, and gone in any case.
+            // The member was already reported as failed.
             Change::Left => {}
             Change::Restated | Change::Up | Change::Back | Change::Facts | Change::Down => {}
         }
@@ -180,11 +180,11 @@ impl Membership {
             self.clear_suspicion(env, node);
         }
         self.events.push_back(MembershipEvent::Changed(member.clone()));
-        // A neighbor outside the sample is nobody else's business.
+        // A neighbor outside the sample is not gossiped.
         if !inside {
             return;
         }
-        // Whoever may raise its incarnation may also raise its epoch.
+        // New epochs are rate limited too, since a member can raise its epoch as easily as its incarnation.
         let again = matches!(change, Change::Facts | Change::Restated | Change::Back);
         if again && !self.members.may_pass_facts(node, now) {
             self.withheld.insert(node);
@@ -193,7 +193,8 @@ impl Membership {
         self.spread(env, now, node, from);
     }
 
-    /// The sender of a statement has not heard that the member is gone. Perhaps we are wrong.
+    /// Corrects a neighbor that lists a departed member as alive. A failure is sent as a doubt, since this
+    /// node may be wrong.
     fn contradict(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, node: NodeId) {
         let Some(known) = self.members.get(node) else { return };
         let mark = MemberMark::of(known);
@@ -206,7 +207,7 @@ impl Membership {
         }
     }
 
-    /// Passes on the changes of members that changed too often, as they now stand.
+    /// Forwards the current records of members whose changes were delayed by the rate limit.
     pub(crate) fn spread_withheld(&mut self, env: &mut Env<'_>, now: Time) {
         for node in std::mem::take(&mut self.withheld) {
             if self.members.may_pass_facts(node, now) {
@@ -218,14 +219,14 @@ impl Membership {
         }
     }
 
-    /// Keeps a finer sample where the mesh shrank. Those it adds tell of themselves.
+    /// Moves to a finer sample if the mesh has shrunk. The added members announce themselves.
     pub(crate) fn refine_sample(&mut self, env: &mut Env<'_>, now: Time) {
         if self.members.is_complete() {
             return;
         }
         let outside = !self.members.is_inside(env.cx.me.node);
         let bound = self.members.bound;
-        // Down at once to what neighbors keep, a level at a time below that.
+        // Jump close to the neighbors' level, then descend one level at a time.
         if let Some(claimed) = self.claimed_level(env.links, false)
             && self.members.has_room()
             && claimed + 1 < self.members.level()
@@ -250,10 +251,10 @@ impl Membership {
         env.cx.timers.set(Timer::Sample, now + pause);
     }
 
-    /// Whoever suspended and did not come back is called failed by those that know it longest.
+    /// Declares members failed that have been suspended for too long.
     pub(crate) fn give_up_suspended(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_suspended() || env.cx.leaving != Leaving::No {
-            return; // nobody hears it
+            return; // no neighbor would receive the report
         }
         for member in self.members.overdue(now) {
             env.cx.stats.members_failed += 1;
@@ -261,7 +262,7 @@ impl Membership {
         }
     }
 
-    /// A member said goodbye to the join of this epoch. Returns `false` if that is not its latest known join.
+    /// Marks a member as left in `epoch`. Returns `false` if that is not its latest known epoch.
     pub(crate) fn on_member_left(
         &mut self,
         env: &mut Env<'_>,
@@ -278,22 +279,23 @@ impl Membership {
         true
     }
 
-    /// Forgets members that have been gone for long.
+    /// Removes expired tombstones.
     pub(crate) fn forget_tombstones(&mut self, now: Time) {
         self.members.forget_old(now);
     }
 
-    /// Whether the mesh is so small that everyone links to everyone.
+    /// Returns whether the mesh is small enough to be a full mesh.
     pub(crate) fn is_small(&self, cx: &Context) -> bool {
         self.members.alive() < cx.config.full_mesh()
     }
 
-    /// Whether far and near links are told apart.
+    /// Returns whether the mesh is large enough to distinguish far and near links.
     pub(crate) fn is_large(&self, cx: &Context) -> bool {
         !self.is_small(cx) && self.members.alive() + 1 >= LARGE
     }
 
-    /// Checks a gossiped record against what its sender may not know.
+    /// Compares a gossiped record's epoch with the table. Corrects the sender if it is outdated, and
+    /// otherwise emits `EpochSeen`.
     fn check_member_epoch(
         &mut self,
         env: &mut Env<'_>,
@@ -319,9 +321,9 @@ impl Membership {
     }
 }
 
-/// Members whose changes wait for their turn.
+/// Members whose changes are delayed by the rate limit.
 pub(crate) type Withheld = BTreeSet<NodeId>;
 
-/// Members from which on far and near links are told apart: below, every member can be every
-/// other's neighbor.
+/// Minimum mesh size at which far and near links are distinguished. In smaller meshes, every pair of members
+/// can be neighbors.
 const LARGE: usize = 10;

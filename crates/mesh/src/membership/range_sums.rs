@@ -12,14 +12,14 @@ use super::members::{Members, share};
 use super::table::Row;
 use crate::time::Time;
 
-/// Those gone for longer are no longer compared: each node forgets them in its own time.
+/// Age at which a tombstone is excluded from comparisons, because nodes expire tombstones at different times.
 const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
-/// A range of node ids: from the first up to but without the second; `None` is the end.
+/// A half-open range of node ids. `None` is unbounded.
 pub(crate) type Range = (Option<NodeId>, Option<NodeId>);
 
 impl Members {
-    /// A row is new or changed: its mark is compared from now on.
+    /// Adds a new or changed row to the running sum.
     pub(super) fn count_in(&mut self, node: NodeId) {
         let Some(row) = self.table.get_mut(node) else { return };
         if self.level > 0 && row.place >= self.bound {
@@ -32,8 +32,8 @@ impl Members {
         }
     }
 
-    /// The level is another: all is counted anew, those that are gone for long included until
-    /// the next comparison.
+    /// Recomputes the running sum after a level change. Old tombstones are included until the next
+    /// comparison.
     pub(super) fn sum_anew(&mut self) {
         (self.sum, self.grave) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
@@ -48,12 +48,12 @@ impl Members {
         }
     }
 
-    /// When a member came into its present state.
+    /// Returns when a member entered its current state.
     pub(crate) fn since(&self, node: NodeId) -> Option<Time> {
         self.table.get(node).map(|row| row.since)
     }
 
-    /// The sum of the marks that neighbors compare, this node's own not included.
+    /// Returns the sum of the compared marks in a range, excluding this node's own.
     pub(crate) fn sum(&mut self, level: u32, range: Range, now: Time) -> MemberSum {
         if level == self.level && range == (None, None) {
             self.stop_comparing_old(now);
@@ -62,8 +62,7 @@ impl Members {
         self.compared(level, range, now).fold(MemberSum::default(), |sum, row| sum.plus(row.sum))
     }
 
-    /// Takes those from the sum that are gone for too long. One look at all of them serves until
-    /// the next is due.
+    /// Removes old tombstones from the running sum. Scans the table only when one is due.
     fn stop_comparing_old(&mut self, now: Time) {
         if self.grave.is_none_or(|first| now.since(first) < COMPARED_AFTER_END) {
             return;
@@ -81,13 +80,13 @@ impl Members {
         }
     }
 
-    /// What neighbors compare of a range, in order.
+    /// Iterates in order over the rows of a range that take part in comparisons.
     pub(crate) fn compared(&self, level: u32, (from, until): Range, now: Time) -> impl Iterator<Item = &Row> {
         let bound = if level == self.level { self.bound } else { share(level) };
         self.table.range(from, until).iter().filter(move |row| is_compared(row, level, bound, now))
     }
 
-    /// What is compared of one member.
+    /// Returns a member's mark if it takes part in comparisons.
     pub(super) fn compared_mark(&self, node: NodeId, level: u32, now: Time) -> Option<MemberMark> {
         let row = self.table.get(node)?;
         let bound = if level == self.level { self.bound } else { share(level) };
@@ -149,7 +148,7 @@ mod tests {
                 let level = members.level();
                 let rows = members.compared(level, (None, None), now);
                 let expected = rows.fold(MemberSum::default(), |sum, row| sum.plus(row.sum));
-                // Asked now and then only, as comparisons do.
+                // Query only occasionally, as comparisons do.
                 if rng.below(3) == 0 {
                     assert_eq!(members.sum(level, (None, None), now), expected, "seed {seed}, step {step}");
                 }

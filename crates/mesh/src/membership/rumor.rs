@@ -22,61 +22,60 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// How many neighbors get the record: with three, 94 % of a large mesh receive it.
+/// Fanout of the eager push. With three, 94 % of a large mesh receive the record.
 pub(super) const EAGER: usize = 3;
 
-/// Changes that may go to all neighbors at once: a small mesh forms, somebody joins.
+/// Burst limit for changes that are pushed to all neighbors, such as a join or the formation of a small mesh.
 const CALM_MAX: usize = 16;
 
-/// In this time all of them come back.
-/// A change in 200 ms costs a node with eight neighbors some
-/// 8 KB/s.
+/// Refill time of `CALM_MAX`. One change per 200 ms costs a node with eight neighbors about 8 KB/s.
 const CALM_WINDOW: Duration = Duration::from_millis(3200);
 
-/// How long the records have time to arrive before marks are sent: a few links' delay.
+/// Delay before marks are sent, which gives pushed records time to cross a few links.
 const HINT_AFTER: Duration = Duration::from_millis(500);
 
-/// Marks are sent this often, so that several share a frame.
+/// Minimum interval between hint frames, so that several marks share a frame.
 pub(super) const HINT_PAUSE: Duration = Duration::from_millis(250);
 
-/// Most rumors at once: a second of 4096 changes. Beyond, the oldest is left to the comparison.
+/// Maximum number of rumors: one second at 4096 changes per second. At the limit, the oldest is left to
+/// anti-entropy.
 const RUMORS_MAX: usize = 4096;
 
-/// A record that was pulled is not pulled from another before this.
+/// Minimum interval between pulls of the same record.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// Most records pulled at once. Beyond, they are pulled again from everyone who has them.
+/// Maximum number of tracked pulls. Further records are pulled from every neighbor that announces them.
 const ASKED_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct Rumor {
     node: NodeId,
     at: Time,
-    // Links over which it needs no telling: few, as a node has few.
+    // Links whose peer already has the record. A node has few links, so a vector suffices.
     knowing: Vec<LinkId>,
 }
 
-/// What changed in the last second, and who was told.
+/// The changes of the last second, and the neighbors that already have them.
 #[derive(Debug, Default)]
 pub(crate) struct Rumors {
-    // Oldest first. They are numbered: the first one is `first`.
+    // Oldest first. Rumors are numbered consecutively from `first`.
     queue: VecDeque<Rumor>,
     first: u64,
-    // Up to here they were told on links this node opened.
+    // Rumors below this number were announced on the links that this node opened.
     half_told: u64,
-    // The number of the latest about each member; earlier ones are void.
+    // The number of each member's latest rumor, which supersedes earlier ones.
     latest: BTreeMap<NodeId, u64>,
     asked: BTreeMap<NodeId, Time>,
     calm: TokenBucket,
 }
 
 impl Rumors {
-    /// Whether few members changed lately. Asking counts as a change.
+    /// Counts a change, and returns whether the rate is low enough to push it to all neighbors.
     pub(super) fn is_calm(&mut self, now: Time) -> bool {
         self.calm.take(now, CALM_MAX, CALM_WINDOW)
     }
 
-    /// A member changed, and these know or are told.
+    /// Adds a rumor about a changed member. The given links need no announcement.
     pub(super) fn add(&mut self, node: NodeId, now: Time, knowing: Vec<LinkId>) {
         if self.queue.len() >= RUMORS_MAX {
             self.pop();
@@ -85,12 +84,12 @@ impl Rumors {
         self.queue.push_back(Rumor { node, at: now, knowing });
     }
 
-    /// The change was told to all: nothing is left to tell.
+    /// Cancels the rumor about a member whose record was sent to all neighbors.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.latest.remove(&node);
     }
 
-    /// The neighbor told it itself.
+    /// Records that the neighbor on `link` already has the member's record.
     pub(super) fn note_known(&mut self, node: NodeId, link: LinkId) {
         let Some(rumor) = self.latest.get(&node).and_then(|number| self.index(*number)) else { return };
         if let Some(rumor) = self.queue.get_mut(rumor)
@@ -100,7 +99,8 @@ impl Rumors {
         }
     }
 
-    /// Whom to tell of which members now. Of each link, whether this node opened it.
+    /// Returns the members to announce now, by link. `links` pairs each link with whether this node opened
+    /// it.
     pub(super) fn due(&mut self, now: Time, links: &[(LinkId, bool)]) -> BTreeMap<LinkId, Vec<NodeId>> {
         let mut hints: BTreeMap<LinkId, Vec<NodeId>> = BTreeMap::new();
         let mut tell = |latest: &BTreeMap<NodeId, u64>, number: u64, rumor: &Rumor, ours: bool| {
@@ -126,7 +126,7 @@ impl Rumors {
         hints
     }
 
-    /// When something is due next.
+    /// Returns the time of the next announcement.
     pub(super) fn next(&self) -> Option<Time> {
         let half = self.index(self.half_told.max(self.first)).and_then(|index| self.queue.get(index));
         let half = half.map(|rumor| rumor.at + HINT_AFTER);
@@ -134,7 +134,7 @@ impl Rumors {
         half.into_iter().chain(whole).min()
     }
 
-    /// Whether to pull a record, of which a neighbor showed the mark. Asking notes that it is.
+    /// Returns whether to pull a record that a neighbor announced, and if so records the pull.
     pub(super) fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
         if self.asked.get(&node).is_some_and(|at| now.since(*at) < ASK_AGAIN) {
             return false;
@@ -148,7 +148,7 @@ impl Rumors {
         true
     }
 
-    /// The record came.
+    /// Clears the pending pull of a record that has arrived.
     pub(super) fn note_heard(&mut self, node: NodeId) {
         self.asked.remove(&node);
     }

@@ -18,10 +18,11 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// How long an outstanding request keeps new links from being asked for the same table.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The request is repeated after this long without a new member: more than most round trips.
+/// Time without a new member after which the request is repeated. Longer than most round trips.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Most records that are awaited. Neighbors list at most 64 at once, and a joining node has few neighbors.
+/// Maximum number of awaited records. Neighbors list at most 64 at once, and a joining node has few
+/// neighbors.
 const MISSING_MAX: usize = 1024;
 
 /// Records of departed members that are exempt from the rate limit: a minute of 16 one-shot commands a second.
@@ -32,7 +33,7 @@ const DEPARTED_MAX: usize = 1024;
 pub(super) struct Snapshot {
     deadline: Time,
     request: Option<Request>,
-    /// The size of the own table at the previous check.
+    /// The size of the local table at the previous check.
     size: TableSize,
     /// The size that an established neighbor reported last.
     reported: Option<TableSize>,
@@ -54,7 +55,7 @@ pub(super) struct TableSize {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Source {
     pub(super) link: LinkId,
-    /// It was joining when the link came up, so its table may be incomplete too.
+    /// Whether the neighbor was joining when the link came up, so that its table may be incomplete too.
     pub(super) is_joining: bool,
 }
 
@@ -87,7 +88,7 @@ impl Snapshot {
         }
     }
 
-    /// Whether to request the table from a new neighbor.
+    /// Returns whether to request the table from a new neighbor.
     pub(super) fn should_request(&self, now: Time, source: Source) -> bool {
         self.request.as_ref().is_none_or(|request| {
             now.since(request.sent) >= REQUEST_TIMEOUT || (request.source.is_joining && !source.is_joining)
@@ -103,46 +104,46 @@ impl Snapshot {
         self.request = Some(Request { source, sent: now });
     }
 
-    /// Forgets a request on a closed link. Returns whether there was one.
+    /// Cancels a request on a closed link. Returns whether there was one.
     pub(super) fn on_link_closed(&mut self, link: LinkId) -> bool {
         self.request.take_if(|request| request.source.link == link).is_some()
     }
 
-    /// An established neighbor listed its whole table, of which `missing` is new. Returns whether the table
-    /// is complete.
+    /// Records which members of an established neighbor's full listing are `missing` here. Returns whether
+    /// the table is complete.
     pub(super) fn on_listing(&mut self, missing: &[NodeId]) -> bool {
         let room = MISSING_MAX.saturating_sub(self.missing.len());
         self.missing.extend(missing.iter().take(room));
         self.missing.is_empty()
     }
 
-    /// An established neighbor sent the sum of its whole table, which differs from this node's. The records
-    /// that make up the difference may still be in flight, or in verification.
+    /// Records an established neighbor's table sum that differs from the local one. The records that make up
+    /// the difference may still be in flight or awaiting verification.
     pub(super) fn on_different_sum(&mut self, level: u32, sum: MemberSum) {
         self.expected = Some((level, sum));
     }
 
-    /// A record was applied. Returns whether it completes the table, whose sum at a level is `sum_at`.
+    /// Handles an applied record. Returns whether it completes the table, whose sum at a level is `sum_at`.
     pub(super) fn on_record(&mut self, node: NodeId, sum_at: impl FnOnce(u32) -> MemberSum) -> bool {
         let was_last = self.missing.remove(&node) && self.missing.is_empty();
         was_last || self.expected.is_some_and(|(level, sum)| sum_at(level) == sum)
     }
 
-    /// An established neighbor reported the size of a table that is too large to be listed.
+    /// Records the size of an established neighbor's table that is too large to list.
     pub(super) fn on_size(&mut self, size: TableSize) {
         self.reported = Some(size);
     }
 
-    /// Whether the record of an unknown, departed member is part of the requested table.
+    /// Returns whether the record of an unknown, departed member counts as part of the requested table.
     pub(super) fn admit_departed(&mut self, from: LinkId) -> bool {
         let admitted = self.awaits(from) && self.departed < DEPARTED_MAX;
         self.departed += usize::from(admitted);
         admitted
     }
 
-    /// Judges the table by its size. Under churn its sum may never match a neighbor's, since nodes stop
-    /// counting a departed member at different times. The size must hold at two checks: other joining
-    /// nodes may stand in for members whose records are in flight.
+    /// Evaluates progress by table size. Under churn the sum may never match a neighbor's, since nodes stop
+    /// counting a departed member at different times. The size must hold at two checks, because other joining
+    /// nodes may make up for members whose records are in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached = |reported: TableSize| {

@@ -36,83 +36,79 @@ use crate::input::LinkId;
 use crate::links::Link;
 use crate::time::Time;
 
-/// Shortest wait for answers where every member is a neighbor.
+/// Minimum probe timeout when every member is a neighbor.
 const WAIT_NEAR: Duration = Duration::from_millis(300);
 
-/// Shortest wait where the question has to cross the mesh, and back.
+/// Minimum probe timeout when the probe and its reply must cross the mesh.
 const WAIT_SPREAD: Duration = Duration::from_secs(1);
 
-/// Longest wait of a healthy node: with the 9.5 s of a slow time-out everybody knows of a
-/// crash after 15 s.
+/// Maximum probe timeout of a healthy node. After a slow link timeout of 9.5 s, all members learn of a crash
+/// within 15 s.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// How long a node without neighbors waits before it believes that the last ones failed, times
-/// its local health: it may be this node's own network that is gone, and with a neighbor it asks
-/// again.
+/// How long an isolated node waits before it declares its last neighbors failed, multiplied by its local
+/// health factor. Its own network may be down, and it probes again once it has a neighbor.
 const ISOLATED_SUSPICION: Duration = Duration::from_secs(3);
 
-/// A member that only others vouch for is asked about once more after this: longer than the
-/// slowest link takes to notice (9.5 s).
+/// Delay before a vouched-for suspect is probed a second time. Longer than the slowest link timeout (9.5 s).
 const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 
-/// One that is vouched for then too is asked about a last time after this.
+/// Delay before a suspect that was vouched for twice is probed a last time.
 const VOUCHED_LAST: Duration = Duration::from_secs(300);
 
-/// So often others' answers save a member that says nothing itself. After that it must speak:
-/// an answer is not signed, and whoever gives it may be wrong about a link, or lie.
+/// Number of vouches after which a suspect must refute the suspicion itself. Vouches are unsigned, and may be
+/// mistaken or malicious.
 const VOUCHES_MAX: u8 = 3;
 
-/// Members of which is remembered how often they were vouched for. Beyond, the count of one
-/// begins anew.
+/// Maximum number of members with a vouch count. At the limit, one member's count is reset.
 const VOUCHES_KEPT_MAX: usize = 1024;
 
-/// How long a member may take that is told to speak for itself, beside what its answer may wait:
-/// the doubt crosses the mesh, the member may stand still for as long as no link notices (6 s),
-/// and the answer comes back.
+/// Time that a summoned member has to refute, in addition to its reply jitter. It covers the doubt crossing
+/// the mesh, a pause too short for any link to notice (6 s), and the reply.
 const SUMMONS: Duration = Duration::from_secs(10);
 
-/// How long a question is remembered, so that its answers find back.
+/// How long a probe is retained for routing its replies back.
 const QUESTION_LIFETIME: Duration = Duration::from_secs(5);
 
-/// Most questions of others remembered at once: a third of a thousand members crashing together.
-/// Beyond, new ones are not passed on, which can only cost a refutation later; but who asked
-/// less than another takes a place of that one's, so that no neighbor keeps all for itself.
+/// Maximum number of tracked probes from other nodes: enough for a third of a thousand members crashing
+/// together. At the limit, new probes are not forwarded, which at worst costs a later refutation. For
+/// fairness, a neighbor with fewer probes evicts one of the neighbor with the most.
 const QUESTIONS_MAX: usize = 1024;
 
-/// Questions of one neighbor that are passed on within a minute: each reaches the whole mesh. As
-/// many as are remembered may come at once.
+/// Refill time of a neighbor's rate limit on probes, each of which reaches the whole mesh. The burst limit is
+/// `QUESTIONS_MAX`.
 const QUESTIONS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Most neighbors one answer goes back to: each may ask.
+/// Maximum number of neighbors to which one reply is forwarded. Every neighbor may have sent the probe.
 const ASKERS_MAX: usize = NEIGHBORS_MAX;
 
-/// A question by whom it is about and its nonce. Copies of it are known by both: who takes
-/// another's nonce for a question about somebody else keeps nobody from asking.
+/// Identifies a probe by its nonce and target. Including the target stops a peer from suppressing a probe by
+/// reusing its nonce for another target.
 type QuestionKey = (u64, NodeId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// To be asked about at the deadline.
+    /// The suspect is probed at the deadline.
     Doubted,
-    /// Its link was lost while this node was stopped, or changed its network: that says nothing
-    /// of it. To be asked about at the deadline only if there is nobody else to know.
+    /// The link was lost while this node was paused or changed networks, which is no evidence of failure. The
+    /// suspect is probed at the deadline only if this node has no neighbors.
     Excused,
-    /// Asked about; failed at the deadline.
+    /// A probe is outstanding. The suspect is declared failed at the deadline.
     Asking,
-    /// Somebody has a link to it.
+    /// Another member has a link to the suspect.
     Vouched,
-    /// It was vouched for too often: failed at the deadline, unless it says something itself.
+    /// The suspect was vouched for too often. It is declared failed at the deadline unless it refutes.
     Summoned,
 }
 
-/// How often a suspect was vouched for on end.
+/// The number of consecutive vouches for a suspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Asked {
-    /// Never: its link was lost.
+    /// None: its link was just lost.
     First,
-    /// Once.
+    /// One.
     Again,
-    /// Twice; or this node lost nothing of it, and one answer is enough.
+    /// Two, or this node lost no link to the suspect. One more vouch clears the suspicion.
     Last,
 }
 
@@ -125,24 +121,24 @@ struct Suspect {
 
 #[derive(Debug)]
 struct Question {
-    // Who wants to know.
+    // The links that wait for a reply.
     askers: Vec<LinkId>,
-    /// Who asked first; nobody if this node wants to know itself.
+    /// The link on which the probe first arrived, or `None` for this node's own probe.
     first: Option<LinkId>,
     since: Time,
-    /// Somebody vouched.
+    /// Whether a member has vouched for the target.
     answered: bool,
 }
 
-/// Suspects, and questions on their way. Bounded by the member table
-/// (suspects, and one own question each at a time) and `QUESTIONS_MAX` (questions of others).
+/// The suspects and the probes in flight. The member table bounds the suspects, which have one local probe
+/// each at a time. `QUESTIONS_MAX` bounds the probes of other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
-    /// How often others vouched for one statement of a member. Bounded by `VOUCHES_KEPT_MAX`.
+    /// The number of vouches for each member's current epoch and incarnation. Bounded by `VOUCHES_KEPT_MAX`.
     vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
     questions: BTreeMap<QuestionKey, Question>,
-    // Invariant: how many questions each link asked first; none without any.
+    // Invariant: the number of probes that first arrived on each link; no entry is zero.
     shares: BTreeMap<LinkId, usize>,
 }
 
@@ -164,7 +160,7 @@ impl Suspects {
         }
     }
 
-    /// Whether there is room for one more question of a neighbor, and which has to go for it.
+    /// Returns whether another probe from `link` fits, and which probe must be evicted for it.
     fn room_for(&self, link: LinkId) -> (bool, Option<QuestionKey>) {
         if self.shares.values().sum::<usize>() < QUESTIONS_MAX {
             return (true, None);
@@ -179,7 +175,7 @@ impl Suspects {
         (oldest.is_some(), oldest.map(|(key, _)| *key))
     }
 
-    /// Others vouched for this statement of a member. Tells whether that is enough.
+    /// Counts a vouch for a member's epoch and incarnation. Returns whether `VOUCHES_MAX` is reached.
     fn count_vouch(&mut self, node: NodeId, statement: (Epoch, u32)) -> bool {
         if self.vouches.len() >= VOUCHES_KEPT_MAX && !self.vouches.contains_key(&node) {
             self.vouches.pop_first();
@@ -192,7 +188,7 @@ impl Suspects {
         *count >= VOUCHES_MAX
     }
 
-    /// Suspects now.
+    /// Returns the number of suspects.
     pub(super) fn len(&self) -> usize {
         self.table.len()
     }
@@ -201,18 +197,18 @@ impl Suspects {
         !self.table.contains_key(&node)
     }
 
-    /// Whether a question is remembered.
+    /// Returns whether a probe is being tracked.
     pub(super) fn asks(&self, nonce: u64, node: NodeId) -> bool {
         self.questions.contains_key(&(nonce, node))
     }
 
-    /// The questions of one nonce: one, unless somebody took it for another.
+    /// Returns the probes with this nonce: one, unless a peer reused the nonce.
     fn of_nonce(&self, nonce: u64) -> Vec<QuestionKey> {
         let ids = [NodeId::from_bytes([0; 32]), NodeId::from_bytes([0xff; 32])];
         self.questions.range((nonce, ids[0])..=(nonce, ids[1])).map(|(key, _)| *key).collect()
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(super) fn check(&self) {
         let others = self.questions.values().filter(|question| question.first.is_some()).count();
         debug_assert!(others <= QUESTIONS_MAX, "{others} questions of others");
@@ -225,7 +221,7 @@ impl Suspects {
         self.table.remove(&node).is_some()
     }
 
-    /// The question of this node itself about another.
+    /// Returns the nonce of this node's own probe of `node`.
     fn own_question(&self, node: NodeId) -> Option<u64> {
         let own = |key: &QuestionKey, question: &Question| key.1 == node && question.first.is_none();
         self.questions.iter().find(|(key, question)| own(key, question)).map(|(key, _)| key.0)
@@ -233,21 +229,21 @@ impl Suspects {
 }
 
 impl Membership {
-    /// A member may have failed: others are asked. Tells whether it is a suspect now.
+    /// Starts suspecting a member that may have failed. Returns whether it is now a suspect.
     pub(crate) fn suspect(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) -> bool {
         if !self.may_be_suspected(env, node) {
             return false;
         }
         if now < env.cx.withheld_until {
-            // After a pause this node's own links come first.
+            // After a pause, this node must first confirm its own links.
             let stage = if env.cx.own_fault { Stage::Excused } else { Stage::Doubted };
             return self.set_suspect(env.cx, node, stage, env.cx.withheld_until, Asked::First);
         }
         self.ask_about(env, now, node, Asked::First)
     }
 
-    /// Asks about a member that this node lost nothing of. One answer is enough: who has a link
-    /// that is dead and not noticed yet asks by itself.
+    /// Probes a member to which this node lost no link. One vouch is enough: if the voucher's link turns out
+    /// to be dead, the voucher sends its own probe.
     pub(crate) fn check_on(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.may_be_suspected(env, node) && self.suspects.is_none_of(node) && now >= env.cx.withheld_until
         {
@@ -258,14 +254,14 @@ impl Membership {
     fn may_be_suspected(&self, env: &Env<'_>, node: NodeId) -> bool {
         let member = self.members.get(node);
         member.is_some_and(is_present)
-            // Nobody but its neighbors knows it, and nobody is to be told.
+            // Only its neighbors know a member outside the sample, and its failure is not reported.
             && self.members.is_inside(node)
             && env.links.up_to(node).is_none()
             && env.cx.leaving == Leaving::No
             && !env.cx.is_suspended()
     }
 
-    /// A doubt about a member was passed on: if it does not answer, it is asked about.
+    /// Schedules a probe of a doubted member, in case it does not answer the doubt.
     pub(super) fn suspect_unless_answered(
         &mut self,
         env: &mut Env<'_>,
@@ -274,7 +270,7 @@ impl Membership {
         within: Duration,
     ) {
         let suspect = self.suspects.table.get(&node);
-        // A doubt of others is evidence, which this node's own sleep was not.
+        // Another node's doubt is evidence of failure, unlike a link lost during this node's pause.
         let free = suspect.is_none_or(|suspect| suspect.stage == Stage::Excused);
         if free && self.may_be_suspected(env, node) {
             self.set_suspect(env.cx, node, Stage::Doubted, now + within, Asked::First);
@@ -294,12 +290,12 @@ impl Membership {
         true
     }
 
-    /// How long answers are waited for.
+    /// Returns the timeout for probe replies.
     fn patience(&self, env: &Env<'_>, now: Time) -> Duration {
         let links = env.links.flooding().count();
         let slowest = env.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
         if links == 0 {
-            // Nobody is asked: this is how long a neighbor may take to come.
+            // There is no neighbor to probe through, so allow time for one to connect.
             return ISOLATED_SUSPICION * env.cx.health.factor(now);
         }
         let base = if self.members.alive() <= links + 1 {
@@ -307,11 +303,11 @@ impl Membership {
         } else {
             (slowest * 8).max(WAIT_SPREAD)
         };
-        // After that the question is forgotten, here and on the way.
+        // Replies cannot be routed back once the probe has expired.
         (base.min(WAIT_MAX) * env.cx.health.factor(now)).min(QUESTION_LIFETIME)
     }
 
-    /// Sends a question on, for this node or for the one that asked it.
+    /// Sends a probe on `links`, for this node or on behalf of `asker`.
     fn ask(
         &mut self,
         env: &mut Env<'_>,
@@ -323,7 +319,8 @@ impl Membership {
         if links.is_empty() {
             return;
         }
-        // Its own are few, one for each suspect: without them it would accuse unasked.
+        // Local probes are exempt from the limit. There is only one per suspect, and dropping it would
+        // declare a failure without probing.
         if let Some((from, _)) = asker {
             let (room, instead) = self.suspects.room_for(from);
             if !room {
@@ -333,7 +330,7 @@ impl Membership {
                 self.forget_question(env.cx, nonce, node);
             }
         }
-        // A question keeps its nonce from node to node, so that its copies are known as such.
+        // A probe keeps its nonce on every hop, so that duplicates are recognized.
         let nonce = asker.map_or_else(|| env.cx.rng.number(), |(_, nonce)| nonce);
         let question = Question {
             askers: asker.into_iter().map(|(link, _)| link).collect(),
@@ -350,7 +347,7 @@ impl Membership {
         }
     }
 
-    /// A copy of a question that was passed on already.
+    /// Handles a duplicate of a probe that was already forwarded.
     fn on_copy(&mut self, env: &mut Env<'_>, node: NodeId, nonce: u64, from: LinkId) {
         let Some(question) = self.suspects.questions.get_mut(&(nonce, node)) else { return };
         if question.answered {
@@ -365,8 +362,8 @@ impl Membership {
         cx.timers.cancel(&Timer::Probe(nonce, node));
     }
 
-    /// A link came up. Its peer may know of suspects what those who were asked so far, perhaps
-    /// as cut off as this node was, do not: it is asked too, and its answer waited for.
+    /// Repeats the outstanding probes on a new link and extends their timeouts. The neighbors probed so far
+    /// may have been partitioned along with this node.
     pub(crate) fn resume_suspicions(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         let asking = |suspect: &Suspect| suspect.stage == Stage::Asking;
         let suspects: Vec<NodeId> =
@@ -375,7 +372,7 @@ impl Membership {
             return;
         }
         if env.links.flooding().count() == 1 {
-            // Whoever was asked is gone, and what they were asked too.
+            // All probed neighbors are gone, so start over with new probes.
             let own = self.suspects.questions.iter().filter(|(_, question)| question.first.is_none());
             let own: Vec<QuestionKey> = own.map(|(key, _)| *key).collect();
             for (nonce, node) in own {
@@ -412,12 +409,12 @@ impl Membership {
             let stage = if stage == Stage::Excused { stage } else { Stage::Doubted };
             self.set_suspect(env.cx, node, stage, env.cx.withheld_until, asked);
         } else if stage == Stage::Excused && env.links.flooding().next().is_some() {
-            // Its other neighbors miss it if it is gone, and tell.
+            // If the member has failed, its other neighbors report it.
             self.members.set_linked(node, false);
         } else if matches!(stage, Stage::Asking | Stage::Summoned) && !late {
             self.conclude(env, now, node);
         } else {
-            // An answer may have come while this node was not listening.
+            // A reply may have been missed while this node was paused.
             self.ask_about(env, now, node, asked);
         }
     }
@@ -432,7 +429,7 @@ impl Membership {
 
     pub(crate) fn on_probe_result(&mut self, env: &mut Env<'_>, now: Time, nonce: u64, answers: bool) {
         if !answers {
-            return; // it has no link to the node: that says nothing
+            return; // having no link to the target is no evidence of failure
         }
         for key in self.suspects.of_nonce(nonce) {
             let Some(question) = self.suspects.questions.get_mut(&key) else { continue };
@@ -448,7 +445,7 @@ impl Membership {
         }
     }
 
-    /// A link to a node came up: whoever asked about it lately is told.
+    /// Answers the pending probes of a node to which a link has just come up.
     pub(super) fn answer_questions(&mut self, env: &mut Env<'_>, node: NodeId) {
         let of_node = self.suspects.questions.iter_mut().filter(|(key, _)| key.1 == node);
         let waiting: Vec<(u64, Vec<LinkId>)> =
@@ -460,7 +457,7 @@ impl Membership {
         }
     }
 
-    /// Somebody has a link to a suspect.
+    /// Handles a reply that another member has a link to a suspect.
     fn vouched(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         let Some(suspect) = self.suspects.table.get(&node) else { return };
         if suspect.stage != Stage::Asking {
@@ -488,7 +485,7 @@ impl Membership {
         self.events.push_back(MembershipEvent::SuspectVouched);
     }
 
-    /// A member must say something itself: a doubt goes to everybody. Tells whether one could.
+    /// Floods a doubt that the suspect must refute itself. Returns `false` if no neighbor can forward it.
     fn summon(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
         if !self.doubt_openly(env, now, MemberMark { status: MemberStatus::Failed, ..mark }) {
             return false;
@@ -497,20 +494,20 @@ impl Membership {
         self.set_suspect(env.cx, mark.node, Stage::Summoned, due, Asked::Last)
     }
 
-    /// A member said something itself: it is no suspect.
+    /// Clears the suspicion of a member that has shown that it is alive.
     pub(super) fn clear_suspicion(&mut self, env: &mut Env<'_>, node: NodeId) {
         if self.suspects.clear(node) {
             env.cx.stats.suspects_refuted += 1;
             env.cx.timers.cancel(&Timer::Suspect(node));
-            // As a suspect it was kept for the link it had.
+            // While it was a suspect, it stayed in the table as a former neighbor.
             if env.links.up_to(node).is_none() {
                 self.members.set_linked(node, false);
             }
         }
     }
 
-    /// Others are kept at another level from now on. A suspect outside of the sample was kept for the link
-    /// it had, and nobody is to be told of it.
+    /// Drops the suspects that a level change has put outside the sample. They were retained only as former
+    /// neighbors, and their failure is not reported.
     pub(super) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();
@@ -523,7 +520,7 @@ impl Membership {
         }
     }
 
-    /// A neighbor asks about a third node.
+    /// Handles a neighbor's probe: vouches for the target, or forwards the probe.
     pub(crate) fn on_probe(
         &mut self,
         env: &mut Env<'_>,
@@ -584,7 +581,7 @@ mod tests {
             suspects.remember(key(nonce), question(1, 5000 - nonce));
         }
         assert_eq!(suspects.room_for(LinkId(1)), (false, None), "as many as there may be");
-        // Others take places of its, the oldest question's first, until all have as many.
+        // Other neighbors evict the first one's probes, oldest first, until the shares are equal.
         for nonce in 5000..9000 {
             let (room, instead) = suspects.room_for(LinkId(2));
             if !room {

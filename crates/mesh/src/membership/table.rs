@@ -10,25 +10,24 @@ use peerchannel_wire::{Member, MemberStatus, MemberSum, NodeId};
 
 use crate::time::Time;
 
-/// Rows are made room for by this share of those that are there: doubling would leave half of
-/// the memory empty.
+/// The vector grows by one over this value of its length. Doubling would leave half of the memory unused.
 const GROWTH_SHARE: usize = 8;
 
-/// What is known of one member.
+/// The table entry of one member.
 #[derive(Debug)]
 pub(crate) struct Row {
-    // Its id's first bytes as a number: the order of ids, but for equal ones.
+    // The first bytes of the node id, as a number that sorts like the id except for ties.
     head: u64,
     pub(crate) member: Member,
-    /// When it came into its present state.
+    /// When the member entered its current state.
     pub(crate) since: Time,
     /// See [`MemberMark::place`](peerchannel_wire::MemberMark::place).
     pub(crate) place: u64,
-    /// Of its mark.
+    /// The cached hash of the member's mark.
     pub(crate) sum: MemberSum,
-    /// It is a neighbor: kept whatever its place.
+    /// Whether the member is a neighbor, and so is retained even outside the sample.
     pub(crate) linked: bool,
-    /// The running sum holds its mark.
+    /// Whether the running sum includes this row.
     pub(crate) counted: bool,
 }
 
@@ -47,7 +46,7 @@ impl Row {
     }
 }
 
-/// Rows by node id, each id once.
+/// Rows sorted by unique node id.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     // Invariant: sorted by node id.
@@ -84,7 +83,7 @@ impl Table {
         self.find(node).ok().map(|at| self.rows.remove(at))
     }
 
-    /// Removes what is not to be kept, and says each that goes.
+    /// Removes the rows that fail `keep`, and calls `gone` for each.
     pub(crate) fn retain(&mut self, keep: impl Fn(&Row) -> bool, mut gone: impl FnMut(&Row)) {
         self.rows.retain(|row| {
             let kept = keep(row);
@@ -103,23 +102,23 @@ impl Table {
         self.rows.iter_mut()
     }
 
-    /// The rows of a range of ids; `None` is the end on that side.
+    /// Returns the rows in `from..until`. `None` is unbounded.
     pub(crate) fn range(&self, from: Option<NodeId>, until: Option<NodeId>) -> &[Row] {
         let at = |node: NodeId| self.find(node).unwrap_or_else(|at| at);
         let range: Range<usize> = from.map_or(0, at)..until.map_or(self.rows.len(), at);
         self.rows.get(range).unwrap_or_default()
     }
 
-    /// Begins where the id would be if ids were spread evenly, as keys are, and doubles its steps
-    /// from there: a few rows side by side instead of a dozen all over the table. Ids made up to
-    /// lie elsewhere cost twice what halving does.
+    /// Finds a node's index by interpolation followed by a galloping search. Ids are uniformly distributed
+    /// keys, so this reads a few adjacent rows instead of a dozen scattered ones. Adversarial ids cost twice
+    /// a binary search.
     fn find(&self, node: NodeId) -> Result<usize, usize> {
         let head = head(&node);
         let order = |row: &Row| row.head.cmp(&head).then_with(|| row.node().cmp(&node));
         let len = self.rows.len();
         let guess = usize::try_from((u128::from(head) * len as u128) >> 64).unwrap_or(0);
         let is_before = |at: usize| self.rows.get(at).is_some_and(|row| order(row).is_lt());
-        // Invariant: what is sought is not before `from`, and not after `until`.
+        // Invariant: the target index is within `from..=until`.
         let (mut from, mut until, mut step) = (guess, guess, 1);
         if is_before(guess) {
             while is_before(until) {
@@ -152,7 +151,7 @@ mod tests {
     use super::*;
     use crate::context::Rng;
 
-    // Ids that agree in their first bytes are the case to get wrong.
+    // Ids with a common prefix are the error-prone case.
     fn id(n: usize) -> NodeId {
         let mut bytes = [0; 32];
         bytes[7] = u8::try_from(n % 5).unwrap();

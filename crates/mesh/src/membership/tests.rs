@@ -4,7 +4,7 @@ use peerchannel_wire::{MemberFacts, MemberName, MemberStatus, Signature};
 
 use super::*;
 
-/// The components that the one under test works with.
+/// The dependencies of the component under test.
 struct Lower {
     cx: Context,
     links: Links,
@@ -16,7 +16,7 @@ fn lower() -> Lower {
 }
 
 impl Membership {
-    /// Learns of the dialable member whose id is `n` repeated.
+    /// Adds a dialable member whose id is `n` repeated.
     pub(crate) fn add_member(&mut self, env: &mut Env<'_>, n: u8) -> NodeId {
         let node = NodeId::from_bytes([n; 32]);
         let facts = MemberFacts::new(node, Epoch::new(1).unwrap(), 0, MemberName::default());

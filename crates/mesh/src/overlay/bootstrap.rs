@@ -13,32 +13,33 @@ use crate::context::{Context, Timer};
 use crate::links::Links;
 use crate::time::Time;
 
-/// How long after its join a node that has a neighbor does with one link less than its low limit:
-/// others that join dial it meanwhile, and what it dials and what they dial would be too many.
-/// And before it knows how large the mesh is it would dial as many as a small one has.
-/// Simulated, `churn-10` with 300 nodes: 12 links made per departure, 15 without.
+/// Time after joining during which a node with a neighbor accepts one link fewer than its low limit. Other
+/// joining nodes dial it meanwhile, so it would otherwise end up with too many links. Before it knows the
+/// mesh size, it would also dial as if the mesh were small. Simulated, `churn-10` with 300 nodes: 12 links
+/// made per departure, against 15 without this delay.
 const ARRIVAL: Duration = Duration::from_secs(6);
 
-/// In a small mesh two nodes without a link hear of each other at the same time, and both want one.
-/// The one with the larger id leaves it to the other to dial, for as long as a dial is counted on.
+/// Time for which the node with the larger id waits for the other to dial. In a small mesh, two unlinked
+/// nodes learn of each other simultaneously and both want a link. Equal to the time after which a dial is
+/// hedged.
 pub(super) const GIVE_WAY: Duration = HEDGE;
 
 impl Overlay {
-    /// Until when this node does with few links: for a while after its join, once it has any, and
-    /// unless it knows all the members of a small mesh.
+    /// Returns the end of the period after joining in which this node accepts fewer links. Returns `None` if
+    /// it has no link, or knows all members of a small mesh.
     pub(super) fn arrives_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
         (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + ARRIVAL)
     }
 
-    /// Links to make at once by a node that has just joined.
+    /// Returns the number of links that a node dials immediately after joining.
     pub(super) fn links_at_first(&self, cx: &Context) -> usize {
         let low = cx.config.neighbors_low;
         low.saturating_sub(1).max(2).min(low)
     }
 
-    /// Whether to dial beyond the first links because all of them lead to joining nodes. On a LAN, nodes
-    /// that start together discover each other before the established members.
+    /// Returns whether to dial beyond the first links because all of them lead to joining nodes. On a LAN,
+    /// nodes that start together discover each other before the established members.
     pub(super) fn seeks_established(&self, env: &Env<'_>, now: Time, links: usize) -> bool {
         self.resolves_in_parts
             && self.neighborhood.awaits_baseline
@@ -46,8 +47,8 @@ impl Overlay {
             && links < env.cx.config.neighbors_high
     }
 
-    /// This node knows all the members there are, and so do those that joined with it: in a small mesh
-    /// each now looks for a link to each.
+    /// Defers the dials that the other end will make. Called when the member table is complete, at which
+    /// point every node of a small mesh wants a link to every other.
     pub(crate) fn leave_half_the_dials(&mut self, env: &mut Env<'_>, now: Time) {
         for node in self.passive.nodes() {
             if self.leaves_dialing_to(env, node) {
@@ -59,8 +60,8 @@ impl Overlay {
         }
     }
 
-    /// Whether a member that this node has just heard of will dial it, and need not be dialed. Not while
-    /// all neighbors join themselves: that one may know what was published before, and not know this node.
+    /// Returns whether a newly learned member is expected to dial this node. Returns `false` while all
+    /// neighbors are joining, because that member may hold earlier messages and not know this node.
     pub(super) fn leaves_dialing_to(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)

@@ -1,4 +1,4 @@
-//! One entry of the passive view: what is known of a candidate, and when to dial it again.
+//! One entry of the passive view: a candidate's addresses and dial backoff.
 //!
 //! `passive_view` decides which entries are kept.
 
@@ -11,60 +11,61 @@ use peerchannel_wire::{Coordinate, NodeId};
 use crate::input::DialId;
 use crate::time::Time;
 
-/// Who named a candidate; a later one is the better witness.
+/// The source of a candidate, in ascending order of trust.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     /// Another member.
     Referral,
-    /// A resolver: kept however often it fails.
+    /// A resolver. The candidate is retained however often its dials fail.
     Resolver,
-    /// This node itself, in an earlier run: kept, and tried first by a node without neighbors.
+    /// An earlier run of this node. The candidate is retained, and dialed first when the node has no
+    /// neighbors.
     Anchor,
 }
 
-/// What is known of one candidate.
+/// The state of one candidate.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// The last good one first, as long as it is named.
+    /// The candidate's addresses. The last one that worked comes first while it is still advertised.
     pub(super) addresses: Vec<SocketAddr>,
-    /// Where it last answered.
+    /// The address at which the candidate last answered.
     pub(super) good: Option<SocketAddr>,
-    /// Who answered at a place.
+    /// The node that answered, for a candidate known only by address.
     pub(super) found: Option<NodeId>,
-    /// It was linked once.
+    /// Whether the candidate has ever been linked.
     pub(super) worked: bool,
-    /// Another member says that it can be dialed.
+    /// Whether another member reports the candidate as dialable.
     pub(super) vouched: bool,
     pub(super) failures: u32,
     pub(super) not_before: Time,
-    /// Until when it is left alone although it would answer: one of the two had too many links.
-    /// A node that has too few dials it all the same.
+    /// End of the backoff after one of the two nodes had too many links. A node with too few links ignores
+    /// it.
     pub(super) spared_until: Time,
-    /// Since when it is being dialed.
+    /// The dial in progress, and its start time.
     pub(super) dialing: Option<(DialId, Time)>,
     pub(super) source: Source,
-    /// When it was last known to be there.
+    /// When this node last learned that the candidate was alive.
     pub(super) seen: Time,
-    /// How long ago that was when it was heard.
+    /// The age of that information at `seen`.
     pub(super) seen_age: Duration,
     pub(super) coordinate: Option<Coordinate>,
-    /// What a trial of it measured: better than any prediction.
+    /// The measured RTT, which takes precedence over any prediction.
     pub(super) measured: Option<Duration>,
 }
 
 impl Entry {
-    /// How long ago it was last known to be there.
+    /// Returns the time since the candidate was last known to be alive.
     pub(super) fn age(&self, now: Time) -> Duration {
         now.since(self.seen) + self.seen_age
     }
 
-    /// Whether it may be dialed now; `needy`: by a node that has too few links.
+    /// Returns whether the candidate may be dialed now. `needy` is set if this node has too few links.
     pub(super) fn is_ready(&self, now: Time, needy: bool) -> bool {
         self.dialing.is_none() && self.ready_at(needy) <= now
     }
 
-    /// Takes what a resolver says now, but keeps the address that worked: first if it is still
-    /// named, else last.
+    /// Replaces the addresses with a resolver's. The address that last worked is retained: first if it is
+    /// still listed, otherwise last.
     pub(super) fn replace_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.addresses = addresses;
         let Some(good) = self.good else { return };

@@ -19,20 +19,20 @@ use crate::links::Link;
 use crate::membership::is_present;
 use crate::time::Time;
 
-/// Pause between two dials beside a crowd, a quarter longer each time while they bring no neighbor
-/// (guesses). The longest is that of a node which asks its resolvers now and then.
+/// Initial and maximum interval between dials outside a crowd. It grows by a quarter after each dial that
+/// adds no neighbor (guesses). The maximum equals the default resolver interval.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
 
-/// Resolvers are asked this soon where nobody is known beside a crowd: a question costs others more than
-/// a dial.
+/// Delay before querying the resolvers when no candidate outside a crowd is known. A query costs other nodes
+/// more than a dial.
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
-/// When somebody is dialed next beside a crowd.
+/// Backoff for dials that look for a specific kind of neighbor, such as one outside a crowd.
 #[derive(Debug)]
 pub(crate) struct Beside {
     pub(super) at: Time,
     pub(super) pause: Duration,
-    /// Neighbors beside the crowd at the last dial.
+    /// Number of neighbors of the wanted kind at the last dial.
     others: usize,
 }
 
@@ -43,8 +43,8 @@ impl Default for Beside {
 }
 
 impl Beside {
-    /// Whether it is time for the next dial. With one more neighbor of the kind that is wanted the pauses
-    /// begin anew: there may be more like it.
+    /// Returns whether the next dial is due, and if so advances the backoff. A new neighbor of the wanted
+    /// kind resets the backoff, since there may be more.
     pub(super) fn is_due(&mut self, now: Time, others: usize, rng: &mut Rng) -> bool {
         if others > self.others {
             *self = Self { others, ..Self::default() };
@@ -59,14 +59,13 @@ impl Beside {
 }
 
 impl Overlay {
-    /// Who vouches for a neighbor: the holder of its certificate, if that is known and another one than
-    /// this node's.
+    /// Returns the name of a node's certificate holder, if it is known and differs from this node's.
     fn foreign_holder<'a>(&self, env: &Env<'a>, node: NodeId) -> Option<&'a MemberName> {
         let name = &env.membership.members().get(node)?.record.facts().name;
         (*name != env.cx.me.name).then_some(name)
     }
 
-    /// The holder of most neighbors, if they are more than half of those that this node wants.
+    /// Returns the certificate holder with the most neighbors, if they exceed half of the neighbor target.
     pub(super) fn crowd(&self, env: &Env<'_>) -> Option<MemberName> {
         if env.membership.certificates().own().is_none() || !env.membership.is_large(env.cx) {
             return None;
@@ -82,12 +81,12 @@ impl Overlay {
         (count > env.cx.config.neighbors_target / 2).then(|| holder.clone())
     }
 
-    /// Whether a neighbor is of the crowd, if there is one.
+    /// Returns whether a neighbor belongs to `crowd`.
     pub(super) fn is_of(&self, env: &Env<'_>, crowd: Option<&MemberName>, link: &Link) -> bool {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
-    /// The newest neighbor of a crowd, which makes room for somebody with this name.
+    /// Returns the newest neighbor in a crowd, which is evicted to admit a node with a different `name`.
     pub(super) fn gives_way(
         &self,
         env: &Env<'_>,
@@ -101,14 +100,15 @@ impl Overlay {
         able.max_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Neighbors that there should be beside a crowd: half of the places, if this node wants so many.
+    /// Returns the target number of neighbors outside a crowd: half of the slots, at most the neighbor
+    /// target.
     fn wanted_beside_crowd(&self, env: &Env<'_>) -> usize {
         let most = self.neighbors_max_now(env.cx, env.membership);
         env.cx.config.neighbors_target.min(most - most / 2)
     }
 
-    /// Whether it is time to dial somebody beside the crowd. Who cannot be dialed is a reason to look
-    /// less often: where most members are such, the others are everybody's neighbors.
+    /// Returns whether to dial a node outside the crowd now. Failed dials back off, because if most members
+    /// are undialable, the dialable ones are neighbors of every node.
     pub(super) fn wants_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
             self.neighborhood.beside = Beside::default();
@@ -129,7 +129,7 @@ impl Overlay {
         false
     }
 
-    /// Whom to dial before all others, where there is a crowd: a member that is not of it.
+    /// Chooses a dial target outside the crowd, if there is a crowd. It takes priority over other candidates.
     pub(super) fn choose_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let crowd = self.crowd(env)?;
         let count = self.vouched_by_others(env, now, &crowd).count();
@@ -142,7 +142,7 @@ impl Overlay {
         Some(CandidateKey::Node(node))
     }
 
-    /// Members of other holders that can be dialed now, as far as is known.
+    /// Iterates over the members with other certificate holders that appear dialable now.
     fn vouched_by_others(
         &self,
         env: &Env<'_>,
@@ -160,7 +160,7 @@ impl Overlay {
             .filter_map(|address| env.links.dialable_part(env.cx, &address).map(Cow::into_owned))
     }
 
-    /// Somebody whom resolvers or members named, and who is not known to be of the crowd.
+    /// Returns a candidate from the passive view that is not known to belong to the crowd.
     fn named_beside(&mut self, env: &mut Env<'_>, now: Time, crowd: &MemberName) -> Option<CandidateKey> {
         let of_crowd = |node| {
             env.membership.members().get(node).is_some_and(|member| member.record.facts().name == *crowd)

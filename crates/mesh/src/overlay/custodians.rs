@@ -9,7 +9,8 @@ use crate::membership::is_present;
 use crate::time::Time;
 
 impl Overlay {
-    /// Transient nodes can satisfy each other's need for neighbors: look for members outside of them.
+    /// Looks for members beyond the current neighbors, because transient nodes can fill each other's neighbor
+    /// slots.
     pub(crate) fn discover_custodians(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;
@@ -18,8 +19,8 @@ impl Overlay {
             self.resolve(env.cx, now);
         }
         self.passive.hurry(now);
-        // A known member can be cut off too, when the one-shot publisher that led to it has left. The
-        // longest-running one is the likeliest custodian.
+        // A known member can be unreachable too, if the one-shot publisher that connected it has left. The
+        // longest-running member is the likeliest custodian.
         let free =
             |node| !env.links.reaches(node) && !env.policy.avoids(node) && !self.leaves_alone(env, node);
         let dialable = |node| free(node) && self.passive.may_dial(node, now);

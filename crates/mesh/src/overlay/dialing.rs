@@ -1,4 +1,4 @@
-//! How the outcome of dials and links changes the passive view: backoff, pauses and referrals.
+//! Updates of the passive view after dials and link changes: backoff and referrals.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ use crate::links::Closed;
 use crate::membership::is_present;
 use crate::time::Time;
 
-/// A node whose admission refused this one for good is not dialed again before this.
+/// Backoff after an admission refusal that is unlikely to change.
 const PAUSE_REFUSED: Duration = Duration::from_secs(30);
 
-/// Longest pause a refusing node may ask for.
+/// Maximum retry delay that a refusing node may request.
 const PAUSE_ASKED_MAX: Duration = Duration::from_secs(300);
 
-/// In a large mesh, where there are others, a node that was dropped because there were too many
-/// neighbors is not dialed again before this.
+/// Backoff after a link was pruned or refused as surplus. It applies only in large meshes, which have other
+/// candidates.
 const PAUSE_AFTER_PRUNE: Duration = Duration::from_secs(60);
 
-/// A node that was dropped, or that left, is not dialed again before this.
+/// Backoff before redialing a node that was dropped or has left.
 pub(crate) const PAUSE_AFTER_GOODBYE: Duration = Duration::from_secs(10);
 
-/// A node that ended a link without a word before it was up is not dialed again before this:
-/// it may do so every time.
+/// Backoff after a peer closed a link during the handshake without a reply, which it may do every time.
 const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
-/// A member on a break is not dialed before this, by a node that has nobody else to tell it of its return.
+/// Backoff before redialing a suspended member. Only an isolated node dials one, since no neighbor can report
+/// its return.
 const PAUSE_SUSPENDED: Duration = Duration::from_secs(20);
 
 impl Overlay {
-    /// A connection was admitted. `dial` is the dial that opened it, if any.
+    /// Records an admitted connection. `dial` is the dial that opened it, if any.
     pub(crate) fn note_opened(&mut self, now: Time, opened: &LinkOpened, dial: Option<&Dial>) {
         if dial.is_some_and(|dial| dial.purpose == DialPurpose::Heal) {
             self.reservoir.answered(opened.peer, now);
@@ -76,8 +76,8 @@ impl Overlay {
                 false
             }
             DialFailure::Refused { reason, retry_after } => {
-                // Nothing of these changes by itself soon. An unknown mesh does: the node
-                // there may be about to join it.
+                // These refusals are unlikely to change soon. An unknown mesh may: the peer could be about to
+                // join it.
                 let lasting = matches!(
                     reason,
                     AdmissionRefusal::BadCredential
@@ -100,13 +100,13 @@ impl Overlay {
                 self.passive.failed(key, None, isolated, now, &mut env.cx.rng)
             }
         };
-        // Its slot would name it again before its pause is over.
+        // Otherwise the sampler would return the node again before its backoff ends.
         if let (true, CandidateKey::Node(node)) = (given_up, key) {
             self.neighborhood.sampler.forget(node);
         }
     }
 
-    /// A peer refused our Connect. It is not dialed again for `pause`.
+    /// Records that a peer refused this node's Connect. The peer is not dialed again for `pause`.
     pub(crate) fn note_refused(
         &mut self,
         env: &Env<'_>,
@@ -141,7 +141,7 @@ impl Overlay {
         }
     }
 
-    /// A neighbor that is one no longer may become one again.
+    /// Adds a former neighbor to the passive view.
     pub(crate) fn keep_as_candidate(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         let (peer, coordinate, rtt) = (link.peer, link.coordinate, link.rtt);
@@ -154,7 +154,7 @@ impl Overlay {
         }
     }
 
-    /// After a goodbye the peer is left alone, for longer if one of the two had too many links.
+    /// Backs off from a peer after a Disconnect, for longer if either node had too many links.
     pub(crate) fn pause_after(&mut self, env: &Env<'_>, now: Time, peer: NodeId, reason: DisconnectReason) {
         self.passive.pause(peer, now + PAUSE_AFTER_GOODBYE);
         if reason == DisconnectReason::NotUsefulNeighbor && env.membership.is_large(env.cx) {
@@ -162,13 +162,13 @@ impl Overlay {
         }
     }
 
-    /// The last neighbor is gone.
+    /// Handles the loss of the last neighbor.
     pub(crate) fn on_isolated(&mut self, cx: &mut Context, now: Time) {
         self.retry_soon(cx, now);
         self.seek_past(cx, now);
     }
 
-    /// A link closed and was removed.
+    /// Handles a link that was closed and removed.
     pub(crate) fn note_closed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, closed: &Closed) {
         self.peers.remove(id);
         if closed.broke && self.reservoir.lost_link(now, env.links.flooding().count()) {
@@ -184,7 +184,7 @@ impl Overlay {
         self.maintain_soon(env.cx, now);
     }
 
-    /// The member table changed: live members are candidates, and the others are not.
+    /// Updates the passive view after a member changed. Only present members are candidates.
     pub(crate) fn on_member_changed(&mut self, env: &mut Env<'_>, now: Time, member: &Member) {
         let node = member.record.facts().node;
         if !is_present(member) {
@@ -200,14 +200,14 @@ impl Overlay {
         }
     }
 
-    /// Other neighbors this one may try, at random.
+    /// Returns random referrals for the peer of link `to`.
     pub(crate) fn referrals(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) -> Vec<NodeAddress> {
         if !self.passive.takes_referrals() {
             return Vec::new();
         }
         let peer = env.links.get(to).map(|l| l.peer);
-        // All members keep the same sample: it would be dialed by all. So of a large mesh the
-        // candidates are told, and the neighbors.
+        // All members keep the same sample, so referring to it would overload its nodes. In a sampled mesh,
+        // refer to neighbors and candidates instead.
         let complete = env.membership.members().is_complete();
         let records: Vec<&MemberRecord> = env
             .membership

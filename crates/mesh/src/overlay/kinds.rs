@@ -24,49 +24,49 @@ use crate::links::{HEALING_MAX, Link, Links};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// A node that joined longer ago than this fills up its far links before its near ones. Before,
-/// it waits for those that others open to it: as many as it has to open itself.
+/// Time after joining from which a node fills its far links before its near ones. Until then, it expects half
+/// of its far links to be opened by other nodes.
 const SETTLED: Duration = Duration::from_secs(60);
 
-/// Far links to one /24 (IPv4) or /48 (IPv6) network: two hosts of one owner must not become
-/// most of a node's neighbors (Marcus et al. 2018, section 2.3 of the literature on eclipses).
+/// Maximum number of far links into one /24 (IPv4) or /48 (IPv6) network, so that the hosts of one owner
+/// cannot eclipse a node (Marcus et al. 2018, section 2.3 of the literature on eclipses).
 const FAR_PER_PREFIX: usize = 2;
 
 /// Anchors that survive a restart (Bitcoin Core keeps two).
 const ANCHORS: usize = 2;
 
-/// What a node remembers to choose its neighbors by.
+/// The state of neighbor selection.
 #[derive(Debug)]
 pub(crate) struct Neighborhood {
     pub(super) sampler: Sampler,
-    /// Somebody's dial brought a link in this join: nodes that cannot be dialed need this one.
+    /// Whether an inbound link came up since this node joined. If so, undialable nodes depend on it.
     pub(super) dialable: bool,
-    /// When one of the links between the low limit and the target is dialed.
+    /// Time of the next top-up dial, which adds a link between the low limit and the target.
     pub(super) top_up: Option<Time>,
-    /// Those dialed since one of them became a neighbor.
+    /// Number of top-up dials since the last one that added a neighbor.
     pub(super) vain_top_ups: u32,
-    /// Since when this node has fewer links than its low limit.
+    /// The time since which this node has had fewer links than its low limit.
     pub(super) below_low: Option<Time>,
-    /// It has had for so long that those it dials are told.
+    /// Whether this node has been below its low limit long enough to report that to the nodes it dials.
     pub(super) lacking: bool,
     pub(super) swap: Swap,
     pub(super) swap_pause: Duration,
     pub(super) trials: TokenBucket,
-    /// Whom one holder of a certificate does not vouch for is looked for apart.
+    /// Backoff for dials outside a crowd that shares one certificate holder.
     pub(super) beside: Beside,
-    /// So are neighbors that help, where others keep messages back.
+    /// Backoff for dials that replace neighbors that withhold messages.
     pub(super) deliverers: Beside,
-    /// Nodes that delivering neighbors named, the oldest first.
+    /// Referrals from neighbors that deliver messages, oldest first.
     pub(super) named: VecDeque<NodeAddress>,
-    /// All neighbors so far are joining too, so none has sent a baseline.
+    /// Whether all neighbors so far are joining too, so that none has sent a baseline.
     pub(super) awaits_baseline: bool,
     /// The dial that is to replace a far link.
     pub(super) rotation: Option<DialId>,
-    /// When a neighbor last made room for a node that had none.
+    /// When a neighbor was last evicted to admit an isolated node.
     pub(super) evicted: Option<Time>,
-    /// Who came to mend a split.
+    /// The peers that connected to heal a partition.
     pub(super) healers: Healers,
-    /// The link that is dropped if its peer still can do without it.
+    /// The link to prune once its peer confirms that it can spare it.
     pub(super) pruning: Option<LinkId>,
 }
 
@@ -130,12 +130,12 @@ impl Overlay {
         cx.timers.set_by(Timer::Maintain, now);
     }
 
-    /// Links of the target that are far.
+    /// Returns the target number of far links.
     fn far_share(&self, cx: &Context) -> usize {
         cx.config.neighbors_target / 2
     }
 
-    /// Far links that this node must have chosen itself.
+    /// Returns the minimum number of far links that this node must open itself.
     pub(super) fn own_far_min(&self, cx: &Context) -> usize {
         (cx.config.neighbors_target / 4).max(1).min(self.far_share(cx))
     }
@@ -148,12 +148,12 @@ impl Overlay {
         links.flooding().filter(|link| self.is_own_far(link)).count()
     }
 
-    /// Whether a link is far, and of this node's own choice.
+    /// Returns whether a link is a far link that this node opened.
     pub(super) fn is_own_far(&self, link: &Link) -> bool {
         link.kind == LinkKind::Far && link.opened_by_us()
     }
 
-    /// Far links of its own choice that this node lacks, dials under way not counted.
+    /// Returns how many outbound far links are missing, ignoring pending dials.
     pub(super) fn own_far_missing(&self, env: &Env<'_>) -> usize {
         if env.membership.is_large(env.cx) {
             self.own_far_min(env.cx).saturating_sub(self.own_far_links(env.links))
@@ -162,10 +162,9 @@ impl Overlay {
         }
     }
 
-    /// Whether a link may make way for a nearer one: every near link, and far ones that others
-    /// opened, while this node has more far links than it wants links at all. The opener misses
-    /// its far link and dials another, so fewer would not do: a quarter of the target less is what
-    /// chance brings to one node in three.
+    /// Returns whether a link may be replaced by a nearer one. Near links always may. Inbound far links may
+    /// only while the far links alone exceed the neighbor target, because the opener dials a replacement. A
+    /// threshold lower by a quarter of the target would be reached by chance at one node in three.
     pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
             LinkKind::Near => true,
@@ -176,7 +175,7 @@ impl Overlay {
         }
     }
 
-    /// What the next dial is for.
+    /// Returns the kind of link to dial next.
     pub(super) fn kind_wanted(&self, env: &Env<'_>, now: Time) -> LinkKind {
         if !env.membership.is_large(env.cx) {
             return LinkKind::Near;
@@ -195,7 +194,7 @@ impl Overlay {
         }
     }
 
-    /// Whom to dial for a link of a kind, if there is anyone to try now.
+    /// Chooses the candidate to dial for a link of `kind`, if any is eligible now.
     pub(super) fn choose(&mut self, env: &mut Env<'_>, now: Time, kind: LinkKind) -> Option<CandidateKey> {
         if let Some(key) = self.choose_beside_crowd(env, now) {
             return Some(key);
@@ -225,13 +224,14 @@ impl Overlay {
         })
     }
 
-    /// Whether a member takes a break: of its return others tell, but who is alone has to look itself.
+    /// Returns whether to skip a suspended member. Neighbors report its return, so only an isolated node
+    /// dials it.
     pub(super) fn leaves_alone(&self, env: &Env<'_>, node: NodeId) -> bool {
         env.membership.members().is_suspended(node) && env.links.flooding().next().is_some()
     }
 
     fn choose_far(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
-        // Who was heard of by members is in the sample, too.
+        // The sampler also holds referrals.
         if !self.passive.takes_referrals() {
             return None;
         }
@@ -246,7 +246,7 @@ impl Overlay {
             .collect();
         let roomy: Vec<NodeAddress> =
             sample.iter().filter(|address| !self.is_crowded(env, address.addresses())).cloned().collect();
-        // Where there is nobody else, too many of one network are better than too few.
+        // Exceed the per-prefix limit if there is no other candidate.
         let pool = if roomy.is_empty() { sample } else { roomy };
         let chosen = env.cx.rng.sample(pool, 1).pop()?;
         let candidate = Candidate { node: Some(chosen.node()), addresses: chosen.addresses().to_vec() };
@@ -254,8 +254,8 @@ impl Overlay {
         Some(CandidateKey::Node(chosen.node()))
     }
 
-    /// Whether far links of ours go to a network of these addresses already, or are about to. All
-    /// of them count: who names them may begin with one that says nothing.
+    /// Returns whether the network of any of these addresses has reached `FAR_PER_PREFIX`, counting pending
+    /// dials. All addresses are checked, because a peer could list a meaningless one first.
     fn is_crowded(&self, env: &Env<'_>, addresses: &[SocketAddr]) -> bool {
         let networks = addresses.iter().filter_map(|address| prefix(address.ip()));
         networks.into_iter().any(|network| self.far_links_into(env, network) >= FAR_PER_PREFIX)
@@ -273,7 +273,7 @@ impl Overlay {
         own.count() + coming.count()
     }
 
-    /// Where a neighbor can be dialed: where this node dialed it, and where it says.
+    /// Returns a neighbor's addresses: the one that this node dialed, followed by those that it advertises.
     pub(super) fn address_of(&self, membership: &Membership, link: &Link) -> Option<NodeAddress> {
         let said =
             membership.members().get(link.peer).map(|member| member.record.facts().addresses.as_slice());
@@ -281,7 +281,7 @@ impl Overlay {
         NodeAddress::new(link.peer, dialed.into_iter().chain(said.unwrap_or_default().iter().copied()))
     }
 
-    /// Somebody told of a node: perhaps a neighbor one day.
+    /// Adds a node to the passive view and the sampler.
     pub(crate) fn hear_of(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress, source: Source) {
         let node = address.node();
         if node == env.cx.me.node || env.policy.avoids(node) {
@@ -297,13 +297,13 @@ impl Overlay {
         }
     }
 
-    /// A member's record is new. What failed before may work now.
+    /// Handles a member's new record. Its backoff is reset, since a dial may now succeed.
     pub(crate) fn hear_of_member(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress) {
         if address.node() == env.cx.me.node || env.policy.avoids(address.node()) {
             return;
         }
         self.passive.forgive(address.node());
-        // In a large mesh records come by the thousand: they fill the table, but do not churn it.
+        // In a large mesh, records arrive by the thousand. They fill the passive view but evict nothing.
         if self.passive.is_full() {
             if let Some(address) = env.links.dialable_part(env.cx, address) {
                 self.neighborhood.sampler.feed(&address);
@@ -313,14 +313,14 @@ impl Overlay {
         }
     }
 
-    /// A node is gone.
+    /// Removes a departed node from the passive view and the sampler.
     pub(crate) fn forget_candidate(&mut self, node: NodeId) {
         self.passive.remove(node);
         self.neighborhood.sampler.forget(node);
     }
 }
 
-/// The network an address belongs to, if the address means something everywhere.
+/// Returns the /24 or /48 prefix of a globally routable address.
 fn prefix(ip: IpAddr) -> Option<(u64, bool)> {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {

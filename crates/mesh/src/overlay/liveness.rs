@@ -17,12 +17,11 @@ use crate::membership::{Membership, is_present};
 use crate::output::Output;
 use crate::time::Time;
 
-/// How often the whole mesh asks about a member that cannot be dialed: each question reaches
-/// every member.
+/// Mesh-wide interval between flooded probes of undialable members. Each probe reaches every member.
 const QUESTION_INTERVAL: Duration = Duration::from_secs(60);
 
-/// So much more often after a split or a crash of many: some are gone with all their neighbors then.
-/// Of 20 nodes each looks at another every 30 s, and the whole mesh asks every 6 s.
+/// Speed-up of liveness probes after a partition or mass failure, when some members may have failed with all
+/// their neighbors. Of 20 nodes, each then checks a member every 30 s, and the mesh floods a probe every 6 s.
 const HASTE: u32 = 10;
 
 impl Overlay {
@@ -42,14 +41,15 @@ impl Overlay {
             .filter(|facts| !env.links.reaches(facts.node) && !env.policy.bans().has(facts.node))
             .map(|facts| facts.node)
             .collect();
-        // Who can be dialed says so in its record, sooner or later; those that met it know before.
+        // A dialable member eventually advertises that in its record. Nodes that have dialed it know earlier.
         let answers = |node: NodeId| {
             let says_so =
                 env.membership.members().get(node).is_some_and(|member| member.record.facts().dialable);
             says_so || self.passive.answers(node)
         };
         let able: Vec<NodeId> = unseen.iter().copied().filter(|node| answers(*node)).collect();
-        // Every other time one of those, so that each has its turn although few know of it.
+        // Prefer dialable members half of the time, so that each is checked even if few nodes know that it is
+        // dialable.
         let chosen = if !able.is_empty() && env.cx.rng.below(2) == 0 { able } else { unseen };
         let Some(node) = env.cx.rng.sample(chosen, 1).first().copied() else { return };
         let able = self.passive.answers(node);
@@ -59,7 +59,7 @@ impl Overlay {
             address.and_then(|address| env.links.dialable_part(env.cx, &address).map(Cow::into_owned));
         if let Some(address) = address {
             env.cx.stats.audits += 1;
-            // Perhaps it becomes a neighbor: but nobody counts on that.
+            // The link may become a neighbor link, but maintenance does not count on it.
             let (kind, purpose) = (LinkKind::Near, DialPurpose::Liveness);
             let dial = env.policy.register_dial(
                 env.cx,
@@ -69,8 +69,8 @@ impl Overlay {
             let candidate = Candidate { node: Some(node), addresses: address.addresses().to_vec() };
             return env.cx.push_output(Output::Dial { dial, candidate });
         }
-        // All members together take turns as if they were one: this node's share of them is the
-        // time since its last turn over everybody's.
+        // The members share one mesh-wide probe rate. This node probes with a probability of its own interval
+        // divided by the mesh-wide interval times the mesh size.
         let everybody = env.membership.members().estimate(env.cx.me.node);
         let turns = (QUESTION_INTERVAL / haste).as_millis().saturating_mul(everybody as u128);
         let odds = usize::try_from(turns / pause.as_millis().max(1)).unwrap_or(usize::MAX);
@@ -80,25 +80,27 @@ impl Overlay {
         }
     }
 
-    /// Many are gone at once: those that nobody here had a link to are missed by nobody.
+    /// Schedules an early probe after a mass failure, which may include members whose neighbors all failed
+    /// too.
     pub(super) fn probe_liveness_soon(&mut self, env: &mut Env<'_>, now: Time) {
         let (interval, haste) = self.liveness_interval(env, now);
-        // Others may fail in the next seconds: whether there is haste is seen then.
+        // More members may fail in the next seconds, so the speed-up is decided when the timer fires.
         let at = now + env.cx.rng.within(interval * haste / HASTE);
         env.cx.timers.set_by(Timer::Liveness, at);
     }
 
-    /// How often this node looks at a member, and how much more often than usual that is.
+    /// Returns the interval between liveness probes, and the speed-up factor applied to it.
     fn liveness_interval(&self, env: &Env<'_>, now: Time) -> (Duration, u32) {
-        // Of a sample, which all members check, each has its turn as often as in a small mesh.
+        // All members probe the same sample, so scale the interval to probe each member as often as in a
+        // small mesh.
         let everybody = env.membership.members().estimate(env.cx.me.node);
         let crowd = everybody.div_ceil(env.membership.members().alive() + 1).clamp(1, 1000);
         let haste = if self.lacks_many(env.membership, now) { HASTE } else { 1 };
         (env.cx.config.audit_interval * u32::try_from(crowd).unwrap_or(1) / haste, haste)
     }
 
-    /// Whether a quarter of the members failed lately, and did not come back. Reports of that are not
-    /// signed: who is falsely reported says so, and the haste ends.
+    /// Returns whether a quarter of the members recently failed and have not returned. Failure reports are
+    /// unsigned, but falsely reported members refute them, which ends the speed-up.
     fn lacks_many(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();
@@ -108,22 +110,23 @@ impl Overlay {
         }
     }
 
-    /// Whether a member that answered a liveness probe is welcome as a neighbor: this node has too few.
+    /// Returns whether to keep a member that answered a liveness probe as a neighbor, because this node has
+    /// too few.
     pub(crate) fn lacks(&self, env: &Env<'_>, peer: NodeId) -> bool {
         let linked = env.links.iter().filter(|link| link.counts()).count();
         let open = self.passive.takes_referrals() && !env.links.reaches(peer);
         open && linked < env.cx.config.neighbors_low
     }
 
-    /// A member did not answer where it said it would.
+    /// Handles a failed liveness dial.
     pub(super) fn on_probe_failed(&mut self, cx: &mut Context, node: NodeId, failure: &DialFailure) {
         match failure {
-            // Somebody else lives there, or nobody: the member may have moved.
+            // The member is not at its address, but may have moved.
             DialFailure::Unreachable(_) | DialFailure::WrongNode(_) => {
                 cx.stats.audits_failed += 1;
                 self.events.push_back(OverlayEvent::Unreachable(node));
             }
-            // It is there, whatever it says. Or it is this node itself.
+            // A refusal still proves that the member is alive. Reaching this node itself proves nothing.
             DialFailure::Refused { .. } | DialFailure::Unacceptable { .. } | DialFailure::Oneself => {}
         }
     }

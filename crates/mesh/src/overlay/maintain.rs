@@ -15,44 +15,44 @@ use crate::links::{Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// First pause between two questions to the resolvers, doubled by each further one.
+/// Initial interval between resolver queries, which doubles after each query.
 const RESOLVE_FIRST: Duration = Duration::from_secs(1);
 
-/// The first pause where the first answer may lack nodes. On a LAN a node that has just answered
-/// somebody else is silent for a second (RFC 6762 section 6), so nothing new is known before.
+/// Initial interval if the first reply may be partial. On a LAN, a node that has just answered another query
+/// stays silent for a second (RFC 6762 section 6), so an earlier query would find nothing new.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 
-/// Longest pause while the node has no neighbor (docs/protocol.md section 3).
+/// Maximum interval between resolver queries while the node has no neighbor (docs/protocol.md section 3).
 const RESOLVE_ISOLATED_MAX: Duration = Duration::from_secs(30);
 
-/// Longest pause while it has fewer neighbors than it wants.
+/// Maximum interval between resolver queries while the node has too few neighbors.
 const RESOLVE_HUNGRY_MAX: Duration = Duration::from_secs(60);
 
-/// How often a link that this node needs is looked for at least.
+/// Maximum interval between maintenance runs while the node needs more links.
 const MAINTAIN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The same with all the links it wants.
+/// Maximum interval between maintenance runs while the node has enough links.
 const SATISFIED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Pause between two dials of a node that has enough links to work, but fewer than it wants: a
-/// node that joins dials others too, and may dial this one (a guess, tuned by simulation).
+/// Interval between top-up dials, made when the node has enough links to work but fewer than its target.
+/// Joining nodes may fill the slots meanwhile (a guess, tuned by simulation).
 const TOP_UP_PAUSE: Duration = Duration::from_secs(10);
 
-/// The same, one link above the low limit or more.
+/// Interval between top-up dials when the node is at least one link above its low limit.
 const TOP_UP_PAUSE_ABOVE: Duration = Duration::from_secs(60);
 
-/// How often the pause doubles while those that are dialed do not become neighbors: who has
-/// enough links to work does not press those that have enough as well.
+/// Maximum number of times that the top-up interval doubles after failed dials, so that a working node does
+/// not keep dialing full peers.
 const TOP_UP_DOUBLINGS: u32 = 3;
 
-/// A node that has had fewer links than its low limit for so long says so to those it dials:
-/// they take it in beyond their high limit. A newcomer finds others meanwhile.
+/// Time below the low limit after which a node reports that to the peers it dials, which then accept it above
+/// their high limit. A joining node usually finds other peers sooner.
 const LACKING: Duration = Duration::from_secs(5);
 
-/// A node that found nobody in this time is counted as one that retries in isolation.
+/// Time without any neighbor after which a node's dials count as retries in isolation.
 const ALONE_FOR_LONG: Duration = Duration::from_secs(5);
 
-/// Most dials at once.
+/// Maximum number of concurrent dials.
 pub(super) const DIALS_MAX: usize = 16;
 
 impl Overlay {
@@ -63,23 +63,23 @@ impl Overlay {
         self.start_swapping(cx, now);
     }
 
-    /// Starts over with short pauses.
+    /// Resets the resolver backoff, and queries now unless a query is pending.
     pub(super) fn resolve_soon(&mut self, cx: &mut Context, now: Time) {
         self.resolve_pause = RESOLVE_FIRST;
-        // An answer that is under way sets the next time, soon.
+        // The reply to a pending query schedules the next one.
         if !self.resolving {
             self.resolve(cx, now);
         }
     }
 
-    /// The time has come to ask, or to ask again where no answer came.
+    /// Queries the resolvers when the timer fires, including after an unanswered query.
     pub(crate) fn resolve(&mut self, cx: &mut Context, now: Time) {
         if cx.is_closing() || cx.is_suspended() {
             return;
         }
         self.resolving = true;
         cx.push_output(Output::Resolve);
-        // The driver always answers, and the answer sets the time; this is for one that forgets.
+        // The driver's reply reschedules the timer. This is a fallback in case it never replies.
         cx.timers.set(Timer::Resolve, now + RESOLVE_HUNGRY_MAX);
     }
 
@@ -100,8 +100,8 @@ impl Overlay {
         } else {
             env.cx.config.resolve_interval
         };
-        // Even a satisfied node asks a few times after its join: nodes that start together
-        // may at first find only some of each other.
+        // Even a node with enough neighbors queries a few times after joining, because nodes that start
+        // together may at first find only some of each other.
         let pause = env.cx.rng.jitter(self.resolve_pause.min(max));
         let pause = if self.has_half_an_answer() { RESOLVE_AGAIN } else { pause };
         self.resolve_pause =
@@ -117,23 +117,23 @@ impl Overlay {
         self.passive.add(candidate, Source::Resolver, now, &mut cx.rng);
     }
 
-    /// Neighbors that a node of this mesh should have, as far as its size is known.
+    /// Returns the minimum number of neighbors for the known mesh size.
     fn wanted_at_least(&self, env: &Env<'_>) -> usize {
         env.cx.config.neighbors_low.min(env.membership.members().alive()).max(1)
     }
 
-    /// Neighbors, without those that came to mend a split: anyone can say that.
+    /// Counts the neighbors, excluding those that connected to heal a partition, which any peer can claim.
     fn own_neighbors(&self, links: &Links) -> usize {
         links.flooding().filter(|link| !link.came_to_heal).count()
     }
 
-    /// Whether resolvers are to be asked often: there are others, and few of them are neighbors.
+    /// Returns whether too few of the known members are neighbors, so that resolvers are queried often.
     fn lacks_neighbors(&self, env: &Env<'_>) -> bool {
         let all = env.links.flooding().count() >= env.membership.members().alive().max(1);
         !all && self.own_neighbors(env.links) < self.wanted_at_least(env)
     }
 
-    /// Neighbors to look for: everyone in a small mesh, the target in a large one.
+    /// Returns the number of neighbors to aim for: all members in a small mesh, the target in a large one.
     pub(crate) fn wanted(&self, env: &Env<'_>) -> usize {
         if env.membership.is_small(env.cx) {
             env.cx.config.neighbors_high
@@ -142,12 +142,12 @@ impl Overlay {
         }
     }
 
-    /// Dials until the node has the neighbors it wants, and sets the time of the next run.
+    /// Dials until the node has enough neighbors, and schedules the next run.
     pub(crate) fn fill_view(&mut self, env: &mut Env<'_>, now: Time) {
         self.prune_soon(env, now);
         self.note_lack(env, now);
         if self.lacks_neighbors(env) {
-            // It may have had enough when it last asked.
+            // The last query may have been scheduled while the node had enough neighbors.
             env.cx.timers.set_by(Timer::Resolve, now + RESOLVE_HUNGRY_MAX);
         }
         let linked = env.links.iter().filter(|link| link.counts() && !link.came_to_heal).count();
@@ -158,12 +158,12 @@ impl Overlay {
             if !hungry {
                 break;
             }
-            // Nobody but this node's own sampler chooses its far links.
+            // Far links come only from this node's own sampler, so a recommended node gets a near link.
             let deliverer = self.choose_deliverer(env, now);
             let kind = if deliverer.is_some() { LinkKind::Near } else { self.kind_wanted(env, now) };
             let key = deliverer.or_else(|| self.choose(env, now, kind));
             let dialed = key.and_then(|key| self.dial(env, now, key, kind)).is_some();
-            // Also where there is nobody to dial: else it would be due again at once.
+            // Clear the deadline even without a candidate, or it would fire again immediately.
             if self.neighborhood.top_up.is_some_and(|at| at <= now) {
                 self.neighborhood.top_up = None;
                 self.neighborhood.vain_top_ups += u32::from(dialed);
@@ -175,7 +175,7 @@ impl Overlay {
         let interval = if hungry { MAINTAIN_INTERVAL } else { SATISFIED_INTERVAL };
         let rests = |node| self.leaves_alone(env, node);
         let times = [
-            // With enough links nobody is waited for: the next loss starts a run at once.
+            // With enough links, ignore candidate backoffs: the next link loss triggers a run immediately.
             if hungry {
                 self.passive
                     .next_try(|node| env.links.reaches(node) || env.policy.avoids(node) || rests(node))
@@ -196,10 +196,10 @@ impl Overlay {
         env.cx.timers.set(Timer::Maintain, next);
     }
 
-    /// Whether one more dial should be made now: at once below the low limit; between it and
-    /// the target one in a while, as others may dial this node meanwhile.
+    /// Returns whether to start another dial now. Below the low limit, dials are immediate. Between it and
+    /// the target they are spaced out, since inbound links may fill the slots.
     fn wants_to_dial(&mut self, env: &mut Env<'_>, now: Time) -> bool {
-        // Who came to mend a split takes no other's place.
+        // Links opened to heal a partition do not count towards the target.
         let own = |link: &&Link| !link.came_to_heal;
         let linked = env.links.iter().filter(|link| link.counts() && (link.is_up() || link.opened_by_us()));
         let have = linked.filter(own).count() + self.passive.promising(now);
@@ -214,15 +214,15 @@ impl Overlay {
         if self.wants_beside_crowd(env, now) || self.wants_deliverer(env, now) {
             return true;
         }
-        // Those who dialed this node may be one's who keeps messages back: up to four of its own choice at a
-        // time (a guess) have two seconds to send some.
+        // The inbound neighbors may all belong to an attacker that withholds messages. Try up to four
+        // outbound links at a time (a guess), and give each two seconds to deliver.
         if env.policy.is_surrounded(env.links, now) {
             let young = |link: &&Link| link.opened_by_us() && now.since(link.since) < Duration::from_secs(2);
             return self.passive.promising(now) + env.links.flooding().filter(young).count() < 4;
         }
         let missing = have < self.wanted(env)
             || (self.own_far_missing(env) > 0
-                // At the limit one more is dialed, and another goes when it is up.
+                // At the limit, dial one more link and drop another once it is up.
                 && have.saturating_sub(healing) <= self.neighbors_max_now(env.cx, env.membership)
                 && self.kind_wanted(env, now) == LinkKind::Far);
         if !missing {
@@ -234,7 +234,7 @@ impl Overlay {
         }
         let pause = self.top_up_pause(env.cx, have);
         match self.neighborhood.top_up {
-            // What was set for more links than are left now is too late.
+            // Reschedule a deadline that was set while the node had more links.
             Some(at) if at <= now + pause * 5 / 4 => at <= now,
             _ => {
                 self.neighborhood.top_up = Some(now + env.cx.rng.jitter(pause));
@@ -243,13 +243,13 @@ impl Overlay {
         }
     }
 
-    /// With more links than the low limit there is less haste, and with every dial in vain.
+    /// Returns the interval between top-up dials, which grows above the low limit and with each failed dial.
     fn top_up_pause(&self, cx: &Context, have: usize) -> Duration {
         let pause = if have > cx.config.neighbors_low { TOP_UP_PAUSE_ABOVE } else { TOP_UP_PAUSE };
         pause * 2u32.pow(self.neighborhood.vain_top_ups.min(TOP_UP_DOUBLINGS))
     }
 
-    /// Notes how long this node has had too few links.
+    /// Tracks how long this node has had too few links.
     fn note_lack(&mut self, env: &Env<'_>, now: Time) {
         let arrives = self.arrives_until(env).is_some_and(|end| now < end);
         let lacks = self.own_neighbors(env.links) < env.cx.config.neighbors_low && !arrives;
@@ -258,7 +258,7 @@ impl Overlay {
         self.neighborhood.lacking = since.is_some_and(|since| now.since(since) >= LACKING);
     }
 
-    /// Orders a dial of a candidate that no link leads to.
+    /// Starts a dial to a candidate that is not linked yet.
     pub(crate) fn dial(
         &mut self,
         env: &mut Env<'_>,
@@ -300,13 +300,12 @@ impl Overlay {
         self.resolves_in_parts = in_parts;
     }
 
-    /// Whether the resolvers are to be asked once more before this node believes that nobody else is
-    /// there.
+    /// Returns whether the resolvers must be queried again before this node assumes that it is alone.
     const fn has_half_an_answer(&self) -> bool {
         self.resolves_in_parts && self.answers < 2
     }
 
-    /// Schedules a maintenance run after the present input.
+    /// Schedules a maintenance run after the current input.
     pub(crate) fn maintain_soon(&mut self, cx: &mut Context, now: Time) {
         cx.timers.set_by(Timer::Maintain, now);
     }
@@ -316,7 +315,7 @@ impl Overlay {
         self.passive.hurry(now);
     }
 
-    /// Shortens the backoff of every candidate and asks the resolvers.
+    /// Shortens the backoff of every candidate and queries the resolvers.
     pub(crate) fn retry_soon(&mut self, cx: &mut Context, now: Time) {
         self.shorten_backoff(now);
         self.resolve_soon(cx, now);
@@ -328,12 +327,12 @@ impl Overlay {
         self.maintain_soon(cx, now);
     }
 
-    /// Whether an answer of the resolvers is outstanding.
+    /// Returns whether a resolver reply is outstanding.
     pub(crate) const fn awaits_resolvers(&self) -> bool {
         self.resolving || self.has_half_an_answer()
     }
 
-    /// Whether another node has dialed this one and become its neighbor.
+    /// Returns whether another node has dialed this one and become its neighbor.
     pub(crate) const fn was_dialed(&self) -> bool {
         self.neighborhood.dialable
     }

@@ -1,12 +1,12 @@
-//! The choice of neighbors: whom to dial, whom to accept and whom to drop.
+//! Neighbor selection: which nodes to dial, accept and drop.
 //!
 //! Owns the passive view, the peer sampler, the reservoir of past members and the resolver schedule. The
 //! views and shuffles are HyParView's (Leitão et al., DSN 2007). Far links come from a min-wise sampler
-//! (Brahms, PODC 2008), and near links improve by trial (X-BOT, SRDS 2009). It also dials the liveness
-//! probes and the probes that heal partitions. See docs/protocol.md section 3.
+//! (Brahms, PODC 2008), and near links improve by trial (X-BOT, SRDS 2009). It also dials the liveness probes
+//! and the probes that heal partitions. See docs/protocol.md section 3.
 //!
 //! # Invariants
-//! - A neighbor or a banned node is never dialed, and a node that is suspended or closing dials nobody.
+//! - A neighbor or a banned node is never dialed, and a node that is suspended or closing makes no dials.
 //! - In a large mesh, some far links are this node's own choice, so inbound links cannot eclipse it.
 //! - The passive view and the reservoir have fixed limits.
 
@@ -51,12 +51,12 @@ pub(crate) struct Overlay {
     neighborhood: Neighborhood,
     passive: PassiveView,
     reservoir: Reservoir,
-    /// A query to the resolvers is outstanding.
+    /// Whether a query to the resolvers is outstanding.
     resolving: bool,
     resolve_pause: Duration,
-    /// The first answer of the resolvers may lack nodes that the second one names.
+    /// Whether the resolvers' first reply may omit nodes that the second one lists.
     resolves_in_parts: bool,
-    /// Answers of the resolvers so far.
+    /// Number of resolver replies so far.
     answers: u64,
     peers: PerLink<OverlayPeer>,
     events: VecDeque<OverlayEvent>,
@@ -98,7 +98,7 @@ impl Overlay {
         }
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(crate) fn check(&self, links: &Links, depth: Depth) {
         check_bound("members of the past", self.reservoir.len(), RESERVOIR_MAX);
         if depth == Depth::Full {
@@ -116,10 +116,10 @@ impl Overlay {
     }
 }
 
-/// What this component reports to `node`, which routes it to other components.
+/// An event for `node`, which routes it to other components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OverlayEvent {
-    /// A neighbor was pruned or replaced, and its link is to be ended.
+    /// A neighbor was pruned or replaced, and its link must be closed.
     Disconnect(LinkId),
     /// A liveness probe could not reach a member.
     Unreachable(NodeId),

@@ -17,57 +17,57 @@ use crate::input::{Candidate, DialId};
 use crate::links::Vivaldi;
 use crate::time::Time;
 
-/// First pause after a failed dial, doubled by each further one.
+/// Initial backoff after a failed dial, which doubles with each failure.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
 
-/// Longest pause after failed dials while the node has neighbors.
+/// Maximum dial backoff while the node has neighbors.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// Longest pause while it has none and knows up to ten nodes to try (docs/protocol.md section 3.9).
+/// Maximum dial backoff of an isolated node with up to ten candidates (docs/protocol.md section 3.9).
 const BACKOFF_ISOLATED_MIN: Duration = Duration::from_secs(5);
 
-/// The same with sixty and more to try: about two dials a second in all.
+/// Maximum dial backoff of an isolated node with sixty or more candidates: about two dials a second in total.
 const BACKOFF_ISOLATED_MAX: Duration = Duration::from_secs(30);
 
-/// Pause after a refusal that will not change by itself, or after finding oneself.
+/// Backoff after a permanent refusal, or after a dial that reached this node itself.
 const BACKOFF_LASTING: Duration = Duration::from_secs(60);
 
-/// Failures in a row that a candidate which came by referral is forgiven: one more, and it is dropped.
+/// Maximum number of consecutive dial failures for a referral. One more removes it.
 const FAILURES_MAX: u32 = 6;
 
-/// At so many one is dropped that never answered, while there are plenty of others: a dial that nobody
-/// answers costs more than a link.
+/// Number of failures that removes a referral that has never answered, if there are plenty of others. An
+/// unanswered dial costs more than a link.
 const FAILURES_OF_STRANGERS: u32 = 1;
 
-/// How long a node that was dropped for its failures is not taken up again by referral: nodes
-/// that cannot be dialed are told of as often as others.
+/// How long referrals to a node that was removed for dial failures are ignored. Undialable nodes are referred
+/// as often as others.
 const SHUNNED_FOR: Duration = Duration::from_secs(600);
 
-/// Most nodes shunned at once; when full, the one that is over soonest makes room.
+/// Maximum number of shunned nodes. At the limit, the entry that expires first is evicted.
 const SHUNNED_MAX: usize = 128;
 
-/// A dial that has not been answered for this long is not counted on: another is made beside it.
+/// Time after which an unanswered dial is hedged with a dial to another candidate.
 pub(super) const HEDGE: Duration = Duration::from_secs(2);
 
-/// Candidates not heard of for this long are not told to others.
+/// Maximum time since a candidate was last seen for it to be advertised to other nodes.
 const TOLD_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct PassiveView {
     table: BTreeMap<CandidateKey, Entry>,
-    /// How many of them came by referral.
+    /// Number of entries that came from referrals.
     heard: usize,
     heard_max: usize,
     named_max: usize,
     shunned: BTreeMap<NodeId, Time>,
-    /// The node has fewer links than it may have: nobody is spared.
+    /// Whether the node is below its low limit, and so ignores `spared_until`.
     needy: bool,
-    /// Whether anybody is taken in by referral.
+    /// Whether referrals are accepted.
     by_referral: bool,
 }
 
 impl PassiveView {
-    /// Room for `heard_max` by referral and `named_max` that resolvers or earlier runs named.
+    /// Creates a view with separate capacities for referrals and for entries from resolvers or earlier runs.
     pub(super) fn new(heard_max: usize, named_max: usize) -> Self {
         Self {
             table: BTreeMap::new(),
@@ -100,8 +100,8 @@ impl PassiveView {
             if !unknown {
                 return;
             }
-            // A new address is worth a try at once. What a resolver said is added to, never
-            // replaced, by a referral.
+            // A new address resets the backoff. A referral may add to a resolver's addresses but never
+            // replaces them.
             if source > Source::Referral || !named {
                 entry.replace_addresses(addresses);
             } else {
@@ -145,11 +145,10 @@ impl PassiveView {
         self.table.insert(key, entry);
     }
 
-    /// A shuffle told of it: so it can be dialed, is there, and somewhere.
-    /// It was last known to be there so long ago.
+    /// Records a shuffle entry: the node is dialable, has this coordinate, and was seen alive `age` ago.
     pub(super) fn vouch(&mut self, node: NodeId, coordinate: Option<Coordinate>, age: Duration, now: Time) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Node(node)) {
-            // A referral alone says nothing of when somebody saw it.
+            // A plain referral carries no last-seen time.
             let known = entry.vouched || entry.worked;
             if !known || age < entry.age(now) {
                 (entry.seen, entry.seen_age) = (now, age);
@@ -159,7 +158,7 @@ impl PassiveView {
         }
     }
 
-    /// It was a neighbor, which dialed this node or was dialed.
+    /// Records that a node was a neighbor. `dialed` is set if this node opened the link.
     pub(super) fn was_neighbor(
         &mut self,
         node: NodeId,
@@ -174,7 +173,7 @@ impl PassiveView {
         }
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(super) fn check(&self) {
         let heard = self.table.values().filter(|entry| entry.source == Source::Referral).count();
         let named = self.table.len() - heard;
@@ -184,7 +183,7 @@ impl PassiveView {
         debug_assert!(self.shunned.len() <= SHUNNED_MAX, "{} shunned", self.shunned.len());
     }
 
-    /// Whether one more by referral would push another out.
+    /// Returns whether there is no free slot for another referral.
     pub(super) fn is_full(&self) -> bool {
         !self.by_referral || self.heard >= self.heard_max
     }
@@ -193,8 +192,7 @@ impl PassiveView {
         self.by_referral
     }
 
-    /// Whether nodes are taken in that only members told of. If not, those that were are dropped,
-    /// but for dials under way.
+    /// Enables or disables referrals. Disabling removes the existing ones, except those being dialed.
     pub(super) fn allow_referrals(&mut self, take: bool) {
         self.by_referral = take;
         if !take {
@@ -203,10 +201,9 @@ impl PassiveView {
         }
     }
 
-    /// One of the same kind of source makes room: a random one of those that failed most often;
-    /// if none failed, a random one that never was a neighbor, as long as those that were take
-    /// no more than half. A flood of new ones cannot push out all that worked. Says whether one
-    /// did: not if all are being dialed.
+    /// Evicts a random entry of the same source class from those with the most failures. If none has failed,
+    /// entries that have worked are spared while they fill at most half of the capacity, so a flood of new
+    /// entries cannot evict them all. Returns `false` if every entry is being dialed.
     fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
         let max = if source > Source::Referral { self.named_max } else { self.heard_max };
         let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
@@ -234,13 +231,13 @@ impl PassiveView {
         self.shunned.contains_key(&node)
     }
 
-    /// Its addresses changed, or it joined anew: what failed before means nothing.
+    /// Stops shunning a node that has rejoined or changed its addresses.
     pub(super) fn forgive(&mut self, node: NodeId) {
         self.shunned.remove(&node);
     }
 
-    /// Whom to try now, at most `count` in random order, anchors first. `skip` says whom there
-    /// is no need to try.
+    /// Returns up to `count` random candidates that may be dialed now, anchors first. Nodes matching `skip`
+    /// are excluded.
     pub(super) fn eligible(
         &self,
         count: usize,
@@ -262,8 +259,8 @@ impl PassiveView {
         chosen
     }
 
-    /// Whom to try while there is no neighbor: whoever waits for that for longest, if anybody does for so
-    /// long. A resolver that names others again and again keeps nobody away.
+    /// Returns the candidate that has been eligible the longest, for at least `HEDGE`. An isolated node uses
+    /// this so that a resolver that keeps returning new nodes cannot starve older candidates.
     pub(super) fn longest_waiting(
         &self,
         now: Time,
@@ -280,7 +277,7 @@ impl PassiveView {
         rng.sample(equals.collect(), 1).pop()
     }
 
-    /// The ready candidate with the shortest expected round-trip time, and that time.
+    /// Returns the eligible candidate with the lowest expected RTT, and that RTT.
     pub(super) fn nearest(
         &self,
         now: Time,
@@ -297,21 +294,21 @@ impl PassiveView {
             .min_by_key(|(_, rtt)| *rtt)
     }
 
-    /// Whether a node may be dialed now, as far as this table knows.
+    /// Returns whether a node is not shunned, backing off or already being dialed.
     pub(super) fn may_dial(&self, node: NodeId, now: Time) -> bool {
         let shunned = self.shunned.get(&node).is_some_and(|until| *until > now);
         !shunned
             && self.table.get(&CandidateKey::Node(node)).is_none_or(|entry| entry.is_ready(now, self.needy))
     }
 
-    /// Whether a node is known to answer dials, and did not fail to since.
+    /// Returns whether a node is known to answer dials and has not failed since.
     pub(super) fn answers(&self, node: NodeId) -> bool {
         let answers = |entry: &Entry| (entry.worked || entry.vouched) && entry.failures == 0;
         self.table.get(&CandidateKey::Node(node)).is_some_and(answers)
     }
 
-    /// A few to tell others of, with their ages: only such as can be dialed, as far as is known.
-    /// `skip` says of whom there is no need to tell.
+    /// Returns up to `count` random dialable candidates to advertise, with their ages. Nodes matching `skip`
+    /// are excluded.
     pub(super) fn to_tell(
         &self,
         count: usize,
@@ -335,22 +332,22 @@ impl PassiveView {
         chosen.into_iter().filter_map(told).collect()
     }
 
-    /// Those whose id is known.
+    /// Returns the node ids of all candidates whose id is known.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
         self.table.values().filter_map(|entry| entry.found).collect()
     }
 
-    /// Where one may be dialed.
+    /// Returns the addresses of a candidate.
     pub(super) fn places_of(&self, key: &CandidateKey) -> &[SocketAddr] {
         self.table.get(key).map_or(&[], |entry| &entry.addresses)
     }
 
-    /// Whether only members told of a node.
+    /// Returns whether a node is known only from referrals.
     pub(super) fn is_referral(&self, node: NodeId) -> bool {
         self.table.get(&CandidateKey::Node(node)).is_some_and(|entry| entry.source == Source::Referral)
     }
 
-    /// When the next one may be tried.
+    /// Returns the earliest time at which a candidate becomes eligible.
     pub(super) fn next_try(&self, skip: impl Fn(NodeId) -> bool) -> Option<Time> {
         self.table
             .values()
@@ -362,7 +359,7 @@ impl PassiveView {
     pub(super) fn dial(&mut self, key: CandidateKey, dial: DialId, now: Time) -> Option<Candidate> {
         let entry = self.table.get_mut(&key)?;
         entry.dialing = Some((dial, now));
-        // Others have their turn first, also if the link comes up and is lost at once.
+        // Move to the back of the queue, even if the link comes up and is lost immediately.
         entry.not_before = entry.not_before.max(now);
         let node = if let CandidateKey::Node(node) = key { Some(node) } else { None };
         Some(Candidate { node, addresses: entry.addresses.clone() })
@@ -372,13 +369,13 @@ impl PassiveView {
         self.table.values().filter(|entry| entry.dialing.is_some()).count()
     }
 
-    /// Dials that may still be expected to bring a link soon.
+    /// Counts the pending dials that are younger than `HEDGE`.
     pub(super) fn promising(&self, now: Time) -> usize {
         let young = |entry: &&Entry| entry.dialing.is_some_and(|(_, since)| now.since(since) < HEDGE);
         self.table.values().filter(young).count()
     }
 
-    /// When the next dial stops being promising.
+    /// Returns when the next pending dial reaches the age of `HEDGE`.
     pub(super) fn next_hedge(&self, now: Time) -> Option<Time> {
         let dialing = self.table.values().filter_map(|entry| entry.dialing);
         dialing.map(|(_, since)| since + HEDGE).filter(|at| *at > now).min()
@@ -398,24 +395,23 @@ impl PassiveView {
         }
     }
 
-    /// Somebody has a link from a place that was named without saying whose it is: there is no need to
-    /// dial it as long as it has.
+    /// Records the node behind an address-only candidate, so that the address is not dialed while that node
+    /// is linked.
     pub(super) fn found_at(&mut self, address: SocketAddr, peer: NodeId) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Place(address)) {
             entry.found.get_or_insert(peer);
         }
     }
 
-    /// What a trial link to a node measured.
+    /// Records the measured RTT of a node.
     pub(super) fn note_measured(&mut self, node: NodeId, rtt: Duration) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.measured = Some(rtt);
         }
     }
 
-    /// Notes a failure. `pause` is the least time until the next dial, which the usual backoff may
-    /// exceed: whoever refuses does not set how often it is dialed. Says whether the node was given
-    /// up.
+    /// Records a failed dial and applies backoff. `pause` is only a minimum, so a refusing peer cannot
+    /// shorten the backoff. Returns whether the candidate was removed.
     pub(super) fn failed(
         &mut self,
         key: CandidateKey,
@@ -429,7 +425,7 @@ impl PassiveView {
         let Some(entry) = self.table.get_mut(&key) else { return false };
         entry.dialing = None;
         entry.failures += 1;
-        // A node that moved may have left its place to another.
+        // The address may now belong to another node.
         if let CandidateKey::Place(_) = key {
             entry.found = None;
         }
@@ -461,13 +457,13 @@ impl PassiveView {
         self.failed(key, Some(BACKOFF_LASTING), false, now, rng);
     }
 
-    /// The longest pause of a node without neighbors: the more there are to try, the longer.
+    /// Returns the maximum backoff of an isolated node, which grows with the number of candidates.
     fn isolated_max(&self) -> Duration {
         let share = u32::try_from(self.table.len()).unwrap_or(u32::MAX) / 2;
         (Duration::from_secs(1) * share).clamp(BACKOFF_ISOLATED_MIN, BACKOFF_ISOLATED_MAX)
     }
 
-    /// Without neighbors, nobody waits longer than the isolated backoff, and nobody is shunned.
+    /// Caps every backoff at the isolated maximum, and clears the shunned nodes.
     pub(super) fn hurry(&mut self, now: Time) {
         self.shunned.clear();
         let max = self.isolated_max();
@@ -483,21 +479,22 @@ impl PassiveView {
         }
     }
 
-    /// A node that said goodbye is not to be dialed; one that was dropped not at once.
+    /// Prevents dials to a node before `until`.
     pub(super) fn pause(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.not_before = entry.not_before.max(until);
         }
     }
 
-    /// A node that one of the two dropped for having too many links, or that refused as busy.
+    /// Prevents dials to a node before `until` unless this node has too few links. Used after a prune or a
+    /// busy refusal.
     pub(super) fn spare(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.spared_until = entry.spared_until.max(until);
         }
     }
 
-    /// Says whether the node has fewer links than it may have.
+    /// Records whether the node is below its low limit.
     pub(super) fn set_needy(&mut self, needy: bool) {
         self.needy = needy;
     }
@@ -511,8 +508,8 @@ impl PassiveView {
     }
 }
 
-/// The first of them, each once: all of a candidate's addresses are dialed, and who names them
-/// may name any number.
+/// Deduplicates addresses and truncates them to `NODE_ADDRESSES_MAX`. All of a candidate's addresses are
+/// dialed, and a source may list any number.
 fn bounded(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut kept = Vec::with_capacity(addresses.len().min(NODE_ADDRESSES_MAX));
     for address in addresses {

@@ -17,35 +17,34 @@ use crate::links::{Link, Links};
 use crate::policy::PeerScore;
 use crate::time::Time;
 
-/// Pause between two attempts to drop one link too many, divided by how many there are.
+/// Interval between prune attempts, divided by the number of surplus links.
 const PRUNE_PAUSE: Duration = Duration::from_secs(10);
 
-/// The same above the high limit. A node with 32 links, which a crowd makes of the first, is
-/// below it after some ten seconds (with the pause above, and parts of no less than 1.25 s, it
-/// took half a minute).
+/// Interval between prune attempts above the high limit, divided by the number of surplus links. A bootstrap
+/// node that a join burst has pushed to 32 links is below the limit after about ten seconds. With
+/// `PRUNE_PAUSE` and steps of at least 1.25 s, it took half a minute.
 const PRUNE_PAUSE_ABOVE_HIGH: Duration = Duration::from_secs(5);
 
-/// Above the high limit even younger links may go, once there was time to hear from them.
+/// Minimum age of a link that is pruned above the high limit: enough to receive its peer's balance.
 const LIVED_ABOVE_HIGH: Duration = Duration::from_secs(3);
 
-/// A peer that said this long ago that it needs its links is asked again by a node above the
-/// high limit: in a crowd that joins everybody has found more by then.
+/// Minimum interval between balance queries to a peer that could spare no link, while this node is above the
+/// high limit. In a join burst, peers have found more links by then.
 const SAID_LONG_AGO: Duration = Duration::from_secs(5);
 
-/// The same of a peer that was asked often: where nearly all nodes cannot be dialed, those that can
-/// stay above their limit, and nobody has links to spare.
+/// Minimum interval between balance queries to a fully measured peer. If nearly all nodes are undialable, the
+/// dialable ones stay above their limit, and no peer can spare a link.
 const SAID_OFTEN: Duration = Duration::from_secs(60);
 
-/// Copies of messages from which on their shares say something of a link.
+/// Minimum number of received copies before a link's share of first copies is meaningful.
 const COPIES_MIN: u64 = 64;
 
-/// A link that brings more than this share of first copies (per mille) is useful: with eight
-/// equal links each brings 125.
+/// Share of first copies, per mille, above which a link counts as useful. Each of eight equal links has 125.
 const USEFUL: u64 = 250;
 
 impl Overlay {
-    /// The least useful neighbor, if there are more than `most`. Utility is the share of first
-    /// copies; of equals the newest goes. Far links of its own choice go last.
+    /// Returns the least useful neighbor if there are more than `most`. Utility is the share of first copies,
+    /// and ties drop the newest link. Outbound far links are dropped last.
     pub(crate) fn link_to_shed(&self, env: &Env<'_>, now: Time, most: usize) -> Option<LinkId> {
         if env.links.flooding().count() <= most {
             return None;
@@ -59,7 +58,7 @@ impl Overlay {
                 link.is_healing(now),
                 self.turn(env, now, link),
                 crowd.is_some() && !self.is_of(env, crowd.as_ref(), link),
-                // Of those that came to mend a split the newest, whatever they say or bring.
+                // Among links opened to heal a partition, drop the newest regardless of kind or utility.
                 (!came_to_heal(now, link)).then_some(rank),
                 std::cmp::Reverse(link.since),
                 link.id,
@@ -68,7 +67,7 @@ impl Overlay {
         ranked.min().map(|(.., id)| id)
     }
 
-    /// When the next of the links above the limit has had its time.
+    /// Returns when the next healing link loses its protection, if the node is above its limit.
     pub(super) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
         if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
@@ -88,7 +87,7 @@ impl Overlay {
         }
     }
 
-    /// One link too many is looked at, and its peer asked.
+    /// Picks a surplus link, and asks its peer whether it can spare the link.
     pub(crate) fn prune(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || !env.membership.is_large(env.cx) {
             return;
@@ -105,7 +104,7 @@ impl Overlay {
         self.prune_soon(env, now);
     }
 
-    /// The peer of a link that is to be pruned has answered.
+    /// Handles the balance reply from the peer of a link that is to be pruned.
     pub(crate) fn prune_answered(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if self.neighborhood.pruning != Some(id) {
             return;
@@ -130,7 +129,7 @@ impl Overlay {
         worth_asking
             .min_by_key(|link| {
                 let useful = useful_share(env.policy.scores().of(link)).is_some_and(|share| share > USEFUL);
-                // Who said that it can do without comes before those that may have changed.
+                // Prefer a peer that said it can spare the link over one whose balance may have changed.
                 (
                     self.rating(env, now, link),
                     !self.is_spared(env, now, link),
@@ -145,27 +144,27 @@ impl Overlay {
             .map(|link| link.id)
     }
 
-    /// Whether both ends can do without a link.
+    /// Returns whether both ends can spare a link.
     fn can_go(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         self.is_too_much(env, now, link) && self.is_spared(env, now, link)
     }
 
-    /// Links without those that mend a split: for these nobody goes, whoever opens them.
+    /// Counts the links, excluding those that are healing a partition. These never cause other links to be
+    /// pruned.
     fn lasting_links(&self, links: &Links, now: Time) -> usize {
         links.flooding().filter(|link| !link.is_healing(now)).count()
     }
 
-    /// Whether this node has more links than its high limit; where there is no place beyond it for
-    /// those that lack links, as many.
+    /// Returns whether this node is above its high limit, or at it if `dialable_high` leaves no headroom.
     fn is_burdened(&self, env: &Env<'_>, now: Time) -> bool {
         let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
         have > high || (have == high && env.cx.config.dialable_high == high)
     }
 
-    /// Whether this end can do without a link.
+    /// Returns whether this node can spare a link.
     fn is_too_much(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let burdened = self.is_burdened(env, now);
-        // What another chose for its own safety is its to give up, unless it is too much.
+        // An inbound far link protects its opener from eclipse, so drop it only above the high limit.
         let chosen = link.kind == LinkKind::Far && !link.opened_by_us();
         let able = self.is_replaceable(env, link) || (burdened && chosen) || came_to_heal(now, link);
         let lived = now.since(link.since) >= if burdened { LIVED_ABOVE_HIGH } else { LIVED };
@@ -173,44 +172,44 @@ impl Overlay {
         self.lasting_links(env.links, now) > self.wanted(env) && able && lived && !link.is_healing(now)
     }
 
-    /// Whether the other end can do without it, as far as it said.
+    /// Returns whether the peer can spare the link, according to its last balance.
     fn is_spared(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let burdened = self.is_burdened(env, now);
         match link.balance {
-            // Whatever it says.
+            // The balance of a useless neighbor is ignored.
             _ if self.rating(env, now, link) == Rating::Useless => true,
-            // It came on top of the others, and by now knows whom else to link to.
+            // A healing link was an extra one, and its peer has learned of other candidates by now.
             _ if came_to_heal(now, link) => true,
-            // A peer that has just what it wants would dial another in its place, which has too
-            // many then: below the high limit such a link stays, or the mesh never comes to rest.
+            // A peer at exactly its target would dial a replacement, which would then have a surplus. Below
+            // the high limit the link stays, or the mesh would never converge.
             Some(Balance { surplus, spare }) => surplus > 0 || (burdened && spare > 0),
-            // An older release does not say.
+            // An older release reports no balance.
             None => burdened,
         }
     }
 
-    /// Above the high limit, whether the other end may have more links than when it last said.
+    /// Returns whether this node is above the high limit and the peer's balance is old enough to query again.
     fn may_have_changed(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let pause = if link.round_trips.is_full() { SAID_OFTEN } else { SAID_LONG_AGO };
         self.is_burdened(env, now) && link.balance.is_some() && now.since(link.measured) >= pause
     }
 
-    /// What links this node could lose.
+    /// Returns how many links this node has above its low limit and above its target.
     pub(crate) fn balance(&self, env: &Env<'_>) -> Balance {
-        // Those that came to mend a split are no reason for others to go.
+        // Links opened to heal a partition must not cause other links to be pruned.
         let links = env.links.flooding().filter(|link| !link.came_to_heal).count();
         let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);
         Balance { spare: above(env.cx.config.neighbors_low), surplus: above(self.wanted(env)) }
     }
 }
 
-/// Whether another node opened a link to mend a split and has had the time for it. Anyone can say
-/// that it does: of links too many these go first.
+/// Returns whether a peer opened the link to heal a partition and its protection has expired. Any peer can
+/// claim to heal, so these links are pruned first.
 fn came_to_heal(now: Time, link: &Link) -> bool {
     link.came_to_heal && !link.is_healing(now)
 }
 
-/// First copies per thousand, once there were enough to tell.
+/// Returns the share of first copies per mille, once there are enough samples.
 fn useful_share(score: &PeerScore) -> Option<u64> {
     let copies = score.useful + score.duplicates;
     (copies >= COPIES_MIN).then(|| score.useful * 1000 / copies)

@@ -17,31 +17,32 @@ use crate::input::LinkId;
 use crate::links::{HEALING, HEALING_MAX, Link};
 use crate::time::Time;
 
-/// Links above the target with which a node still takes part in others' trials: one comes in for
-/// each that goes out, but not at the same time.
+/// Number of links above the target up to which a node accepts trial links. Each accepted trial is offset by
+/// a dropped link, but not at the same time.
 const TRIALS_ABOVE_TARGET: usize = 1;
 
-/// Pause between two neighbors that make room for nodes without any. Who is refused meanwhile is
-/// told of ten others, who have pauses of their own (a guess).
+/// Minimum interval between evictions in favor of isolated nodes. A node refused meanwhile gets referrals to
+/// ten others, each with its own interval (a guess).
 const EVICTION_PAUSE: Duration = Duration::from_secs(2);
 
-/// For this long a neighbor that had no other makes no room: it has found others by then (a guess).
+/// Time for which a previously isolated neighbor is protected from eviction. It has found other neighbors by
+/// then (a guess).
 const URGENT_KEPT: Duration = Duration::from_secs(10);
 
-/// The part of the limit that neighbors for whom others made room may have: so many of the others
-/// a crowd that calls itself urgent can drive out, however long it goes on (a guess).
+/// Neighbors admitted by eviction may fill one over this value of the limit. This caps how many neighbors can
+/// be displaced by peers that falsely claim isolation (a guess).
 const URGENT_SHARE: usize = 4;
 
-/// How often a member may come to mend a split within [`HEALERS_WINDOW`]: a network that breaks
-/// again and again, and links that do at first (a guess).
+/// Number of healing links that one member may open within [`HEALERS_WINDOW`]. It allows for a flapping
+/// network and for links that fail at first (a guess).
 const HEALER_BURST: usize = 3;
 
 const HEALERS_WINDOW: Duration = Duration::from_secs(600);
 
-/// Members that are remembered for it: as many as a reservoir dials.
+/// Maximum number of members whose healing links are tracked, equal to the reservoir size.
 const HEALERS_MAX: usize = 256;
 
-/// Members that came to mend a split, and how often each still may.
+/// Per-member rate limits on links that claim to heal a partition.
 #[derive(Debug, Default)]
 pub(crate) struct Healers {
     // Invariant: at most `HEALERS_MAX`.
@@ -49,8 +50,8 @@ pub(crate) struct Healers {
 }
 
 impl Healers {
-    /// Whether a member may come once more. Beyond the limit the one is forgotten that has been
-    /// quiet for longest.
+    /// Takes a token for a member's healing link. If the table is full, the member idle the longest is
+    /// evicted.
     fn take(&mut self, node: NodeId, now: Time) -> bool {
         if !self.table.contains_key(&node) && self.table.len() >= HEALERS_MAX {
             let quiet = self.table.iter().min_by_key(|(_, bucket)| bucket.full_at());
@@ -62,27 +63,28 @@ impl Healers {
     }
 }
 
-/// What becomes of a Connect.
+/// The decision on an inbound Connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
-    /// There is room.
+    /// Accept the link into a free slot.
     Free,
-    /// There is none, but its sender has no other neighbor: this one makes room.
+    /// Accept the link, and evict this neighbor to free a slot.
     Instead(LinkId),
-    /// There is none.
+    /// Refuse the link.
     Refused(RefuseReason),
 }
 
-/// What the overlay keeps per neighbor.
+/// Per-neighbor overlay state.
 #[derive(Debug, Default)]
 pub(crate) struct OverlayPeer {
-    /// Limits its shuffles.
+    /// Rate limit on the neighbor's shuffles.
     pub(super) shuffles: TokenBucket,
     urgency: Urgency,
 }
 
 impl Overlay {
-    /// Decides about a Connect. `replaced` is an older link to the same peer, which frees its place.
+    /// Decides whether to accept a Connect. `replaced` is an older link to the same peer, whose slot becomes
+    /// free.
     pub(crate) fn admit(
         &mut self,
         env: &mut Env<'_>,
@@ -110,12 +112,13 @@ impl Overlay {
         room
     }
 
-    /// Whether to tell those it dials that this node lacks neighbors.
+    /// Returns whether this node reports a lack of neighbors to the peers that it dials.
     pub(crate) fn is_lacking(&self, env: &Env<'_>, now: Time) -> bool {
         self.neighborhood.lacking || self.lacks_deliverers(env, now)
     }
 
-    /// Whether there is room for a Connect beside these neighbors: also where a crowd has taken it.
+    /// Decides whether a Connect fits beside `neighbors`. May evict a neighbor that is useless or part of a
+    /// crowd.
     pub(crate) fn room_for(
         &mut self,
         env: &mut Env<'_>,
@@ -143,7 +146,7 @@ impl Overlay {
         neighbors: Vec<LinkId>,
     ) -> Room {
         let (max, others) = (self.neighbors_max_now(env.cx, env.membership), neighbors.len());
-        // It would be of no use again; but where there is nobody else it is better than nobody.
+        // Refuse a peer in backoff, unless this node has no other neighbor.
         if others > 0 && env.links.get(id).is_some_and(|link| env.policy.backoff().has(link.peer)) {
             return Room::Refused(RefuseReason::NodeBusy);
         }
@@ -155,8 +158,8 @@ impl Overlay {
         {
             return Room::Instead(other);
         }
-        // The last places are kept for far links of our own choice, if there is anyone to dial.
-        // That a link is far its opener says: it takes none of them by that.
+        // The last slots are reserved for outbound far links, if there are candidates. An inbound link cannot
+        // take one by claiming to be far.
         let kept = if self.passive.len() > 0 { self.own_far_missing(env) } else { 0 };
         if others >= max {
             env.cx.stats.refused_full += 1;
@@ -166,14 +169,13 @@ impl Overlay {
             env.cx.stats.refused_by_quota += 1;
             return Room::Refused(RefuseReason::NodeBusy);
         }
-        // Who has enough links elsewhere has others to go to. Older releases cannot say.
+        // A peer with enough links can go elsewhere. Older releases cannot report a lack of links.
         let lacking = connect.lacking || !env.links.supports(id, Features::NEIGHBORHOOD);
         if env.membership.is_large(env.cx) && !lacking && others >= env.cx.config.neighbors_high {
             env.cx.stats.refused_full += 1;
             return Room::Refused(RefuseReason::NodeBusy);
         }
-        // Who only looks for something better does not burden a node that has enough, unless
-        // it looks better from here too.
+        // A node with enough links refuses a trial link, unless it predicts a gain for itself too.
         let enough = others > self.wanted(env) + TRIALS_ABOVE_TARGET;
         if connect.kind == LinkKind::Trial && enough && !self.looks_near(env, id, connect) {
             env.cx.stats.refused_trials += 1;
@@ -182,8 +184,8 @@ impl Overlay {
         Room::Free
     }
 
-    /// A random neighbor that makes room for a node without any (HyParView section 4.2): never a
-    /// far one of this node's own choice, nor one that came for the same reason just now.
+    /// Picks a random neighbor to evict for an isolated node (HyParView section 4.2). Outbound far links and
+    /// recently admitted isolated nodes are exempt.
     fn make_room(&mut self, env: &mut Env<'_>, now: Time, neighbors: Vec<LinkId>) -> Option<LinkId> {
         if self.neighborhood.evicted.is_some_and(|at| now.since(at) < EVICTION_PAUSE) {
             return None;
@@ -200,9 +202,9 @@ impl Overlay {
         env.cx.rng.sample(able, 1).first().copied()
     }
 
-    /// Whether a Connect that says it comes from another part of a split mesh is taken in, above
-    /// the limit if need be. Anyone can say so: such a link goes before all others when its time
-    /// is over, and a member has few of them.
+    /// Returns whether to accept a Connect that claims to heal a partition, above the limit if necessary. Any
+    /// peer can claim that, so such links are rate limited per member and pruned first once their protection
+    /// ends.
     fn lets_heal(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
         let max = self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX;
         let Some(link) = env.links.get(id) else { return false };
@@ -226,14 +228,14 @@ impl Overlay {
     }
 }
 
-/// How a link that was opened by the other side came in.
+/// The urgency with which an inbound link was admitted.
 #[derive(Default, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// Its opener had other neighbors, or we opened it.
+    /// The opener had other neighbors, or this node opened the link.
     #[default]
     None,
-    /// Its opener had no other neighbor.
+    /// The opener had no other neighbor.
     Urgent,
-    /// The same, and another neighbor made room for it.
+    /// The opener had no other neighbor, and a neighbor was evicted to admit it.
     MadeRoom,
 }

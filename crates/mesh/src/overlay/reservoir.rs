@@ -1,12 +1,12 @@
 //! The reservoir: a sample of past members, dialed to heal partitions.
 //!
-//! After a clean partition, each side forgets the other. So a node keeps a uniform sample of all members it
-//! ever knew, with their last good addresses. An entry is removed only by the member's own goodbye on its
-//! link to this node, many failed dials, or replacement in the sample. Third-party reports that it left or
-//! failed are not signed by it and are ignored. Entries not known to be alive are dialed one at a time:
-//! rarely, or often while a partition is suspected. One that answers becomes a neighbor, and anti-entropy
-//! merges the tables (docs/protocol.md section 3.11). An isolated node dials all entries, as well as its
-//! candidates.
+//! After a clean partition, each side expires the other's records. So a node keeps a uniform sample of all
+//! members it ever knew, with their last good addresses. An entry is removed only by the member's own
+//! Disconnect on its link to this node, many failed dials, or replacement in the sample. Third-party reports
+//! that it left or failed are not signed by it and are ignored. Entries not known to be alive are dialed one
+//! at a time: rarely, or often while a partition is suspected. One that answers becomes a neighbor, and
+//! anti-entropy merges the tables (docs/protocol.md section 3.11). An isolated node dials all entries, as
+//! well as its candidates.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,43 +20,43 @@ use crate::links::{HEALING_MAX, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Members remembered: of two halves that lived together each remembers a hundred of the
-/// other. About 10 KB beside their records, which the member table has too while it is complete.
+/// Capacity of the reservoir. After an even partition, each node retains about a hundred members of the other
+/// side. Costs about 10 KB plus the records, which a complete member table shares.
 pub(super) const RESERVOIR_MAX: usize = 256;
 
-/// Most addresses that are dialed of each.
+/// Maximum number of addresses dialed per member.
 const ADDRESSES_MAX: usize = 4;
 
-/// Pause between two dials while nothing is wrong.
+/// Interval between reservoir dials in normal operation.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Pause while a split is suspected: ten dials, of which each finds the other half with even
-/// odds, are done in 20 s.
+/// Interval between reservoir dials while a partition is suspected. Ten dials take 20 s, and each has an even
+/// chance of reaching the other side.
 const PROBE_INTERVAL_PARTITION: Duration = Duration::from_secs(2);
 
-/// First pause after a failed dial of one member, doubled by each further one.
+/// Initial backoff after a failed dial to a member, which doubles with each failure.
 const BACKOFF_FIRST: Duration = Duration::from_secs(20);
 
-/// Longest such pause.
+/// Maximum backoff after failed dials to a member.
 const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
-/// Pause while a split is suspected: the other half may be back any moment.
+/// Backoff while a partition is suspected, since the other side may return at any moment.
 const BACKOFF_PARTITION: Duration = Duration::from_secs(20);
 
-/// Failed dials in a row that a member is forgiven, over half a day: at one more it makes room for
-/// another. Those made while a split is suspected do not count.
+/// Maximum number of consecutive failed dials, which span half a day. One more removes the member. Failures
+/// during a suspected partition do not count.
 const FAILURES_MAX: u32 = 18;
 
-/// How long a split stays suspected: the longest one that must heal fast (10 min), with room.
+/// How long a partition stays suspected: the longest one that must heal quickly (10 min), plus a margin.
 const SUSPECTED_FOR: Duration = Duration::from_secs(1800);
 
-/// Links lost without a goodbye within this time are counted together.
+/// Window over which broken links are counted.
 const LOSSES_WITHIN: Duration = Duration::from_secs(30);
 
-/// Members that failed within this time are counted together: two periods of the estimate.
+/// Window over which member failures are counted: two periods of the estimate.
 const FAILURES_WITHIN: Duration = Duration::from_secs(120);
 
-/// Most losses remembered: more than anyone has links.
+/// Maximum number of link losses tracked, which covers every link that a node can have.
 const LOSSES_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -69,8 +69,8 @@ struct Past {
 
 #[derive(Debug)]
 pub(crate) struct Reservoir {
-    // By a secret number each node id is given: the least 256 are a uniform sample of all
-    // that were ever offered, however often each was (min-wise sampling, Brahms).
+    // Keyed by a secret hash of the node id. The 256 lowest form a uniform sample of all members ever
+    // offered, however often each was offered (min-wise sampling, Brahms).
     table: BTreeMap<u64, Past>,
     secret: u64,
     losses: VecDeque<Time>,
@@ -94,7 +94,7 @@ impl Reservoir {
     }
 
     fn key(&self, node: NodeId) -> u64 {
-        // SplitMix64 over the id's words, keyed: uniform, and not to be guessed from outside.
+        // Keyed SplitMix64 over the words of the id: uniform, and not predictable by peers.
         node.as_bytes().chunks_exact(8).fold(self.secret, |state, chunk| {
             let mut word = [0; 8];
             word.copy_from_slice(chunk);
@@ -105,7 +105,7 @@ impl Reservoir {
         })
     }
 
-    /// A member that was seen alive, and says where it can be dialed.
+    /// Offers the record of a live member with addresses to the sample.
     pub(super) fn remember(&mut self, record: &MemberRecord, now: Time) {
         let key = self.key(record.facts().node);
         let full = self.table.len() >= RESERVOIR_MAX;
@@ -123,18 +123,18 @@ impl Reservoir {
         self.table.insert(key, past);
     }
 
-    /// It said itself that it leaves: there is nobody to find.
+    /// Removes a member that has itself announced that it is leaving.
     pub(super) fn forget(&mut self, node: NodeId) {
         let key = self.key(node);
         self.table.remove(&key);
     }
 
-    /// `hurry`: the mesh may be split, or it is this node that is away. Then a failure says little.
+    /// Records a failed dial. `hurry` is set if the mesh may be partitioned or this node is isolated.
     pub(super) fn failed(&mut self, node: NodeId, hurry: bool, now: Time, rng: &mut Rng) {
         let key = self.key(node);
         let Some(past) = self.table.get_mut(&key) else { return };
         past.dialing = false;
-        // That nobody beyond a break answers says nothing about who is there.
+        // A failure during a partition is no evidence that the member is gone.
         past.failures += u32::from(!hurry);
         let longer = 2u32.saturating_pow(past.failures.clamp(1, 16) - 1);
         let pause = if hurry { BACKOFF_PARTITION } else { (BACKOFF_FIRST * longer).min(BACKOFF_MAX) };
@@ -155,8 +155,7 @@ impl Reservoir {
         now < self.suspected_until
     }
 
-    /// A link was lost without a goodbye while this many others stayed. Tells whether a split
-    /// is suspected for it.
+    /// Records a broken link while `left` others remain. Returns whether a partition is newly suspected.
     pub(super) fn lost_link(&mut self, now: Time, left: usize) -> bool {
         self.losses.retain(|at| now.since(*at) < LOSSES_WITHIN);
         if self.losses.len() < LOSSES_MAX {
@@ -167,7 +166,8 @@ impl Reservoir {
         suspicious && self.suspect_partition(now)
     }
 
-    /// A member failed while this many others are alive. Tells whether a split is suspected.
+    /// Records a member failure while `left` others are alive. Returns whether a partition is newly
+    /// suspected.
     fn lost_member(&mut self, now: Time, left: usize) -> bool {
         if now.since(self.failures.0) >= FAILURES_WITHIN {
             self.failures = (now, 0);
@@ -192,7 +192,7 @@ impl Reservoir {
         }
     }
 
-    /// Whom to dial now: a random one of those for whom `wanted` says so.
+    /// Picks a random eligible member that matches `wanted`, and marks it as being dialed.
     fn next(&mut self, now: Time, rng: &mut Rng, wanted: impl Fn(NodeId) -> bool) -> Option<Candidate> {
         let ready = |past: &Past| !past.dialing && past.not_before <= now && wanted(past.record.facts().node);
         let keys: Vec<u64> = self.table.iter().filter(|(_, past)| ready(past)).map(|(key, _)| *key).collect();
@@ -213,12 +213,12 @@ impl Overlay {
         cx.timers.set(Timer::Liveness, at);
     }
 
-    /// Dials a member of the past.
+    /// Dials a former member from the reservoir.
     pub(crate) fn probe_past(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;
         }
-        // Who is alone may know them as alive, and have given up all its candidates.
+        // An isolated node may still list members as alive after it has dropped all its candidates.
         let alone = env.links.flooding().next().is_none();
         let wanted = |node| {
             let lost = alone
@@ -227,7 +227,7 @@ impl Overlay {
                 && !env.policy.bans().has(node)
                 && !env.cx.dials.values().any(|dial| dial.node == Some(node))
         };
-        // More would drop others when they come up.
+        // Further links would evict other neighbors when they come up.
         let room = env.links.flooding().count()
             < self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX
             && self.passive.takes_referrals();
@@ -250,21 +250,21 @@ impl Overlay {
         env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
-    /// Whether members of the past are dialed in haste: a split is suspected, or there is no
-    /// neighbor while somebody is remembered.
+    /// Returns whether the reservoir is dialed at the fast rate: a partition is suspected, or the node is
+    /// isolated and the reservoir is not empty.
     pub(super) fn seeks_past(&self, links: &Links, now: Time) -> bool {
         let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_partition(now)
     }
 
-    /// The last neighbor is gone.
+    /// Speeds up reservoir dials after the loss of the last neighbor.
     pub(super) fn seek_past(&mut self, cx: &mut Context, now: Time) {
         self.reservoir.hurry(now);
         let at = now + cx.rng.jitter(PROBE_INTERVAL_PARTITION);
         cx.timers.set_by(Timer::Reservoir, at);
     }
 
-    /// Links or members went all at once: the mesh may have fallen apart.
+    /// Speeds up discovery after many links or members were lost at once, which suggests a partition.
     pub(super) fn on_partition_suspected(&mut self, env: &mut Env<'_>, now: Time) {
         env.cx.stats.splits_suspected += 1;
         let at = now + env.cx.rng.jitter(PROBE_INTERVAL_PARTITION);
@@ -273,14 +273,14 @@ impl Overlay {
         self.probe_liveness_soon(env, now);
     }
 
-    /// A member failed while `alive` others remain.
+    /// Records a member failure while `alive` others remain.
     pub(crate) fn note_member_failed(&mut self, env: &mut Env<'_>, now: Time, alive: usize) {
         if self.reservoir.lost_member(now, alive) {
             self.on_partition_suspected(env, now);
         }
     }
 
-    /// Never dials this member to heal a partition. Unsigned reports must not lead here.
+    /// Removes a member from the reservoir. Must not be called for unsigned third-party reports.
     pub(crate) fn forget_past(&mut self, node: NodeId) {
         self.reservoir.forget(node);
     }
@@ -309,7 +309,7 @@ mod tests {
             let mut reservoir = Reservoir::new(&mut rng);
             for round in 0..4 {
                 for n in 0..2000 {
-                    // The later half is seen once, the earlier again and again.
+                    // The second half is seen once, and the first half repeatedly.
                     if round == 0 || n < 1000 {
                         reservoir.remember(&record(n), Time::ZERO);
                     }
@@ -353,7 +353,7 @@ mod tests {
             assert!(reservoir.next(now, &mut rng, |_| true).is_some(), "dial {dial}");
             reservoir.failed(node, true, now, &mut rng);
         }
-        // Not suspected any more: the half day begins.
+        // The partition is no longer suspected, so failures start to count.
         reservoir.failed(node, false, now, &mut rng);
         assert_eq!(reservoir.len(), 1);
     }

@@ -9,21 +9,21 @@ use peerchannel_wire::{NodeAddress, NodeId};
 
 use crate::context::Rng;
 
-/// Slots: four for each far link, so that some are left when some of their nodes are gone
-/// (Brahms: a few times the links drawn from it).
+/// Number of slots: four per far link, so that enough remain when some nodes leave (Brahms: a few times the
+/// number of links drawn).
 const SLOTS: usize = 16;
 
 #[derive(Debug)]
 struct Slot {
     key: u64,
-    // The least hash so far, and whose it is.
+    // The lowest hash so far, and its node.
     best: Option<(u64, NodeAddress)>,
 }
 
-/// See the module.
+/// A min-wise sampler of node addresses.
 #[derive(Debug)]
 pub(crate) struct Sampler {
-    // One key for each word of an id: ids that collide cannot be found without knowing them.
+    // One secret key per word of an id, so that peers cannot find colliding ids.
     words: [u64; 4],
     slots: Vec<Slot>,
 }
@@ -35,7 +35,7 @@ impl Sampler {
         Self { words, slots }
     }
 
-    /// A node was named.
+    /// Offers a node to the sampler.
     pub(super) fn feed(&mut self, address: &NodeAddress) {
         let digest = self.digest(address.node());
         for slot in &mut self.slots {
@@ -52,7 +52,7 @@ impl Sampler {
         }
     }
 
-    /// A node is gone, or does not answer: the slots that kept it begin anew.
+    /// Resets the slots that hold a node that has left or does not answer.
     pub(super) fn forget(&mut self, node: NodeId) {
         for slot in &mut self.slots {
             if slot.best.as_ref().is_some_and(|(_, kept)| kept.node() == node) {
@@ -61,7 +61,7 @@ impl Sampler {
         }
     }
 
-    /// The sample; a node may be in it more than once.
+    /// Iterates over the sample. A node may appear more than once.
     pub(super) fn sample(&self) -> impl Iterator<Item = &NodeAddress> {
         self.slots.iter().filter_map(|slot| slot.best.as_ref().map(|(_, address)| address))
     }
@@ -75,7 +75,7 @@ impl Sampler {
     }
 }
 
-/// A bijection of 64 bits that leaves no visible order (the finalizer of `SplitMix64`).
+/// Mixes 64 bits bijectively (the finalizer of `SplitMix64`).
 const fn mix(mut value: u64) -> u64 {
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

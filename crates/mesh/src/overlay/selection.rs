@@ -20,30 +20,30 @@ use crate::links::Link;
 use crate::policy::{Policy, SELECTING_FOR};
 use crate::time::Time;
 
-/// Nodes that are remembered because a neighbor that helps named them. When full, the oldest makes room.
+/// Maximum number of stored referrals from delivering neighbors. At the limit, the oldest is evicted.
 const NAMED_MAX: usize = 16;
 
-/// So long a neighbor has for its first message: it is asked for one as soon as it is compared with (a
-/// guess).
+/// Time that a neighbor has to send its first message. One is pulled from it at the first digest comparison
+/// (a guess).
 const TRIED_FOR: Duration = Duration::from_secs(5);
 
-/// Dials of them at a time.
+/// Maximum number of concurrent dials to recommended nodes.
 const DIALS: usize = 2;
 
 /// A neighbor's rating in score-based selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rating {
-    /// It left a question open, or never sent a message though it had its chance.
+    /// The neighbor left a pull unanswered, or has sent no message within its trial period.
     Useless,
-    /// Nothing, or this node does not mind.
+    /// The neighbor is not rated yet, or score-based selection is off.
     Open,
-    /// It sends messages.
+    /// The neighbor delivers messages.
     Delivers,
 }
 
 impl Overlay {
-    /// A neighbor that helps names others: they are dialed before all others. What it only passes on is not
-    /// its word.
+    /// Stores the nodes in a delivering neighbor's own shuffle, which are dialed first. Shuffles that it only
+    /// forwards do not count as recommendations.
     pub(super) fn learn_recommendations(
         &mut self,
         env: &Env<'_>,
@@ -77,14 +77,14 @@ impl Overlay {
         env.links.flooding().filter(|link| env.policy.delivers(env.links, link.id)).count()
     }
 
-    /// Whether this node selects by score, and less than half of the neighbors it wants help.
+    /// Returns whether score-based selection is on and fewer than half of the target neighbors deliver.
     pub(super) fn lacks_deliverers(&self, env: &Env<'_>, now: Time) -> bool {
         env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.deliverers(env) < env.cx.config.neighbors_target / 2
     }
 
-    /// Whether somebody is to be dialed who may help: whom a neighbor that does named at once, and anybody
-    /// else now and then.
+    /// Returns whether to dial for a delivering neighbor now. Recommended nodes are dialed immediately, and
+    /// others with backoff.
     pub(super) fn wants_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         if !self.lacks_deliverers(env, now) {
             self.neighborhood.deliverers = Beside::default();
@@ -103,7 +103,7 @@ impl Overlay {
         able && self.passive.may_dial(node, now)
     }
 
-    /// Whom a neighbor that helps named, to be dialed before all others.
+    /// Chooses a dial target while too few neighbors deliver, preferring the newest recommendation.
     pub(super) fn choose_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         if !self.lacks_deliverers(env, now) {
             return None;
@@ -119,8 +119,8 @@ impl Overlay {
         Some(CandidateKey::Node(chosen.node()))
     }
 
-    /// Anybody: who is near, or often named, may be so on purpose. An attacker's nodes tell of each other as
-    /// often as they like, and resolvers name each node once: whom these named comes first.
+    /// Chooses a random candidate, since an attacker can make its nodes look near or refer them often.
+    /// Candidates from resolvers come first, because a resolver lists each node only once.
     fn choose_stranger(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let linked = env.links.flooding().next().is_some();
         let rests = |node| linked && env.membership.members().is_suspended(node);
@@ -128,7 +128,7 @@ impl Overlay {
         let heard = |node| self.passive.is_referral(node);
         let named = self.passive.eligible(1, now, &mut env.cx.rng, |node| skip(node) || heard(node)).pop();
         let chosen = named.or_else(|| self.passive.eligible(1, now, &mut env.cx.rng, skip).pop());
-        // Who gets no messages at all looks for new names even while there are old ones.
+        // A node that receives no messages queries the resolvers even while it still has candidates.
         let surrounded = env.policy.is_surrounded(env.links, now);
         if !self.resolving && (surrounded || named.is_none()) {
             let pause = if surrounded { RESOLVE_WITHIN } else { self.neighborhood.deliverers.pause };
@@ -137,7 +137,7 @@ impl Overlay {
         chosen
     }
 
-    /// A neighbor that makes room for somebody else: it never sent a message though it had the time.
+    /// Returns the oldest neighbor rated as useless, which may be evicted for a new link.
     pub(super) fn useless_neighbor(
         &self,
         env: &Env<'_>,
@@ -153,8 +153,8 @@ impl Overlay {
         links.filter(useless).min_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Since when a neighbor had its chance, where that counts: of those that do not help the oldest goes
-    /// first.
+    /// Returns the link's start time if score-based selection is on and the neighbor does not deliver. The
+    /// oldest such link is dropped first.
     pub(crate) fn turn(&self, env: &Env<'_>, now: Time, link: &Link) -> Option<Time> {
         (env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.delivers(env.links, link.id))
@@ -180,7 +180,7 @@ impl Overlay {
     fn had_its_chance(&self, policy: &Policy, now: Time, link: &Link) -> bool {
         let since = policy.scores().selecting_since().map(|by_score| by_score.max(link.since));
         let tried = since.is_some_and(|since| now.since(since) >= TRIED_FOR);
-        // There must be something that it could send.
+        // Silence counts only if the mesh had recent traffic to forward.
         let talks = now.since(policy.scores().last_activity()) < SELECTING_FOR / 10;
         tried && talks && policy.scores().of(link).sent.is_none() && !self.is_own_far(link)
     }

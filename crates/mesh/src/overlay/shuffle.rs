@@ -14,31 +14,31 @@ use crate::input::LinkId;
 use crate::links::Link;
 use crate::time::Time;
 
-/// Pause between two shuffles of a node that joined lately, lengthened or shortened by half.
+/// Interval between the shuffles of a recently joined node, with 50 % jitter.
 const PAUSE_YOUNG: Duration = Duration::from_secs(10);
 
-/// Pause later on. One shuffle has about 480 bytes with all headers and travels four links, so
-/// that a node sends 4 x 480 / 30 = 64 B/s of its 450 for them.
+/// Steady-state interval between shuffles. A shuffle has about 480 bytes with all headers and crosses four
+/// links, so shuffles take 4 x 480 / 30 = 64 B/s of a node's 450 B/s.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// How long a node is young.
+/// Time after joining during which a node shuffles at the faster rate.
 const YOUNG: Duration = Duration::from_secs(120);
 
-/// Links a shuffle travels. On random links of degree four, and taken in by two of its nodes at
-/// each relay, more would only cost more: HyParView's 6 reach no more nodes of interest.
+/// Length of a shuffle's random walk. With four random links per node and two entries taken at each relay,
+/// HyParView's 6 hops would only add cost.
 const HOPS: u32 = 4;
 
-/// Neighbors a shuffle tells of.
+/// Number of neighbors in a shuffle.
 const ACTIVE: usize = 2;
 
-/// Candidates it tells of.
+/// Number of passive-view candidates in a shuffle.
 const PASSIVE: usize = 3;
 
-/// How many nodes a relay takes in.
+/// Number of entries that each relay adds to its passive view.
 const TAKEN_BY_RELAYS: usize = 2;
 
-/// Shuffles accepted from one link per [`SHUFFLES_WINDOW`]. An honest node sends or relays about one
-/// in ten seconds on each link, even in a crowd.
+/// Shuffles accepted from one link per [`SHUFFLES_WINDOW`]. An honest node sends or relays about one in ten
+/// seconds on each link, even in a join burst.
 const SHUFFLES_MAX: usize = 16;
 const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
 impl Overlay {
@@ -60,7 +60,7 @@ impl Overlay {
             return;
         }
         let Some(to) = self.shuffle_link(env, now, None) else { return };
-        // Only who can be dialed is told of: a dial that nobody answers is what costs most.
+        // Advertise only dialable nodes, because unanswered dials are the main cost.
         let mut nodes = Vec::new();
         if env.membership.is_dialable() {
             let me = NodeAddress::new(env.cx.me.node, env.cx.me.addresses.iter().copied());
@@ -79,8 +79,8 @@ impl Overlay {
         }
     }
 
-    /// Neighbors that this node dialed: others can dial them too. If it selects by score, all that help
-    /// and can be dialed.
+    /// Picks the neighbors to advertise in a shuffle: those that this node dialed, which are therefore
+    /// dialable. With score-based selection, picks dialable neighbors that deliver.
     fn neighbors_to_tell(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
         let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let says =
@@ -102,7 +102,7 @@ impl Overlay {
             .collect()
     }
 
-    /// A random far link whose peer knows shuffles, or any such link if there is none.
+    /// Picks a random link that supports shuffles, preferring far links.
     fn shuffle_link(&mut self, env: &mut Env<'_>, now: Time, except: Option<LinkId>) -> Option<LinkId> {
         let able = |link: &&Link| Some(link.id) != except && link.features.contains(Features::NEIGHBORHOOD);
         if env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
@@ -133,14 +133,14 @@ impl Overlay {
             return env.cx.overloaded("shuffles");
         }
         env.cx.stats.shuffles_received += 1;
-        // Who is to take nobody from referrals tells nobody of others either.
+        // A node that accepts no referrals does not forward them either.
         if !self.passive.takes_referrals() {
             return;
         }
         if shuffle.hops_left() == HOPS - 1 {
             self.learn_recommendations(env, now, from, shuffle);
         }
-        // Nothing that is passed on looks like this node's own.
+        // Cap the hop count, so that a forwarded shuffle never looks like this node's own.
         let next =
             shuffle.further().map(|next| Shuffle::new(next.hops_left().min(HOPS - 2), next.nodes().to_vec()));
         let onward = next.and_then(|next| Some((self.shuffle_link(env, now, Some(from))?, next)));
@@ -170,7 +170,7 @@ impl Overlay {
     }
 }
 
-/// `base` lengthened or shortened by up to a half.
+/// Returns `base` with up to 50 % jitter in either direction.
 fn half_jitter(base: Duration, rng: &mut Rng) -> Duration {
     let thousandths = 500 + u32::try_from(rng.below(1001)).unwrap_or(500);
     base * thousandths / 1000

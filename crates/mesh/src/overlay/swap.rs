@@ -22,50 +22,47 @@ use crate::input::{DialId, LinkId};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Pause between two attempts while they succeed (docs/protocol.md section 3.7).
+/// Interval between swap attempts while they succeed (docs/protocol.md section 3.7).
 pub(super) const PAUSE_FIRST: Duration = Duration::from_secs(10);
 
-/// Longest pause while no candidate promises anything: to look costs nothing but a wake.
+/// Maximum interval while no candidate looks faster. A check costs only a wakeup.
 const PAUSE_IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Longest pause while attempts fail.
+/// Maximum interval while swap attempts fail.
 const PAUSE_FAILED_MAX: Duration = Duration::from_secs(600);
 
-/// Trials a node may make soon after it joined: enough to replace each near link once.
+/// Burst limit for trials: enough to replace each near link once after joining.
 const TRIALS_AT_FIRST: usize = 4;
 
-/// In this time all of them come back, one per 10 minutes.
-/// What is a gain here is often a loss elsewhere, and without
-/// this the nodes of a settled mesh go on taking each other's neighbors for ever: simulated, 300
-/// nodes made 4 links a second, each with a handshake of about 8 KB on both sides.
+/// Refill time of the trial limit: one per 10 minutes. One node's gain is often another's loss, so without a
+/// limit the nodes of a stable mesh keep taking each other's neighbors. Simulated, 300 nodes made 4 links a
+/// second, each with a handshake of about 8 KB on both sides.
 const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
-/// A link is not replaced before it lived this long: nothing swings to and fro.
+/// Minimum age of a link before it is replaced, which prevents oscillation.
 pub(super) const LIVED: Duration = Duration::from_secs(30);
 
-/// Pings a new link is judged by.
+/// Number of RTT samples needed to evaluate a link.
 const PINGS: u32 = 3;
 
-/// Pause between two looks at a link that is being measured.
+/// Polling interval while a trial link is measured.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// A link that is not measured by then is dropped.
+/// Timeout for measuring a trial link.
 const MEASURE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Smallest gain worth a swap, whatever its share: on a local network a fifth is noise.
+/// Minimum absolute RTT gain for a swap. On a local network, a 20 % difference is noise.
 const GAIN_MIN: Duration = Duration::from_millis(1);
 
-/// How often a far link is replaced by another that the sampler names
-/// (docs/protocol.md section 3.5).
+/// Interval at which a far link is replaced by one from the sampler (docs/protocol.md section 3.5).
 const ROTATION: Duration = Duration::from_secs(1200);
 
-/// Whether one round-trip time is so much shorter than another that a swap pays: by a fifth
-/// (X-BOT's hysteresis), and by a millisecond.
+/// Returns whether `new` is at least 20 % (X-BOT's hysteresis) and a millisecond below `old`.
 pub(super) fn gains(new: Duration, old: Duration) -> bool {
     new * 10 <= old * 8 && old.saturating_sub(new) >= GAIN_MIN
 }
 
-/// How far a swap has come.
+/// The state of a link swap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Swap {
     Idle,
@@ -84,7 +81,7 @@ impl Overlay {
     pub(crate) fn swap(&mut self, env: &mut Env<'_>, now: Time) {
         match self.neighborhood.swap {
             Swap::Idle => self.look_for_nearer(env, now),
-            // The dial's end will set the next time.
+            // The outcome of the dial reschedules the timer.
             Swap::Dialing(_) => env.cx.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX),
             Swap::Measuring { link, until } => self.judge_trial(env, now, link, until),
         }
@@ -115,7 +112,7 @@ impl Overlay {
         self.wait_for_swap(env.cx, now, PAUSE_IDLE_MAX);
     }
 
-    /// The next attempt comes after a pause, which grows while nothing is gained.
+    /// Schedules the next swap attempt, with exponential backoff up to `most`.
     fn wait_for_swap(&mut self, cx: &mut Context, now: Time, most: Duration) {
         self.neighborhood.swap = Swap::Idle;
         let pause = self.neighborhood.swap_pause;
@@ -126,7 +123,7 @@ impl Overlay {
         cx.timers.set(Timer::Swap, next);
     }
 
-    /// The slowest link that may make way for a nearer one and whose peer can do without it.
+    /// Returns the slowest replaceable link that its peer can spare.
     fn slowest<'a>(&self, env: &'a Env<'_>, now: Time, except: Option<LinkId>) -> Option<&'a Link> {
         env.links
             .flooding()
@@ -136,7 +133,7 @@ impl Overlay {
             .max_by_key(|link| (link.rtt, link.id))
     }
 
-    /// A link we dialed is up.
+    /// Advances the swap or rotation for which an outbound link has come up.
     pub(super) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
         self.neighborhood.vain_top_ups = 0;
         if self.neighborhood.swap == Swap::Dialing(dial) {
@@ -151,7 +148,7 @@ impl Overlay {
         }
     }
 
-    /// A dial, or the link it brought, came to nothing.
+    /// Aborts the swap or rotation whose dial or link has failed.
     pub(crate) fn dial_came_to_nothing(
         &mut self,
         cx: &mut Context,
@@ -180,7 +177,7 @@ impl Overlay {
         let (peer, measured, pings) = (link.peer, link.rtt, link.round_trips.count());
         if pings < PINGS && now < until {
             env.links.measure(env.cx, now, id);
-            // What the old one's peer can spare must be fresh when it is decided.
+            // Refresh the balance of the old link's peer before deciding.
             if let Some(old) = self.slowest(env, now, Some(id)).map(|link| link.id) {
                 env.links.ask_balance(env.cx, now, old);
             }
@@ -207,7 +204,7 @@ impl Overlay {
 
     // ---- rotation ----------------------------------------------------------
 
-    /// Replaces one far link, so that whoever surrounds this node does not do so for ever.
+    /// Starts replacing one far link, so that an eclipse cannot last indefinitely.
     pub(crate) fn rotate(&mut self, env: &mut Env<'_>, now: Time) {
         let next = now + env.cx.rng.jitter(ROTATION);
         env.cx.timers.set(Timer::Rotate, next);
@@ -220,8 +217,8 @@ impl Overlay {
         }
     }
 
-    /// The new far link is up: the youngest other one of ours makes way, if there are enough
-    /// and its peer can spare it. The oldest ones are anchors.
+    /// Drops the youngest other outbound far link once the new one is up, if there are enough and its peer
+    /// can spare it. The oldest ones are anchors.
     fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         env.cx.stats.rotations += 1;
         if self.own_far_links(env.links) <= self.own_far_min(env.cx)

@@ -10,7 +10,7 @@ use crate::membership::membership_env;
 use crate::output::Output;
 use crate::time::Time;
 
-/// The components that the one under test works with.
+/// The dependencies of the component under test.
 struct Lower {
     cx: Context,
     links: Links,

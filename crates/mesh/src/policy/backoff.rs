@@ -15,29 +15,29 @@ use crate::input::DialId;
 use crate::links::Links;
 use crate::time::Time;
 
-/// For so long a node is avoided the first time.
+/// Backoff after a first offense.
 const BACKOFF_FIRST: Duration = Duration::from_secs(600);
 
-/// It doubles so often: to some eleven hours.
+/// Maximum number of doublings, which gives a backoff of about eleven hours.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// One cause is forgiven after so long (a guess).
+/// Time after which one offense is forgiven (a guess).
 const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 
-/// Most nodes that are avoided at a time, and as many of whom is remembered that they were. When full,
-/// the one that is over soonest makes room.
+/// Maximum number of active backoffs, and of expired ones that are remembered. At the limit, the entry that
+/// ends first is evicted.
 const BACKOFFS_MAX: usize = 1024;
 
-/// Until when a node is avoided, or its last cause is remembered; and how many it gave.
+/// For each node, the end of its backoff or the time of the next forgiveness, and its number of offenses.
 type Causes = BTreeMap<NodeId, (Time, u32)>;
 
-/// Who is avoided, and who was.
+/// The peers in backoff, and the offense counts of peers whose backoff has ended.
 #[derive(Debug, Default)]
 pub(crate) struct PeerBackoff {
-    // Invariant: at most `BACKOFFS_MAX` in each, and nobody in both.
+    // Invariant: each map has at most `BACKOFFS_MAX` entries, and no node is in both.
     now: Causes,
     before: Causes,
-    // When the last one was added.
+    // Time of the latest offense by any peer.
     pub(crate) last: Option<Time>,
 }
 
@@ -46,7 +46,7 @@ impl PeerBackoff {
         self.now.contains_key(&node)
     }
 
-    /// A node gives cause to avoid it.
+    /// Records an offense and starts the node's backoff.
     pub(crate) fn add(&mut self, node: NodeId, now: Time) {
         self.last = Some(now);
         let earlier = self.now.remove(&node).or_else(|| self.before.remove(&node));
@@ -55,14 +55,14 @@ impl PeerBackoff {
         keep(&mut self.now, node, (now + lasts, causes.saturating_add(1)));
     }
 
-    /// A node that is alone cannot choose. It does not forget why.
+    /// Ends all backoffs, but retains the offense counts. Used when this node is isolated.
     fn forgive_all(&mut self, now: Time) {
         for (node, (_, causes)) in std::mem::take(&mut self.now) {
             keep(&mut self.before, node, (now + FORGIVEN_AFTER, causes));
         }
     }
 
-    /// Lets those come back whose time is over, and forgives.
+    /// Ends expired backoffs, and forgives old offenses.
     pub(crate) fn forget_old(&mut self, now: Time) {
         let over = self.now.extract_if(.., |_, (until, _)| *until <= now);
         for (node, (until, causes)) in over {
@@ -88,17 +88,17 @@ fn keep(causes: &mut Causes, node: NodeId, cause: (Time, u32)) {
 }
 
 impl Policy {
-    /// Whether a node is neither dialed nor told of: it is banned, or was of no use.
+    /// Returns whether a node is banned or in backoff, and so is neither dialed nor referred.
     pub(crate) fn avoids(&self, node: NodeId) -> bool {
         self.bans.has(node) || self.backoff.has(node)
     }
 
-    /// A neighbor broke the protocol: it is not accepted again for a while.
+    /// Starts a backoff for a neighbor that violated the protocol.
     pub(crate) fn back_off(&mut self, now: Time, node: NodeId) {
         self.backoff.add(node, now);
     }
 
-    /// An isolated node cannot afford to avoid anyone.
+    /// Ends all backoffs, because an isolated node cannot afford to avoid any peer.
     pub(crate) fn lift_backoffs(&mut self, now: Time) {
         self.backoff.forgive_all(now);
     }
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn who_gives_cause_again_is_avoided_for_longer_and_in_time_forgiven() {
         let mut avoided = PeerBackoff::default();
-        // When cause is given, and until when the node is avoided for it, in minutes.
+        // The time of each offense and the end of its backoff, in minutes.
         for (cause, until) in [(0, 10), (10, 30), (40, 80), (500, 510), (500, 520)] {
             avoided.forget_old(at(cause));
             avoided.add(node(1), at(cause));

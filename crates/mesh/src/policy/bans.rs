@@ -1,7 +1,7 @@
 //! Temporary bans of nodes.
 //!
-//! A ban is local: no other node is told, and the banned node stays a member. This node closes its links to
-//! it, does not dial it, and forwards its messages without delivering them. The driver must refuse its
+//! A ban is local: no other node is notified, and the banned node stays a member. This node closes its links
+//! to it, does not dial it, and forwards its messages without delivering them. The driver must refuse its
 //! inbound connections in admission (docs/protocol.md section 2.8).
 
 use std::collections::BTreeMap;
@@ -14,23 +14,22 @@ use super::filter::{FilterView, Origination, Verdict};
 use crate::context::{Context, Timer};
 use crate::time::Time;
 
-/// Most nodes that are banned at a time: a guess, more than a person bans and less than a table
-/// that shows in memory.
+/// Maximum number of simultaneous bans (a guess: more than an operator needs, with negligible memory).
 pub const BANS_MAX: usize = 1024;
 
-/// Why a node was not banned.
+/// The reason why a node could not be banned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BanError {
-    /// It is this node.
+    /// The node to ban is this node.
     #[error("a node cannot ban itself")]
     Oneself,
-    /// There are as many bans as there may be.
+    /// The limit on simultaneous bans is reached.
     #[error("{0} nodes are banned, which is the limit: unban some first")]
     TooMany(usize),
 }
 
-/// Who is banned until when.
+/// The banned nodes, and when their bans expire.
 #[derive(Debug, Default)]
 pub(crate) struct Bans {
     // Invariant: at most BANS_MAX; `Timer::Bans` is set to the earliest end.
@@ -42,7 +41,7 @@ impl Bans {
         self.until.contains_key(&node)
     }
 
-    /// What a filter's verdict comes to: nothing of a banned node is delivered.
+    /// Restricts a filter's verdict so that messages from a banned node are not delivered.
     pub(super) fn temper(&self, message: &FilterView<'_>, verdict: Verdict) -> Verdict {
         match verdict {
             _ if message.origination == Origination::Local || !self.has(message.origin) => verdict,
@@ -85,7 +84,7 @@ impl Policy {
         Ok(())
     }
 
-    /// Returns whether there was a ban.
+    /// Lifts a ban. Returns whether there was one.
     pub(crate) fn remove_ban(&mut self, cx: &mut Context, node: NodeId) -> bool {
         let was = self.bans.until.remove(&node).is_some();
         self.mind_bans(cx);

@@ -9,7 +9,7 @@ use peerchannel_wire::{ChannelName, NodeId, StreamId};
 use super::Policy;
 use super::bans::Bans;
 
-/// Where a message that a filter looks at came from.
+/// Whether a filtered message was published locally or received from a neighbor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origination {
     /// Published by this node.
@@ -18,36 +18,36 @@ pub enum Origination {
     Remote,
 }
 
-/// What a filter decides about one message.
+/// A filter's decision on one message.
 ///
-/// A verdict without `Remote` also bars serving the message later, by pull or digest.
+/// A verdict without `Remote` also prevents serving the message later, by pull or digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Verdict {
-    /// Neither delivered here nor passed on.
+    /// Neither deliver the message locally nor forward it.
     None,
-    /// Delivered here, not passed on.
+    /// Deliver the message locally, but do not forward it.
     Local,
-    /// Passed on, not delivered here.
+    /// Forward the message, but do not deliver it locally.
     Remote,
-    /// Delivered here and passed on: what happens without a filter.
+    /// Deliver the message locally and forward it. This is the behavior without a filter.
     #[default]
     LocalAndRemote,
 }
 
 impl Verdict {
-    /// Whether the message is delivered on this node.
+    /// Returns whether the message is delivered on this node.
     #[must_use]
     pub const fn delivers(self) -> bool {
         matches!(self, Self::Local | Self::LocalAndRemote)
     }
 
-    /// Whether the message is passed on to other nodes.
+    /// Returns whether the message is forwarded to other nodes.
     #[must_use]
     pub const fn propagates(self) -> bool {
         matches!(self, Self::Remote | Self::LocalAndRemote)
     }
 
-    /// What this and another verdict both allow.
+    /// Returns the verdict that allows only what both verdicts allow.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         match (self.delivers() && other.delivers(), self.propagates() && other.propagates()) {
@@ -59,28 +59,30 @@ impl Verdict {
     }
 }
 
-/// The message a filter looks at. It can be seen, not changed.
+/// A read-only view of the message that a filter evaluates.
 #[derive(Debug, Clone, Copy)]
 pub struct FilterView<'a> {
-    /// The channel it was published in.
+    /// The channel of the message.
     pub channel: &'a ChannelName,
-    /// The node that published it.
+    /// The publisher of the message.
     pub origin: NodeId,
-    /// The key it was published with; empty if there was none.
+    /// The key that the message was published with, or empty if it has none.
     pub key: &'a Bytes,
-    /// Its body.
+    /// The body of the message.
     pub payload: &'a Bytes,
-    /// Links it travelled; 0 for own messages.
+    /// The number of links traversed; 0 for this node's own messages.
     pub hops: u32,
-    /// Whether this node published it.
+    /// Whether this node published the message.
     pub origination: Origination,
 }
 
-/// An application's propagation filter: synchronous and pure. It runs on the path of every
-/// message, so it must be quick. It is asked once per message and not about copies; but again about
-/// history that a subscription begins with, and about a batch that could not be taken whole the first time.
+/// An application's propagation filter. It must be synchronous, pure and fast, because it runs for every
+/// message.
+///
+/// It is called once per message, and not for duplicates. It is called again for the history with which a
+/// subscription starts, and for a batch that could not be accepted completely the first time.
 pub trait Filter: Send {
-    /// Decides about one message.
+    /// Decides whether a message is delivered and forwarded.
     fn judge(&mut self, message: &FilterView<'_>) -> Verdict;
 }
 
@@ -90,8 +92,8 @@ impl<F: FnMut(&FilterView<'_>) -> Verdict + Send> Filter for F {
     }
 }
 
-/// The filters in use: one for the whole mesh, and one for each channel that has its own. None at
-/// all passes everything.
+/// The installed filters: one for the whole mesh, and one per channel. Without a filter, every message
+/// passes.
 #[derive(Default)]
 pub(crate) struct Filters {
     mesh: Option<Box<dyn Filter>>,
@@ -110,13 +112,13 @@ impl Filters {
         }
     }
 
-    /// Whether a message of a channel is judged at all.
+    /// Returns whether any filter applies to a channel.
     fn judge_channel(&self, channel: &ChannelName) -> bool {
         self.mesh.is_some() || self.channels.contains_key(channel)
     }
 
-    /// What both allow; whatever they say, nothing of a banned node is delivered. The channel's is not
-    /// asked about what the mesh's lets go nowhere.
+    /// Combines the verdicts of the mesh filter, the channel filter and the bans. The channel filter is
+    /// skipped if the mesh filter drops the message.
     fn judge(&mut self, message: &FilterView<'_>, bans: &Bans) -> Verdict {
         let of_mesh = self.mesh.as_mut().map_or(Verdict::LocalAndRemote, |filter| filter.judge(message));
         let of_both = match self.channels.get_mut(message.channel) {
@@ -145,17 +147,17 @@ impl Policy {
         self.filters.set_of_channel(channel, filter);
     }
 
-    /// What the filters and the bans allow for a message.
+    /// Returns the combined verdict of the filters and bans for a message.
     pub(crate) fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
         self.filters.judge(message, &self.bans)
     }
 
-    /// Whether every message of a remote stream is delivered and forwarded, without being judged.
+    /// Returns whether no filter or ban applies to a remote stream.
     pub(crate) fn passes_all(&self, stream: &StreamId) -> bool {
         !self.filters.judge_channel(&stream.channel) && !self.bans.has(stream.origin)
     }
 
-    /// Whether a filter has to see the messages of a channel.
+    /// Returns whether any filter applies to a channel.
     pub(crate) fn filters_channel(&self, channel: &ChannelName) -> bool {
         self.filters.judge_channel(channel)
     }

@@ -28,7 +28,7 @@ use crate::input::LinkId;
 use crate::links::{Links, PerLink};
 use crate::time::Time;
 
-/// Whom this node trusts, and which messages it lets through.
+/// The bans, scores and filters that decide which peers and messages this node accepts.
 #[derive(Debug)]
 pub(crate) struct Policy {
     bans: Bans,
@@ -57,7 +57,7 @@ impl Policy {
         self.revocation_limits.remove(id);
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Asserts the invariants in debug builds.
     pub(crate) fn check(&self, links: &Links) {
         self.check_scores(links);
         self.revocation_limits.check(links);

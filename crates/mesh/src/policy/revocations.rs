@@ -17,32 +17,32 @@ use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Most revocations that are remembered: 24 bytes each. A guess: tickets end within a month, and few
-/// are taken back. Beyond, the one that would end first is forgotten.
+/// Maximum number of stored revocations, at 24 bytes each (a guess: tickets expire within a month, and few
+/// are revoked). At the limit, the one that expires first is evicted.
 const REVOKED_MAX: usize = 1024;
 
-/// Revocations that a neighbor may tell within [`TOLD_IN`]: all there can be, and as many again.
+/// Maximum number of revocations that a neighbor may send within [`TOLD_IN`]: twice a full table.
 const TOLD_MAX: usize = 2 * REVOKED_MAX;
 const TOLD_IN: Duration = Duration::from_secs(60);
 
-/// How far the clocks of two members may be apart.
+/// Maximum tolerated clock skew between two members.
 const CLOCKS_APART: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Grants that were revoked and have not ended.
+/// The revoked grants that have not expired yet.
 #[derive(Debug, Default)]
 pub(crate) struct Revocations {
-    // Invariant: at most REVOKED_MAX. When each ends, in ms since 1970.
+    // Invariant: at most `REVOKED_MAX` entries. Values are expiry times in ms since 1970.
     revoked: BTreeMap<GrantId, u64>,
 }
 
-/// What a revocation is to a member that hears of it.
+/// The result of adding a revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum News {
-    /// Known, or over.
+    /// The revocation is already known, expired or invalid.
     None,
-    /// There are as many that last longer.
+    /// The table is full of revocations that expire later.
     NoRoom,
-    /// To be passed on; perhaps in place of one that would have ended first.
+    /// The revocation is new and must be forwarded. `instead` is set if it evicted one that expires earlier.
     Revoked { instead: bool },
 }
 
@@ -50,7 +50,7 @@ impl Revocations {
     fn add(&mut self, revocation: Revocation, now_ms: u64) -> News {
         let Revocation { grant, expires_ms } = revocation;
         let lasts = Duration::from_millis(expires_ms.saturating_sub(now_ms));
-        // No ticket lasts longer, whatever its inviter's clock: it would never be forgotten.
+        // No ticket lasts longer than the maximum plus clock skew. Such an entry would never expire.
         let known = self.revoked.get(&grant).is_some_and(|known| *known >= expires_ms);
         if lasts.is_zero() || lasts > GRANT_LIFETIME_MAX + CLOCKS_APART || known {
             return News::None;
@@ -58,7 +58,7 @@ impl Revocations {
         self.revoked.retain(|_, expires_ms| *expires_ms > now_ms);
         let full = self.revoked.len() >= REVOKED_MAX;
         if full {
-            // By the same rule everywhere, so that members do not tell each other what they forget.
+            // All members evict by the same rule, so that they do not keep resending evicted entries.
             let first = self.revoked.iter().map(|(grant, expires_ms)| (*expires_ms, *grant)).min();
             match first.filter(|first| *first < (expires_ms, grant)) {
                 Some((_, first)) => self.revoked.remove(&first),
@@ -131,7 +131,7 @@ impl Policy {
         }
     }
 
-    /// Tells a new neighbor all there are.
+    /// Sends all stored revocations to a new neighbor.
     pub(crate) fn introduce_revocations(&mut self, cx: &mut Context, links: &Links, to: LinkId) {
         if links.get(to).is_some_and(hears_revocations) {
             let revocation =

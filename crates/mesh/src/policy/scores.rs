@@ -13,45 +13,45 @@ use crate::links::{Link, Links, PerLink};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Questions in a row that a neighbor may leave open, for messages that it said it has. An honest one
-/// sends them, or says that they are gone.
+/// Number of consecutive unanswered pulls for announced messages that gets a neighbor evicted. An honest
+/// neighbor sends the messages or reports them as gone.
 const UNANSWERED_MAX: u32 = 4;
 
-/// Least time between the first and the last of them: a moment's trouble passes (a guess).
+/// Minimum time between the first and the last unanswered pull, which tolerates a brief outage (a guess).
 const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 
-/// Where no neighbor helps, so long passes between two that are dropped: it may be this node that
-/// cannot take what they send. Who is surrounded has to get through a dozen of them before somebody helps:
-/// with a second half of the simulated meshes of 300, of which half kept messages back, lost some at
-/// first; with a quarter of it one in eight.
+/// Minimum interval between evictions while no neighbor delivers, since the fault may be this node's. An
+/// eclipsed node must try about a dozen neighbors before one delivers. In simulated meshes of 300 with half
+/// of the nodes withholding, half of the runs initially lost messages at 1 s, and one in eight at 250 ms.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// How long the eager-push fallback lasts after a neighbor withheld a message (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
-/// So long before the latest message a neighbor must have sent one to be relied on. After half of it, it is
-/// tried out again, where that matters.
+/// A neighbor counts as delivering if it sent a message within this time of the latest traffic. After half of
+/// this time it is tested again where necessary.
 pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 
-/// So long after a neighbor kept a message back a node chooses its neighbors by what they send: as long as
-/// it avoids that one.
+/// How long score-based selection lasts after a neighbor withheld a message. Equal to that neighbor's first
+/// backoff.
 pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
-/// Neighbors that are to have sent a message, so that no single one is relied on.
+/// Minimum number of neighbors that should have sent a message, so that the node does not rely on a single
+/// one.
 const DELIVERERS_MIN: usize = 3;
 
-/// What one neighbor has sent.
+/// The delivery statistics of one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct PeerScore {
-    /// The pulls that it left unanswered.
+    /// The pulls that the neighbor left unanswered.
     pub(crate) unanswered: UnansweredPulls,
-    /// When a message last came by it that was new here, or known.
+    /// When the neighbor last sent a message, whether new or duplicate.
     pub(crate) sent: Option<Time>,
-    /// First copies of messages that came by this link.
+    /// Number of messages that this neighbor delivered first.
     pub(crate) useful: u64,
-    /// Further copies.
+    /// Number of duplicates received from this neighbor.
     pub(crate) duplicates: u64,
-    /// It is being dropped as unresponsive, and is not asked for anything more.
+    /// Whether the neighbor is being dropped as unresponsive, and so gets no more pulls.
     pub(crate) evicted: bool,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct UnansweredPulls {
 }
 
 impl UnansweredPulls {
-    /// One more. Says whether it is one too many.
+    /// Counts an unanswered pull. Returns whether the limit for eviction is reached.
     fn add(&mut self, now: Time) -> bool {
         if self.count == 0 {
             self.since = now;
@@ -91,12 +91,12 @@ pub(crate) struct PeerScores {
     selecting_since: Option<Time>,
 }
 
-/// What follows from an unanswered pull.
+/// The consequences of an unanswered pull.
 #[derive(Default)]
 pub(crate) struct Unanswered {
-    /// Score-based selection began: every neighbor should get the chance to send something.
+    /// Whether score-based selection began, so that every neighbor should be tested.
     pub(crate) began_selecting: bool,
-    /// The neighbor is to be dropped. It is in backoff already.
+    /// Whether the neighbor must be dropped. Its backoff has already started.
     pub(crate) evict: bool,
 }
 
@@ -125,12 +125,12 @@ impl PeerScores {
 }
 
 impl Policy {
-    /// A stream advanced.
+    /// Records that a stream advanced.
     pub(crate) fn note_traffic(&mut self, now: Time) {
         self.scores.last_activity = now;
     }
 
-    /// A neighbor was the first to send `count` messages.
+    /// Records that a neighbor was the first to send `count` messages.
     pub(crate) fn note_first_copies(&mut self, links: &Links, now: Time, id: LinkId, count: u64) {
         let Some(link) = links.get(id) else { return };
         let score = self.scores.peers.of_mut(link);
@@ -138,7 +138,7 @@ impl Policy {
         (score.sent, score.unanswered) = (Some(now), UnansweredPulls::default());
     }
 
-    /// A neighbor sent `count` messages that were here already, or a chunk if `count` is zero.
+    /// Records that a neighbor sent `count` duplicates, or a chunk if `count` is zero.
     pub(crate) fn note_copies(&mut self, links: &Links, now: Time, id: LinkId, count: u64) {
         let Some(link) = links.get(id) else { return };
         let score = self.scores.peers.of_mut(link);
@@ -146,13 +146,13 @@ impl Policy {
         score.sent = Some(now);
     }
 
-    /// A neighbor answered a pull that only tested it.
+    /// Records that a neighbor answered a test pull.
     pub(crate) fn note_test_passed(&mut self, links: &Links, id: LinkId) {
         let Some(link) = links.get(id) else { return };
         self.scores.peers.of_mut(link).unanswered = UnansweredPulls::default();
     }
 
-    /// A neighbor is proven to withhold messages. Returns whether score-based selection began.
+    /// Records proof that a neighbor withholds messages. Returns whether score-based selection began.
     pub(crate) fn note_withheld(
         &mut self,
         cx: &Context,
@@ -164,7 +164,7 @@ impl Policy {
         self.begin_selecting(cx, links, membership, now)
     }
 
-    /// A neighbor did not answer a pull for messages that it had announced.
+    /// Records that a neighbor did not answer a pull for messages that it had announced.
     pub(crate) fn note_unanswered(
         &mut self,
         cx: &Context,
@@ -208,7 +208,7 @@ impl Policy {
         self.scores.peers.check(links);
     }
 
-    /// Whether this node chooses its neighbors by what they send.
+    /// Returns whether this node currently selects its neighbors by their delivery scores.
     pub(crate) fn selects_by_score(
         &self,
         cx: &Context,
@@ -220,27 +220,29 @@ impl Policy {
         membership.is_large(cx) && (met_one || self.is_surrounded(links, now))
     }
 
-    /// Whether so few neighbors ever sent a message that they may be the only ones: the others are tried out.
+    /// Returns whether fewer than `DELIVERERS_MIN` neighbors have ever sent a message, so that the others
+    /// should be tested.
     pub(crate) fn relies_on_few(&self, cx: &Context, links: &Links, membership: &Membership) -> bool {
         membership.is_large(cx)
             && links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < DELIVERERS_MIN
     }
 
-    /// Whether there are neighbors that keep messages back. A node that is itself short of processor
-    /// time would see them everywhere.
+    /// Returns whether the eager-push fallback is needed because neighbors withhold messages. Returns `false`
+    /// while local health is degraded, since a CPU-starved node would suspect every neighbor.
     pub(crate) fn needs_fallback(&self, cx: &Context, links: &Links, now: Time) -> bool {
         let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < FALLBACK_FOR);
-        // Where nobody helps, no message comes that could prove it.
+        // If no neighbor delivers, no message arrives that could prove withholding.
         cx.health.factor(now) == 1 && (lately(self.scores.last_withheld) || self.is_surrounded(links, now))
     }
 
-    /// Whether neighbors tell of messages, and none of them sends any.
+    /// Returns whether neighbors announce messages but none of them delivers any.
     pub(crate) fn is_surrounded(&self, links: &Links, now: Time) -> bool {
         self.scores.last_unanswered.is_some_and(|at| now.since(at) < FALLBACK_FOR)
             && !links.flooding().any(|link| self.delivers(links, link.id))
     }
 
-    /// Whether a neighbor has sent messages while there were any, and left no question open since.
+    /// Returns whether a neighbor has sent messages during recent traffic and has left no pull unanswered
+    /// since.
     pub(crate) fn delivers(&self, links: &Links, id: LinkId) -> bool {
         let lately = |at| self.scores.last_activity.since(at) < DELIVERS_FOR;
         links.get(id).is_some_and(|link| {

@@ -7,7 +7,7 @@ use super::*;
 use crate::context::Context;
 use crate::membership::Membership;
 
-/// The components that the one under test works with.
+/// The dependencies of the component under test.
 struct Lower {
     cx: Context,
     links: Links,

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Channels};
 
-/// Most keys remembered, and most channels that stand for further ones (a guess).
+/// Maximum number of evicted keys tracked, and of channels tracked once that is reached (a guess).
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct EvictedKeys {
     keys: BTreeSet<(ChannelName, Bytes)>,
-    /// Channels with more. When full, it stands for all channels.
+    /// Channels with untracked evicted keys. When this set is full, all channels count as affected.
     overflowed: BTreeSet<ChannelName>,
 }
 
@@ -28,7 +28,7 @@ impl EvictedKeys {
         self.keys.remove(&(channel.clone(), key.clone()));
     }
 
-    /// Whether a channel may lack values.
+    /// Returns whether a channel may be missing evicted values.
     pub(super) fn affects(&self, channel: &ChannelName) -> bool {
         let next = self.keys.range((channel.clone(), Bytes::new())..).next();
         next.is_some_and(|(other, _)| other == channel)
@@ -36,7 +36,7 @@ impl EvictedKeys {
             || self.overflowed.len() == REMEMBERED_MAX
     }
 
-    /// The same of several channels.
+    /// Returns whether any of `channels` may be missing evicted values.
     pub(super) fn affects_any(&self, channels: &Channels) -> bool {
         let mut affected = self.keys.iter().map(|(channel, _)| channel).chain(&self.overflowed);
         affected.any(|channel| channels.contains(channel)) || self.overflowed.len() == REMEMBERED_MAX

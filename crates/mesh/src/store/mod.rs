@@ -27,29 +27,30 @@ use self::values::Values;
 pub use self::view::Retention;
 use crate::context::StreamList;
 
-/// What a batch costs beyond [`Batch::memory_bytes`]: its map entry, reference counts and
-/// allocator headers. Measured by `tests/mesh/memory.rs`.
+/// Memory overhead of a batch beyond [`Batch::memory_bytes`]: its map entry, reference counts and allocator
+/// headers. Measured by `tests/mesh/memory.rs`.
 const ENTRY_OVERHEAD: usize = 160;
 
-/// The latest values of keys take at most so many eighths of it. A small value from a full batch costs 3 KB, so
-/// the default holds 12,500 of them, and still a full publish window of small batches.
+/// Maximum share of retention, in eighths, for the latest values of keys. A small value from a full batch
+/// costs 3 KB, so the default holds 12,500 of them in addition to a full publish window of small batches.
 const VALUES_EIGHTHS: usize = 5;
 
-/// Most streams named when somebody asks for history: those of the newest messages (a guess).
+/// Maximum number of streams listed in reply to a history request. Those with the newest messages are chosen
+/// (a guess).
 pub(crate) const LISTED_MAX: usize = 1024;
 
-/// A batch and how it came.
+/// A retained batch with its routing information.
 #[derive(Debug, Clone)]
 pub(crate) struct Retained {
     pub(crate) batch: Arc<Batch>,
-    /// Links it had travelled when it reached this node.
+    /// Number of links that the batch had traversed when it reached this node.
     pub(crate) hops: u32,
-    /// Along which links it went on.
+    /// The route along which the batch was forwarded.
     pub(crate) route: Route,
 }
 
 impl Retained {
-    /// The bytes of retention that it takes.
+    /// Returns the bytes that the batch counts against retention.
     pub(crate) fn cost(&self) -> usize {
         self.batch.memory_bytes() + ENTRY_OVERHEAD
     }
@@ -58,7 +59,7 @@ impl Retained {
 /// The batches of one stream.
 #[derive(Debug, Default)]
 struct Ring {
-    /// By first sequence, each with when it was kept.
+    /// Batches by first sequence number, each with its insertion number.
     batches: BTreeMap<Sequence, (u64, Retained)>,
     /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
     newest_ms: u64,
@@ -76,7 +77,7 @@ impl Ring {
         Some(retained)
     }
 
-    /// When the first batch was kept.
+    /// Returns the insertion number of the first batch.
     fn first_age(&self) -> Option<u64> {
         self.batches.first_key_value().map(|(_, (age, _))| *age)
     }
@@ -86,7 +87,7 @@ impl Ring {
     }
 }
 
-/// The rings of one mesh.
+/// The retained batches and latest values of one mesh.
 #[derive(Debug)]
 pub(crate) struct Store {
     limit: usize,
@@ -102,7 +103,7 @@ pub(crate) struct Store {
     // Invariant: one entry per origin, with its bytes.
     largest: BTreeSet<(usize, NodeId)>,
     values: Values,
-    /// Batches that were kept and that the driver has not taken yet. Only an archive has this.
+    /// Newly stored batches that the driver has not collected yet. `None` unless this node is an archive.
     journal: Option<Vec<LoggedBatch>>,
 }
 
@@ -134,24 +135,25 @@ impl Store {
         self.bytes + self.values.bytes()
     }
 
-    /// Bytes of all batches that were ever kept.
+    /// Returns the total bytes of all batches ever stored.
     pub(crate) const fn kept(&self) -> u64 {
         self.kept
     }
 
-    /// Bytes that an origin may fill, at least, before its own batches are evicted.
+    /// Returns a lower bound on the bytes that an origin may fill before its batches are evicted.
     pub(crate) fn room_for(&self, origin: NodeId) -> usize {
         let own = self.origins.get(&origin).copied().unwrap_or(0);
         let limit = self.limit - self.values.bytes();
         limit.saturating_sub(self.bytes - own).max(limit / (self.origins.len() + 1))
     }
 
-    /// Origins of which so many bytes are retained, or more.
+    /// Iterates over the origins with at least `bytes` retained.
     pub(crate) fn origins_with(&self, bytes: usize) -> impl Iterator<Item = &NodeId> {
         self.largest.iter().rev().take_while(move |(share, _)| *share >= bytes).map(|(_, origin)| origin)
     }
 
-    /// Keeps a batch. Of two with the same first sequence the one with more payloads stays.
+    /// Stores a batch. Of two batches with the same first sequence number, the one with more payloads is
+    /// retained.
     pub(crate) fn keep(&mut self, stream: &StreamId, retained: Retained) {
         self.keep_values(stream, &retained);
         let first = retained.batch.first();
@@ -178,7 +180,7 @@ impl Store {
         self.shrink();
     }
 
-    /// Keeps only what is the latest value of a key.
+    /// Updates only the last-value cache from a batch.
     pub(crate) fn keep_values(&mut self, stream: &StreamId, retained: &Retained) {
         self.values.keep(stream, retained);
         self.shrink();
@@ -199,23 +201,23 @@ impl Store {
         self.values.note_date(channel, key, published_ms);
     }
 
-    /// A message alone, if it is the latest value of its key.
+    /// Returns a single message if it is the latest value of its key.
     pub(crate) fn value(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
         self.values.get(stream, sequence)
     }
 
-    /// The batch that holds this message.
+    /// Returns the batch that holds a message.
     pub(crate) fn find(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
         let (_, (_, retained)) = self.rings.get(stream)?.batches.range(..=sequence).next_back()?;
         (retained.batch.last() >= sequence).then_some(retained)
     }
 
-    /// The first sequence after this one that is retained.
+    /// Returns the first sequence number of the next retained batch after `sequence`.
     pub(crate) fn next_after(&self, stream: &StreamId, sequence: Sequence) -> Option<Sequence> {
         self.rings.get(stream)?.batches.range(sequence.next()..).next().map(|(first, _)| *first)
     }
 
-    /// The batches that hold messages of this range.
+    /// Iterates over the batches that hold messages in `first..=last`.
     pub(crate) fn between(
         &self,
         stream: &StreamId,
@@ -229,8 +231,8 @@ impl Store {
             .map(|(_, (_, retained))| retained)
     }
 
-    /// What is retained of a part of a channel, by streams; and, if that was asked for, how far
-    /// its other streams go.
+    /// Returns the retained ranges that match a history request and, if requested, the end positions of the
+    /// channel's other streams.
     pub(crate) fn history(
         &self,
         channel: &ChannelName,
@@ -262,7 +264,7 @@ impl Store {
                 break;
             }
             let count = payloads(batch);
-            // Of a batch with more than is wanted, the last.
+            // If the batch has more messages than requested, take the last ones.
             let first = if count > left { batch.last().get() - left as u64 + 1 } else { batch.first().get() };
             left = left.saturating_sub(count);
             let range = found.entry(stream).or_insert((batch.first(), batch.last()));
@@ -288,7 +290,7 @@ impl Store {
         (ranges, others.into_iter().take(LISTED_MAX).map(|(_, position)| position).collect())
     }
 
-    /// Whether a limit may have kept entries out of this answer to a history request.
+    /// Returns whether a limit may have truncated this reply to a history request.
     pub(crate) fn is_truncated(
         &self,
         channel: &ChannelName,
@@ -308,8 +310,8 @@ impl Store {
         }
     }
 
-    /// Drops the streams of which nothing came for longest, while there are more than so many:
-    /// each costs memory beyond its batches.
+    /// Evicts the least recently updated streams until at most `streams_max` remain. Each stream costs memory
+    /// beyond its batches.
     pub(crate) fn trim(&mut self, streams_max: usize) {
         let excess = self.rings.len().saturating_sub(streams_max);
         if excess == 0 {
@@ -324,7 +326,7 @@ impl Store {
         }
     }
 
-    /// The highest epoch of an origin of which a message or a value is retained.
+    /// Returns the highest epoch of an origin's retained messages and values.
     pub(crate) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
         self.rings
             .of_origin(origin)
@@ -343,7 +345,7 @@ impl Store {
         batches
     }
 
-    /// Drops everything of a stream.
+    /// Removes all batches of a stream.
     fn forget(&mut self, stream: &StreamId) {
         let Some(ring) = self.rings.remove(stream) else { return };
         self.move_front(stream, ring.first_age(), None);
@@ -359,14 +361,14 @@ impl Store {
         }
     }
 
-    /// Of the first batches of an origin's streams, the one that is here for the longest time.
+    /// Returns the earliest stored batch among the first batches of an origin's streams.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
         let (first, _) = self.rings.get(stream)?.batches.first_key_value()?;
         Some((stream.clone(), *first))
     }
 
-    /// Notes the age of a ring's first batch before and after a change.
+    /// Updates `fronts` after a ring's first batch changed.
     fn move_front(&mut self, stream: &StreamId, before: Option<u64>, after: Option<u64>) {
         if before != after {
             let id = before.and_then(|age| self.fronts.remove(&(stream.origin, age)));
@@ -388,7 +390,7 @@ impl Store {
         self.count(stream.origin, 0, retained.cost());
     }
 
-    /// Moves an origin's share.
+    /// Adjusts the byte count of an origin.
     fn count(&mut self, origin: NodeId, more: usize, less: usize) {
         let share = self.origins.entry(origin).or_default();
         self.largest.remove(&(*share, origin));
@@ -402,8 +404,8 @@ impl Store {
     }
 }
 
-/// The streams that a listing can reach, in their order: those of the chains with the newest messages.
-/// A listing ends at the first stream beyond [`LISTED_MAX`], so no older chain has to be read.
+/// Returns, in their original order, the streams of the chains with the newest messages. A listing ends at
+/// the first stream beyond [`LISTED_MAX`], so older chains need not be read.
 fn newest_chains<'a>(
     streams: &[(&'a StreamId, &'a Ring)],
     continues: impl Fn(&StreamId, &StreamId) -> bool,

@@ -6,22 +6,22 @@
 
 use std::collections::BinaryHeap;
 
-/// Merges streams from the newest message to the oldest.
+/// A lazy merge of streams, from the newest message to the oldest.
 ///
-/// Each gives (publish time, item) from its own newest on. Of two published at once the one whose
-/// stream was given later is newer. It looks no further back than it is asked to.
+/// Each stream yields (publish time, item), newest first. On equal times, the stream that was passed later
+/// counts as newer.
 pub(crate) struct Newest<T, I> {
-    // What each stream has next, by time.
+    // The time of each stream's next item, with the stream's index.
     heads: BinaryHeap<(u64, usize)>,
-    // Invariant: an item is there if the stream is among `heads`.
+    // Invariant: a stream has an item if it is in `heads`.
     streams: Vec<(Option<T>, I)>,
     // Whether each stream is continued by the next one, and so waits until that one is exhausted.
     continued: Vec<bool>,
 }
 
 impl<T, I: Iterator<Item = (u64, T)>> Newest<T, I> {
-    /// `continues` is asked for each pair of adjacent streams whether all of the second is newer
-    /// than the first.
+    /// Creates the merge. For each pair of adjacent streams, `continues` returns whether the second is
+    /// entirely newer than the first.
     pub(crate) fn chained(
         streams: impl IntoIterator<Item = I>,
         continues: impl Fn(usize, usize) -> bool,
@@ -54,7 +54,7 @@ impl<T, I: Iterator<Item = (u64, T)>> Newest<T, I> {
 }
 
 impl<T, I: Iterator<Item = (u64, T)>> Iterator for Newest<T, I> {
-    /// The stream's number, the time it counts with, and the item.
+    /// The stream's index, the effective publish time, and the item.
     type Item = (usize, u64, T);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -67,8 +67,8 @@ impl<T, I: Iterator<Item = (u64, T)>> Iterator for Newest<T, I> {
 mod tests {
     use super::*;
 
-    /// Streams by the publish times of their messages, oldest first; gives the merged order,
-    /// oldest first, as (stream, number in the stream).
+    /// Merges streams given as lists of publish times, oldest first. Returns (stream, message number) pairs,
+    /// oldest first.
     fn merged(streams: &[&[u64]]) -> Vec<(usize, usize)> {
         let newest_first = streams.iter().map(|times| {
             let numbered: Vec<(u64, usize)> = times.iter().copied().zip(1..).collect();

@@ -15,22 +15,22 @@ use super::Retained;
 use super::evicted::EvictedKeys;
 use crate::context::lower_bound;
 
-/// What a value costs beyond its bytes: three map entries and reference counts.
+/// Memory overhead of a value: three map entries and reference counts.
 const VALUE_OVERHEAD: usize = 384;
 
-/// Most values named when somebody asks for them: the youngest. (A guess; 8 MiB of history have
-/// room for some more of the smallest.)
+/// Maximum number of values listed in reply to a request, most recently updated first (a guess: 8 MiB of
+/// history holds slightly more of the smallest values).
 const LISTED_MAX: usize = 8192;
 
-/// Most keys with the date of a value that is not kept: a few MiB.
+/// Maximum number of keys for which only a publish time is stored: a few MiB.
 const UNKEPT_MAX: usize = 16_384;
 
-/// A value: the last message with its key.
+/// The latest message with a given key.
 #[derive(Debug)]
 struct Value {
     stream: StreamId,
     sequence: Sequence,
-    /// The message with the hashes of the others of its batch.
+    /// The message, with the hashes of the other messages in its batch.
     retained: Retained,
     turn: u64,
 }
@@ -40,7 +40,8 @@ impl Value {
         self.retained.batch.memory_bytes() + key.len() + VALUE_OVERHEAD
     }
 
-    /// Whether a message supersedes it. The order is total, and the same as that of the message store.
+    /// Returns whether a message supersedes this value. The order is total, and the same as in the message
+    /// store.
     fn is_before(&self, stream: &StreamId, sequence: Sequence, batch: &Batch) -> bool {
         if self.stream == *stream {
             return self.sequence < sequence;
@@ -54,19 +55,19 @@ impl Value {
     }
 }
 
-/// The values of one mesh.
+/// The last-value cache of one mesh.
 #[derive(Debug)]
 pub(crate) struct Values {
     limit: usize,
     bytes: usize,
     next: u64,
     channels: BTreeMap<ChannelName, BTreeMap<Bytes, Value>>,
-    // Invariant: each value by its turn.
+    // Invariant: indexes every value by its update order.
     turns: BTreeMap<u64, (ChannelName, Bytes)>,
-    // Invariant: each value by its message.
+    // Invariant: indexes every value by its message id.
     messages: BTreeMap<(StreamId, Sequence), Bytes>,
     evicted: EvictedKeys,
-    /// The publish times of values that other members have, and that this node may not or cannot keep.
+    /// The publish times of values that other members have but this node does not store.
     unkept: BTreeMap<(ChannelName, Bytes), u64>,
 }
 
@@ -88,7 +89,7 @@ impl Values {
         self.bytes
     }
 
-    /// Keeps those of a batch that are the latest of their keys.
+    /// Stores the messages of a batch that are the latest values of their keys.
     pub(super) fn keep(&mut self, stream: &StreamId, retained: &Retained) {
         let batch = &retained.batch;
         for (sequence, key) in batch.keys() {
@@ -98,11 +99,11 @@ impl Values {
             }
             let alone =
                 if batch.count() == 1 { Some(batch.clone()) } else { batch.alone(sequence).map(Arc::new) };
-            // Its body may have been withheld.
+            // The message's body may have been withheld.
             let has_body = |batch: &Arc<Batch>| batch.payload_of(sequence).is_some();
             let Some(batch) = alone.filter(has_body) else { continue };
             if batch.memory_bytes() + key.len() + VALUE_OVERHEAD > self.limit {
-                // It would drive out all others, and go itself. The older one is no value any more.
+                // The value would evict all others and still not fit. It still supersedes the older value.
                 self.remove(&stream.channel, key);
                 self.evicted.insert(&stream.channel, key);
                 self.note_date(&stream.channel, key, batch.published_ms());
@@ -124,11 +125,12 @@ impl Values {
         }
     }
 
-    /// The publish time for a new value in a stream: the wall clock, or later if that is needed to supersede
-    /// the known value. This is a hybrid logical clock per key (Kulkarni et al., 2014).
+    /// Returns the publish time for a new value: the wall clock, or later if needed to supersede the known
+    /// value. This is a hybrid logical clock per key (Kulkarni et al., 2014).
     pub(super) fn stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
         let after_known = self.value_of(&stream.channel, key).map(|known| {
-            // The sequence breaks a tie with an own value, so a fast writer does not outrun its clock.
+            // The sequence number breaks a tie with the publisher's own value, so a fast writer does not
+            // outrun its clock.
             let wins_tie = known.stream.origin == stream.origin && known.stream.epoch <= stream.epoch;
             known.published_ms().saturating_add(u64::from(!wins_tie))
         });
@@ -137,15 +139,16 @@ impl Values {
         wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
     }
 
-    /// The earliest publish time for a value that was stamped in advance: that of its publisher's previous one.
-    /// A value of an earlier run counts only if it is ahead of the clock. Otherwise it may be the later write.
+    /// Returns the minimum publish time for a value that was stamped in advance: that of its publisher's
+    /// previous value. A value from an earlier epoch counts only if it is ahead of the clock, since it may
+    /// otherwise be the later write.
     pub(super) fn own_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         let known =
             self.value_of(&stream.channel, key).filter(|known| known.stream.origin == stream.origin)?;
         Some(known.published_ms()).filter(|ms| known.stream.epoch == stream.epoch || *ms > wall_ms)
     }
 
-    /// Has later values of a key stamped after a publish time, whether or not that value is kept.
+    /// Records a publish time that later values of a key must exceed, even if that value is not stored.
     pub(super) fn note_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         if self.value_of(channel, key).is_some_and(|known| known.published_ms() >= published_ms) {
             return;
@@ -161,7 +164,7 @@ impl Values {
         self.channels.get(channel)?.get(key)
     }
 
-    /// Whether the channel may have values that [`list`](Self::list) omits.
+    /// Returns whether the channel may have values that [`list`](Self::list) omits.
     pub(super) fn is_truncated(&self, channel: &ChannelName) -> bool {
         self.evicted.affects(channel)
             || self.channels.get(channel).is_some_and(|values| values.len() > LISTED_MAX)
@@ -171,7 +174,7 @@ impl Values {
         self.evicted.affects_any(channels)
     }
 
-    /// Keys with their values in the order of channel and key, from a channel on.
+    /// Iterates over keys and values in (channel, key) order, from the channel `start`.
     pub(super) fn iter_from(
         &self,
         start: Bound<&ChannelName>,
@@ -203,7 +206,7 @@ impl Values {
         self.messages.remove(&(value.stream, value.sequence));
     }
 
-    /// Where the values of a channel are.
+    /// Returns the message ids of a channel's values, as single-message ranges.
     pub(super) fn list(&self, channel: &ChannelName) -> Vec<StreamRange> {
         let mut values: Vec<&Value> =
             self.channels.get(channel).into_iter().flat_map(BTreeMap::values).collect();
@@ -214,14 +217,14 @@ impl Values {
         values.into_iter().take(LISTED_MAX).filter_map(range).collect()
     }
 
-    /// The highest epoch in which an origin set one of the values.
+    /// Returns the highest epoch in which an origin set one of the values.
     pub(super) fn highest_epoch(&self, origin: NodeId) -> Option<Epoch> {
         let streams =
             self.messages.range((lower_bound(origin)?, Sequence::ZERO)..).map(|((stream, _), _)| stream);
         streams.take_while(|stream| stream.origin == origin).last().map(|stream| stream.epoch)
     }
 
-    /// The message, if it is a value.
+    /// Returns a message if it is the latest value of its key.
     pub(super) fn get(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
         let key = self.messages.get(&(stream.clone(), sequence))?;
         Some(&self.channels.get(&stream.channel)?.get(key)?.retained)
@@ -246,7 +249,7 @@ mod tests {
         Sequence::new(n).unwrap()
     }
 
-    /// Messages of a batch: key and body.
+    /// Builds a batch from (key, body) pairs.
     fn batch(first: u64, published_ms: u64, messages: &[(&str, &str)]) -> Retained {
         let bodies = messages.iter().map(|(_, body)| Bytes::copy_from_slice(body.as_bytes())).collect();
         let keys = (0..).zip(messages).filter(|(_, (key, _))| !key.is_empty());

@@ -19,7 +19,7 @@ impl<'a> Retention<'a> {
         Self { store }
     }
 
-    /// The streams of some channels in the order of their ids, beginning after one.
+    /// Iterates over the streams of `channels` in id order, starting after `after`.
     pub fn streams(self, channels: &Channels, after: Option<&StreamId>) -> impl Iterator<Item = Listed> {
         let rings =
             self.store.rings.between(after, None).skip_while(move |(stream, _)| Some(*stream) == after);
@@ -30,21 +30,22 @@ impl<'a> Retention<'a> {
         })
     }
 
-    /// The batch that holds a message, or else the next one.
+    /// Returns the batch that holds a message, or else the next one.
     #[must_use]
     pub fn at_or_after(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
         let next = || self.store.find(stream, self.store.next_after(stream, sequence)?);
         Some(&self.store.find(stream, sequence).or_else(next)?.batch)
     }
 
-    /// The batch that holds a message, or else the previous one.
+    /// Returns the batch that holds a message, or else the previous one.
     #[must_use]
     pub fn at_or_before(self, stream: &StreamId, sequence: Sequence) -> Option<&'a Arc<Batch>> {
         let (_, (_, retained)) = self.store.rings.get(stream)?.batches.range(..=sequence).next_back()?;
         Some(&retained.batch)
     }
 
-    /// The latest values in the order of channel and key, beginning after one. Each batch has one body.
+    /// Iterates over the latest values of `channels` in (channel, key) order, starting after `after`. Each
+    /// batch has one body.
     pub fn values(
         self,
         channels: &Channels,
@@ -57,7 +58,7 @@ impl<'a> Retention<'a> {
         })
     }
 
-    /// Whether latest values of some channels were evicted.
+    /// Returns whether latest values of any of `channels` were evicted.
     #[must_use]
     pub fn has_evicted_values(self, channels: &Channels) -> bool {
         self.store.values.has_evicted(channels)

@@ -61,7 +61,7 @@ fn of_many_addresses_the_first_are_kept_and_the_one_that_worked() {
     candidates.add(named(2000), Source::Resolver, Time::ZERO, &mut rng);
     let kept = &candidates.table[&key(1)].addresses;
     assert_eq!((kept.len(), kept[0], kept[15]), (16, ([127, 0, 0, 1], 2000).into(), good));
-    // One that still is named stays the first.
+    // An address that worked stays first while it is still listed.
     candidates.add(named(3), Source::Resolver, Time::ZERO, &mut rng);
     assert_eq!(candidates.table[&key(1)].addresses[0], good);
 }
@@ -220,7 +220,7 @@ fn what_a_resolver_names_besides_takes_the_place_of_what_it_named() {
     assert_eq!(candidates.table.len(), 2, "two of four that were heard of and then named");
 }
 
-/// As from a resolver that names a thousand, a few at a time.
+/// Models a resolver that returns a thousand nodes, a few at a time.
 #[test]
 fn who_is_alone_tries_everybody_in_turn_however_many_others_are_named_meanwhile() {
     let mut rng = Rng::fork([0; 32], 0);
