@@ -386,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_presets_are_valid() {
+    fn presets_are_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
         for preset in [Config::peer_channel(), Config::lan(), Config::internet()] {
             assert_eq!(preset.validate(), Ok(()));
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_divided_as_by_default() {
+    fn within_default_budget_matches_default_config() {
         assert_eq!(Config::default().within(128 << 20), Config::default());
         assert_eq!(Config::default().within(16 << 20).validate(), Ok(()));
         let text = Config::default().within(8 << 20).validate().unwrap_err().to_string();
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_values_are_named() {
+    fn validation_error_names_the_invalid_field() {
         let check = |change: &dyn Fn(&mut Config), part: &str| {
             let mut config = Config::default();
             change(&mut config);
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_set_by_another_value_names_that_value() {
+    fn dependent_limit_error_names_both_fields() {
         let check = |change: &dyn Fn(&mut Config), text: &str| {
             let mut config = Config::default();
             change(&mut config);

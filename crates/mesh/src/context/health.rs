@@ -20,7 +20,7 @@ pub const STOPPED: Duration = Duration::from_secs(2);
 const SCORE_MAX: u32 = 7;
 
 /// Time without incidents that lowers the score by one point (a guess).
-const HEALS_AFTER: Duration = Duration::from_secs(10);
+const SCORE_DECAY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Health {
@@ -36,9 +36,9 @@ impl Health {
     pub(crate) fn late(&mut self, now: Time, by: Duration) -> bool {
         let points = 1 + u32::try_from(by.as_secs()).unwrap_or(SCORE_MAX).min(SCORE_MAX);
         // Both the node's timers and the driver report the same pause: count it once.
-        let told = self.last.filter(|(at, _)| now.since(*at) < by).map_or(0, |(_, points)| points);
-        self.last = Some((now, points.max(told)));
-        self.add(now, points.saturating_sub(told))
+        let reported = self.last.filter(|(at, _)| now.since(*at) < by).map_or(0, |(_, points)| points);
+        self.last = Some((now, points.max(reported)));
+        self.add(now, points.saturating_sub(reported))
     }
 
     /// Records an unanswered ping, which may be this node's fault. Returns whether the score rose.
@@ -54,7 +54,7 @@ impl Health {
     }
 
     fn score_at(&self, now: Time) -> u32 {
-        let healed = now.since(self.since).as_secs() / HEALS_AFTER.as_secs();
+        let healed = now.since(self.since).as_secs() / SCORE_DECAY_INTERVAL.as_secs();
         self.score.saturating_sub(u32::try_from(healed).unwrap_or(u32::MAX))
     }
 
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lateness_stretches_and_quiet_time_heals() {
+    fn late_timers_raise_the_score_and_it_decays() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut health = Health::default();
         assert_eq!(health.factor(at(0)), 1);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_that_is_told_twice_counts_once() {
+    fn pause_reported_twice_counts_once() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut health = Health::default();
         assert!(health.late(at(100), Duration::from_secs(2)));

@@ -104,12 +104,12 @@ impl Jobs {
 
     /// Returns whether there is capacity to verify a member record. Records arrive by the thousand, so half
     /// of the jobs are reserved for messages.
-    pub(crate) fn has_room_of_records(&self, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_for_record(&self, bytes: usize) -> bool {
         self.records < VERIFY_JOBS_MAX / 2 && self.has_room(bytes)
     }
 
     /// Returns whether an identical member record is already being verified.
-    pub(crate) fn verifies_record(&self, member: &Member) -> bool {
+    pub(crate) fn is_verifying_record(&self, member: &Member) -> bool {
         let latest = self.latest.get(&member.record.facts().node).and_then(|id| self.pending.get(id));
         latest.is_some_and(|job| matches!(&**job, Job::VerifyMember { member: other, .. } if other == member))
     }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_goodbye_before_its_record_is_verified_has_left() {
+    fn leave_during_verification_marks_record_as_left() {
         let (node, epoch) = (NodeId::from_bytes([7; 32]), Epoch::new(3).unwrap());
         let facts = MemberFacts::new(node, epoch, 0, MemberName::default());
         let record = facts.unsigned().sign(Signature::from_bytes([7; 64]));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn member_records_are_verified_once_and_leave_room_for_messages() {
+    fn record_jobs_are_deduplicated_and_capped_at_half() {
         let record = |node: u8, epoch: u64, signature: u8| {
             let (node, epoch) = (NodeId::from_bytes([node; 32]), Epoch::new(epoch).unwrap());
             let facts = MemberFacts::new(node, epoch, 0, MemberName::default());
@@ -250,12 +250,15 @@ mod tests {
         let mut jobs = Jobs::new(10 << 20);
         let member = record(7, 3, 1);
         let id = jobs.add(Job::VerifyMember { from: LinkId(1), member: member.clone() });
-        assert!(jobs.verifies_record(&member));
-        assert!(!jobs.verifies_record(&record(7, 3, 2)), "with another signature it may be the genuine one");
+        assert!(jobs.is_verifying_record(&member));
+        assert!(
+            !jobs.is_verifying_record(&record(7, 3, 2)),
+            "with another signature it may be the genuine one"
+        );
         jobs.take(id);
-        assert!(!jobs.verifies_record(&member) && jobs.latest.is_empty());
+        assert!(!jobs.is_verifying_record(&member) && jobs.latest.is_empty());
         let mut epoch = 0;
-        while jobs.has_room_of_records(100) {
+        while jobs.has_capacity_for_record(100) {
             epoch += 1;
             jobs.add(Job::VerifyMember { from: LinkId(1), member: record(8, epoch, 1) });
         }
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_that_says_too_much_leaves_room_for_others() {
+    fn busy_origin_leaves_capacity_for_others() {
         let mut jobs = Jobs::new(1 << 20);
         let mut fill = |origin: u8| {
             let mut ids = Vec::new();

@@ -82,7 +82,7 @@ pub(crate) struct Pacing {
     /// Links whose control lane is more than half full.
     congested: BTreeSet<LinkId>,
     /// Bytes output on each link since the driver last took the outputs.
-    ordered: Vec<(LinkId, usize)>,
+    output_bytes: Vec<(LinkId, usize)>,
 }
 
 #[derive(Debug, Default)]
@@ -107,9 +107,9 @@ impl Pacing {
             Paced::Essential(bytes) | Paced::Listing(bytes) => (bytes, 1),
         };
         let queued = self.queues.get(&link).map(|queue| queue.bytes);
-        let ordered = ordered_on(&mut self.ordered, link);
-        if queued.is_none() && *ordered < BURST && !self.congested.contains(&link) {
-            *ordered += bytes;
+        let output_bytes = output_bytes_on(&mut self.output_bytes, link);
+        if queued.is_none() && *output_bytes < BURST && !self.congested.contains(&link) {
+            *output_bytes += bytes;
             return outputs.push(Output::Control { link, frame });
         }
         if matches!(paced, Paced::Listing(_)) {
@@ -139,11 +139,11 @@ impl Pacing {
     /// Outputs one burst on each link that is not congested.
     pub(crate) fn flush(&mut self, outputs: &mut Outputs) {
         for (&link, queue) in self.queues.iter_mut().filter(|(link, _)| !self.congested.contains(link)) {
-            let ordered = ordered_on(&mut self.ordered, link);
-            while *ordered < BURST
+            let output_bytes = output_bytes_on(&mut self.output_bytes, link);
+            while *output_bytes < BURST
                 && let Some(Waiting { frame, bytes, is_listing }) = queue.frames.pop_front()
             {
-                *ordered += bytes;
+                *output_bytes += bytes;
                 if !is_listing {
                     queue.bytes -= bytes;
                     self.bytes -= bytes;
@@ -173,7 +173,7 @@ impl Pacing {
     }
 
     pub(crate) fn on_outputs_taken(&mut self) {
-        self.ordered.clear();
+        self.output_bytes.clear();
     }
 
     /// Drops the queue and congestion state of a link that can no longer send.
@@ -183,12 +183,12 @@ impl Pacing {
     }
 }
 
-fn ordered_on(ordered: &mut Vec<(LinkId, usize)>, link: LinkId) -> &mut usize {
-    let index = ordered.iter().position(|(id, _)| *id == link).unwrap_or_else(|| {
-        ordered.push((link, 0));
-        ordered.len() - 1
+fn output_bytes_on(output_bytes: &mut Vec<(LinkId, usize)>, link: LinkId) -> &mut usize {
+    let index = output_bytes.iter().position(|(id, _)| *id == link).unwrap_or_else(|| {
+        output_bytes.push((link, 0));
+        output_bytes.len() - 1
     });
-    &mut ordered[index].1
+    &mut output_bytes[index].1
 }
 
 impl Queue {
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_for_links_that_do_not_read_is_bounded() {
+    fn queues_of_congested_links_are_bounded() {
         let (mut pacing, mut outputs) = (Pacing::default(), Outputs::default());
         for link in (0..8).map(LinkId) {
             pacing.set_congested(link, true);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_paced_however_much_waits_for_others() {
+    fn link_can_queue_when_shared_budget_is_used_up() {
         let (mut pacing, mut outputs) = (Pacing::default(), Outputs::default());
         for link in (0..8).map(LinkId) {
             pacing.set_congested(link, true);

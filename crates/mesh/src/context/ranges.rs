@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_number_there_is_can_be_taken_away() {
+    fn difference_handles_the_maximum_sequence() {
         let seq = |n| Sequence::new(n).unwrap();
         let last = seq(peerchannel_wire::limits::SEQUENCE_MAX);
         assert_eq!(without(&[(seq(5), last)], &[(seq(3), last)]), []);
@@ -73,7 +73,7 @@ mod tests {
     proptest! {
         /// The reference model is a set of numbers.
         #[test]
-        fn it_does_what_a_set_does(
+        fn difference_matches_a_set_model(
             some in prop::collection::vec((1..40u64, 0..9u64), 0..6),
             others in prop::collection::vec((1..40u64, 0..9u64), 0..6),
         ) {

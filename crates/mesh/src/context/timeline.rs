@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn thinning_never_ages_a_message_and_errs_in_proportion_to_age() {
+    fn thinning_error_is_safe_and_proportional_to_age() {
         let end = 3_600_000;
         let timeline = timeline((1..=end).step_by(20));
         assert_eq!(timeline.checkpoints.len(), CHECKPOINTS_MAX);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_burst_survives_the_next_burst() {
+    fn thinning_preserves_the_end_of_an_earlier_burst() {
         let timeline = timeline((1..=1000).chain(5000..6000));
         assert_eq!(timeline.before(Moment::at(time(3000))).get(), 1000);
     }

@@ -102,7 +102,7 @@ pub(crate) enum Timer {
 const NEVER: Time = Time::from_nanos(u64::MAX);
 
 /// The timers that exist once per node, in firing order.
-const OWN: [Timer; 23] = [
+const NODE_TIMERS: [Timer; 23] = [
     Timer::Maintain,
     Timer::Prune,
     Timer::Shuffle,
@@ -129,7 +129,7 @@ const OWN: [Timer; 23] = [
 ];
 
 /// The timers that exist once per link, in firing order.
-const OF_LINK: [fn(LinkId) -> Timer; 5] =
+const LINK_TIMERS: [fn(LinkId) -> Timer; 5] =
     [Timer::Link, Timer::Digest, Timer::Announce, Timer::Serve, Timer::GossipFlush];
 
 /// The location where a timer's deadline is stored.
@@ -194,15 +194,15 @@ impl Timer {
 pub(crate) struct Timers {
     // Invariant: the earliest of all below; `NEVER` if there is none.
     next: Time,
-    own: [Time; OWN.len()],
+    own: [Time; NODE_TIMERS.len()],
     // Invariant: ascending by link, no row without a deadline.
-    links: Vec<(LinkId, [Time; OF_LINK.len()])>,
+    links: Vec<(LinkId, [Time; LINK_TIMERS.len()])>,
     ordered: Ordered,
 }
 
 impl Default for Timers {
     fn default() -> Self {
-        Self { next: NEVER, own: [NEVER; OWN.len()], links: Vec::new(), ordered: Ordered::default() }
+        Self { next: NEVER, own: [NEVER; NODE_TIMERS.len()], links: Vec::new(), ordered: Ordered::default() }
     }
 }
 
@@ -227,7 +227,7 @@ impl Timers {
         let before = match timer.slot() {
             Slot::Own(index) => std::mem::replace(&mut self.own[index], NEVER),
             Slot::Link(link, index) => match self.row(link) {
-                Ok(row) => self.clear_of_link(row, index),
+                Ok(row) => self.clear_link_slot(row, index),
                 Err(_) => NEVER,
             },
             Slot::Ordered => self.ordered.cancel(timer),
@@ -244,9 +244,10 @@ impl Timers {
 
     /// Iterates over the timers that are set.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Timer> {
-        let own = OWN.iter().zip(&self.own).filter(|(_, at)| **at != NEVER).map(|(timer, _)| timer.clone());
+        let own =
+            NODE_TIMERS.iter().zip(&self.own).filter(|(_, at)| **at != NEVER).map(|(timer, _)| timer.clone());
         let of_links = self.links.iter().flat_map(|(link, row)| {
-            OF_LINK.iter().zip(row).filter(|(_, at)| **at != NEVER).map(|(timer, _)| timer(*link))
+            LINK_TIMERS.iter().zip(row).filter(|(_, at)| **at != NEVER).map(|(timer, _)| timer(*link))
         });
         own.chain(of_links).chain(self.ordered.at.keys().cloned())
     }
@@ -288,7 +289,7 @@ impl Timers {
             Slot::Own(index) => std::mem::replace(&mut self.own[index], at),
             Slot::Link(link, index) => {
                 let row = self.row(link).unwrap_or_else(|row| {
-                    self.links.insert(row, (link, [NEVER; OF_LINK.len()]));
+                    self.links.insert(row, (link, [NEVER; LINK_TIMERS.len()]));
                     row
                 });
                 std::mem::replace(&mut self.links[row].1[index], at)
@@ -315,9 +316,9 @@ impl Timers {
     /// Returns the first timer, in `Timer` order, that is due at `next`.
     fn first(&self) -> Option<Timer> {
         let due = |at: &Time| *at == self.next;
-        let own = OWN.iter().zip(&self.own).find(|(_, at)| due(at)).map(|(timer, _)| timer.clone());
+        let own = NODE_TIMERS.iter().zip(&self.own).find(|(_, at)| due(at)).map(|(timer, _)| timer.clone());
         let of_links = self.links.iter().flat_map(|(link, row)| {
-            OF_LINK.iter().zip(row).filter(|(_, at)| due(at)).map(|(timer, _)| timer(*link))
+            LINK_TIMERS.iter().zip(row).filter(|(_, at)| due(at)).map(|(timer, _)| timer(*link))
         });
         let ordered = self.ordered.order.first().filter(|(at, _)| due(at)).map(|(_, timer)| timer.clone());
         own.into_iter().chain(of_links).chain(ordered).min()
@@ -327,7 +328,7 @@ impl Timers {
         self.links.binary_search_by_key(&link, |(link, _)| *link)
     }
 
-    fn clear_of_link(&mut self, row: usize, index: usize) -> Time {
+    fn clear_link_slot(&mut self, row: usize, index: usize) -> Time {
         let deadlines = &mut self.links[row].1;
         let before = std::mem::replace(&mut deadlines[index], NEVER);
         if deadlines.iter().all(|at| *at == NEVER) {
@@ -373,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_comes_first_and_once() {
+    fn timers_fire_once_in_deadline_order() {
         let at = Time::from_nanos;
         let mut timers = Timers::default();
         timers.set(Timer::Resolve, at(20));
@@ -389,12 +390,12 @@ mod tests {
     }
 
     #[test]
-    fn every_timer_has_its_own_place_and_the_places_are_in_order() {
-        assert!(OWN.windows(2).all(|pair| pair[0] < pair[1]));
-        for (index, timer) in OWN.iter().enumerate() {
+    fn timer_slots_are_unique_and_ordered() {
+        assert!(NODE_TIMERS.windows(2).all(|pair| pair[0] < pair[1]));
+        for (index, timer) in NODE_TIMERS.iter().enumerate() {
             assert!(matches!(timer.slot(), Slot::Own(own) if own == index), "{timer:?}");
         }
-        for (index, timer) in OF_LINK.iter().enumerate() {
+        for (index, timer) in LINK_TIMERS.iter().enumerate() {
             let timer = timer(LinkId(7));
             assert!(matches!(timer.slot(), Slot::Link(LinkId(7), own) if own == index), "{timer:?}");
         }
@@ -402,8 +403,8 @@ mod tests {
 
     fn any_timer() -> impl Strategy<Value = Timer> {
         prop_oneof![
-            (0..OWN.len()).prop_map(|index| OWN[index].clone()),
-            (0..OF_LINK.len(), 0..4u64).prop_map(|(index, link)| OF_LINK[index](LinkId(link))),
+            (0..NODE_TIMERS.len()).prop_map(|index| NODE_TIMERS[index].clone()),
+            (0..LINK_TIMERS.len(), 0..4u64).prop_map(|(index, link)| LINK_TIMERS[index](LinkId(link))),
             (0..4u64).prop_map(|nonce| Timer::Probe(nonce, NodeId::from_bytes([1; 32]))),
             (0..4u64).prop_map(Timer::Direct),
             (0..4u8).prop_map(|node| Timer::Suspect(NodeId::from_bytes([node; 32]))),
@@ -413,7 +414,7 @@ mod tests {
     proptest! {
         /// The reference model is a set of pairs, ordered by time and timer.
         #[test]
-        fn it_does_what_an_ordered_set_does(
+        fn timers_match_an_ordered_set_model(
             steps in prop::collection::vec((0..5u8, any_timer(), 0..20u64), 0..120),
         ) {
             let (mut timers, mut naive) = (Timers::default(), BTreeMap::<Timer, Time>::new());
@@ -436,7 +437,7 @@ mod tests {
                     3 => {
                         let link = LinkId(at.as_nanos() % 4);
                         timers.cancel_link(link);
-                        naive.retain(|timer, _| !OF_LINK.iter().any(|of_link| of_link(link) == *timer));
+                        naive.retain(|timer, _| !LINK_TIMERS.iter().any(|of_link| of_link(link) == *timer));
                     }
                     _ => {
                         let first = naive.iter().map(|(timer, at)| (*at, timer.clone())).min();
@@ -451,7 +452,7 @@ mod tests {
                 }
                 prop_assert_eq!(
                     timers.links.len(),
-                    (0..4).filter(|link| OF_LINK.iter().any(|t| naive.contains_key(&t(LinkId(*link))))).count()
+                    (0..4).filter(|link| LINK_TIMERS.iter().any(|t| naive.contains_key(&t(LinkId(*link))))).count()
                 );
             }
         }

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_is_allowed_and_comes_back_one_by_one() {
+    fn bucket_allows_a_burst_and_refills_gradually() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let window = Duration::from_secs(60);
         let mut bucket = TokenBucket::default();

@@ -23,7 +23,7 @@ use crate::time::Time;
 const LIFETIME: Duration = Duration::from_secs(10);
 
 /// Retry interval for introduction requests. The target may have lost its links briefly.
-const ASKED_AGAIN: Duration = Duration::from_secs(3);
+const REQUEST_RETRY: Duration = Duration::from_secs(3);
 
 /// Maximum number of open requests. At the limit, the oldest is evicted and its reply cannot be routed back.
 const OPEN_MAX: usize = 1024;
@@ -31,12 +31,12 @@ const OPEN_MAX: usize = 1024;
 /// Maximum number of requests forwarded per neighbor within [`WINDOW`]. Each reaches the whole mesh. The
 /// neighbor's own requests and those that it forwards have separate limits, so that one cannot exhaust the
 /// other.
-const OWN_MAX: usize = 64;
-const OTHERS_MAX: usize = 256;
+const OWN_REQUESTS_MAX: usize = 64;
+const FORWARDED_REQUESTS_MAX: usize = 256;
 
 /// Number of random neighbors to which a request is forwarded. This reaches every member, and limits the
 /// amplification on the mesh's other links to less than eight.
-const PASSED_MAX: usize = 7;
+const FORWARD_FANOUT: usize = 7;
 
 /// Maximum number of observed addresses per caller. The first may belong to a private network.
 const SEEN_MAX: usize = 3;
@@ -44,14 +44,14 @@ const SEEN_MAX: usize = 3;
 /// Maximum number of distinct replies per request, in total and per neighbor, so that one neighbor cannot
 /// crowd out the others.
 const ANSWERS_MAX: usize = 6;
-const ANSWERS_OF_NEIGHBOR: usize = 2;
+const ANSWERS_PER_NEIGHBOR_MAX: usize = 2;
 
 /// Maximum number of hole-punching packets sent within [`WINDOW`], one small packet per caller.
-const KNOCKS_MAX: usize = 1024;
+const HOLE_PUNCHES_MAX: usize = 1024;
 
 /// Maximum number of callers dialed within [`WINDOW`], and the minimum interval between dials to one caller.
 const DIALED_MAX: usize = 32;
-const DIALED_AGAIN: Duration = Duration::from_secs(10);
+const REDIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -59,17 +59,17 @@ const WINDOW: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct Introductions {
     // Invariant: at most `OPEN_MAX` entries. Keyed by nonce and target.
-    open: BTreeMap<(u64, NodeId), Question>,
+    open: BTreeMap<(u64, NodeId), Request>,
     /// Rate limit on hole-punching packets.
-    knocks: TokenBucket,
+    hole_punches: TokenBucket,
     /// Rate limit on dials that other members request.
     dials: TokenBucket,
-    // Invariant: holds only the dials of the last `DIALED_AGAIN`, so slightly more than `DIALED_MAX` at most.
+    // Invariant: only the dials of the last `REDIAL_INTERVAL`, at most slightly over `DIALED_MAX`.
     dialed: BTreeMap<NodeId, Time>,
 }
 
 #[derive(Debug)]
-struct Question {
+struct Request {
     since: Time,
     /// The link to which replies are forwarded, or `None` for this node's own request.
     from: Option<LinkId>,
@@ -79,7 +79,7 @@ struct Question {
     answers: Vec<(LinkId, SocketAddr)>,
 }
 
-impl Question {
+impl Request {
     /// Records an observed address of the caller. Returns whether it is new and within the limit.
     fn is_news(&mut self, seen: Option<SocketAddr>) -> bool {
         let news = self.seen.len() < SEEN_MAX && !self.seen.contains(&seen);
@@ -90,10 +90,10 @@ impl Question {
     }
 
     /// Records a reply. Returns whether it is new and within the limits.
-    fn is_answered(&mut self, by: LinkId, address: SocketAddr) -> bool {
+    fn record_reply(&mut self, by: LinkId, address: SocketAddr) -> bool {
         let told = |answers: &[(LinkId, SocketAddr)]| answers.iter().filter(|(link, _)| *link == by).count();
         let news = self.answers.len() < ANSWERS_MAX
-            && told(&self.answers) < ANSWERS_OF_NEIGHBOR
+            && told(&self.answers) < ANSWERS_PER_NEIGHBOR_MAX
             && self.answers.iter().all(|(_, known)| *known != address);
         if news {
             self.answers.push((by, address));
@@ -105,30 +105,30 @@ impl Question {
 impl Introductions {
     /// Records a request, evicting the oldest if the table is full.
     fn add(&mut self, key: (u64, NodeId), from: Option<LinkId>, now: Time) {
-        self.open.retain(|_, question| now.since(question.since) < LIFETIME);
+        self.open.retain(|_, request| now.since(request.since) < LIFETIME);
         if self.open.len() >= OPEN_MAX
             && let Some(oldest) =
-                self.open.iter().min_by_key(|(_, question)| question.since).map(|(key, _)| *key)
+                self.open.iter().min_by_key(|(_, request)| request.since).map(|(key, _)| *key)
         {
             self.open.remove(&oldest);
         }
-        let question = Question { since: now, from, seen: Vec::new(), answers: Vec::new() };
-        self.open.insert(key, question);
+        let request = Request { since: now, from, seen: Vec::new(), answers: Vec::new() };
+        self.open.insert(key, request);
     }
 
-    fn get(&mut self, key: (u64, NodeId), now: Time) -> Option<&mut Question> {
-        self.open.get_mut(&key).filter(|question| now.since(question.since) < LIFETIME)
+    fn get(&mut self, key: (u64, NodeId), now: Time) -> Option<&mut Request> {
+        self.open.get_mut(&key).filter(|request| now.since(request.since) < LIFETIME)
     }
 
     /// Returns whether this node has recently requested an introduction to `node`.
     fn awaits(&self, node: NodeId, now: Time) -> bool {
-        let own = |question: &Question| question.from.is_none() && now.since(question.since) < ASKED_AGAIN;
-        self.open.iter().any(|((_, wanted), question)| *wanted == node && own(question))
+        let own = |request: &Request| request.from.is_none() && now.since(request.since) < REQUEST_RETRY;
+        self.open.iter().any(|((_, wanted), request)| *wanted == node && own(request))
     }
 
     /// Returns whether `caller` may be dialed now, and if so counts the dial against the limits.
     fn may_dial(&mut self, caller: NodeId, now: Time) -> bool {
-        self.dialed.retain(|_, dialed| now.since(*dialed) < DIALED_AGAIN);
+        self.dialed.retain(|_, dialed| now.since(*dialed) < REDIAL_INTERVAL);
         let may = !self.dialed.contains_key(&caller) && self.dials.take(now, DIALED_MAX, WINDOW);
         if may {
             self.dialed.insert(caller, now);
@@ -137,33 +137,34 @@ impl Introductions {
     }
 }
 
-const fn introduces(link: &Link) -> bool {
+const fn supports_introductions(link: &Link) -> bool {
     link.features.contains(Features::INTRODUCTIONS)
 }
 
 impl Direct {
     /// Requests an introduction, so that the member punches a hole or dials this node. Returns `false` if no
     /// neighbor supports introductions.
-    pub(super) fn ask_for_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
+    pub(super) fn request_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
         if self.introductions.awaits(to, now) {
             return true;
         }
-        if !env.links.flooding().any(introduces) {
+        if !env.links.flooding().any(supports_introductions) {
             return false;
         }
         let nonce = env.cx.rng.number();
         self.introductions.add((nonce, to), None, now);
         let (caller, dialable) = (env.cx.me.node, env.overlay.was_dialed());
-        let question = Introduce { nonce, node: to, caller, seen: None, dialable };
+        let request = Introduce { nonce, node: to, caller, seen: None, dialable };
         for link in self.introducers(env.links, None) {
-            env.cx.send_control(link, ControlFrame::Introduce(question.clone()));
+            env.cx.send_control(link, ControlFrame::Introduce(request.clone()));
         }
         true
     }
 
     /// Returns the neighbors that support introductions.
     fn introducers(&self, links: &Links, except: Option<LinkId>) -> Vec<LinkId> {
-        let neighbors = links.flooding().filter(|link| introduces(link) && Some(link.id) != except);
+        let neighbors =
+            links.flooding().filter(|link| supports_introductions(link) && Some(link.id) != except);
         neighbors.map(|link| link.id).collect()
     }
 
@@ -172,55 +173,57 @@ impl Direct {
         env: &mut Env<'_>,
         now: Time,
         from: LinkId,
-        mut question: Introduce,
+        mut request: Introduce,
     ) {
         let Some(link) = env.links.get(from) else { return };
-        if !introduces(link) {
+        if !supports_introductions(link) {
             return env.cx.report_violation(from, "an introduction on a link without the feature");
         }
-        let key = (question.nonce, question.node);
-        let is_wanted = question.node == env.cx.me.node;
-        if question.caller == env.cx.me.node {
+        let key = (request.nonce, request.node);
+        let is_wanted = request.node == env.cx.me.node;
+        if request.caller == env.cx.me.node {
             return;
         }
-        let is_own = link.peer == question.caller;
+        let is_own = link.peer == request.caller;
         if is_own {
             // The caller does not know its own public address.
-            question.seen = Some(link.address);
+            request.seen = Some(link.address);
         }
         // Forward a repeated request if it has a new address, as the first one may be private.
         if let Some(known) = self.introductions.get(key, now)
-            && !known.is_news(question.seen)
+            && !known.is_news(request.seen)
         {
             return;
         }
         let Some(link) = env.links.get(from) else { return };
         let allowed = if is_own {
-            self.introduction_limits.of_mut(link).0.take(now, OWN_MAX, WINDOW)
+            self.introduction_limits.of_mut(link).0.take(now, OWN_REQUESTS_MAX, WINDOW)
         } else {
-            self.introduction_limits.of_mut(link).1.take(now, OTHERS_MAX, WINDOW)
+            self.introduction_limits.of_mut(link).1.take(now, FORWARDED_REQUESTS_MAX, WINDOW)
         };
         if !allowed {
             return env.cx.overloaded("introductions of a neighbor");
         }
         if self.introductions.get(key, now).is_none() {
             self.introductions.add(key, Some(from), now);
-            self.introductions.get(key, now).map(|known| known.is_news(question.seen));
+            self.introductions.get(key, now).map(|known| known.is_news(request.seen));
         }
         if is_wanted {
-            return self.be_introduced(env, now, &question);
+            return self.accept_introduction(env, now, &request);
         }
-        let wanted = env.links.flooding().find(|link| link.peer == question.node);
-        let Some((id, knows, address)) = wanted.map(|link| (link.id, introduces(link), link.address)) else {
+        let wanted = env.links.flooding().find(|link| link.peer == request.node);
+        let Some((id, knows, address)) =
+            wanted.map(|link| (link.id, supports_introductions(link), link.address))
+        else {
             let introducers = self.introducers(env.links, Some(from));
-            for link in env.cx.rng.sample(introducers, PASSED_MAX) {
-                env.cx.send_control(link, ControlFrame::Introduce(question.clone()));
+            for link in env.cx.rng.sample(introducers, FORWARD_FANOUT) {
+                env.cx.send_control(link, ControlFrame::Introduce(request.clone()));
             }
             return;
         };
         if knows {
-            let answer = NodeAddress::new(question.node, [address]);
-            env.cx.send_control(id, ControlFrame::Introduce(question));
+            let answer = NodeAddress::new(request.node, [address]);
+            env.cx.send_control(id, ControlFrame::Introduce(request));
             if let Some(node) = answer {
                 env.cx.send_control(from, ControlFrame::Introduced(Introduced { nonce: key.0, node }));
             }
@@ -229,8 +232,8 @@ impl Direct {
 
     /// Handles an introduction request for this node: punches a hole towards the caller, and dials it if
     /// possible.
-    fn be_introduced(&mut self, env: &mut Env<'_>, now: Time, question: &Introduce) {
-        let caller = question.caller;
+    fn accept_introduction(&mut self, env: &mut Env<'_>, now: Time, request: &Introduce) {
+        let caller = request.caller;
         let is_welcome = env.cx.leaving == Leaving::No
             && !env.cx.is_suspended()
             && env.membership.members().is_alive(caller)
@@ -240,11 +243,12 @@ impl Direct {
             return;
         }
         // The address is unverified, so send it no more than the request cost its sender.
-        let seen = question.seen.and_then(|seen| NodeAddress::new(caller, [seen]));
-        if let Some(address) =
-            seen.as_ref().and_then(|seen| Some(*env.links.dialable_part(env.cx, seen)?.addresses().first()?))
+        let seen = request.seen.and_then(|seen| NodeAddress::new(caller, [seen]));
+        if let Some(address) = seen
+            .as_ref()
+            .and_then(|seen| Some(*env.links.dialable_addresses(env.cx, seen)?.addresses().first()?))
         {
-            if !self.introductions.knocks.take(now, KNOCKS_MAX, WINDOW) {
+            if !self.introductions.hole_punches.take(now, HOLE_PUNCHES_MAX, WINDOW) {
                 return env.cx.overloaded("members that want to be let in");
             }
             env.cx.push_output(Output::Knock(address));
@@ -252,42 +256,42 @@ impl Direct {
         // Dial a dialable caller, because hole punching may never work with this node's NAT. Prefer the
         // observed address, since the caller's record may begin with a private one.
         let own = env.membership.members().get(caller).and_then(|member| member.record.address());
-        if question.dialable
+        if request.dialable
             && let Some(told) = seen.or(own)
             && self.introductions.may_dial(caller, now)
         {
-            self.dial_told(env, &told);
+            self.dial_reported_address(env, &told);
         }
     }
 
     pub(crate) fn on_introduced(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, answer: Introduced) {
-        if !env.links.get(from).is_some_and(introduces) {
+        if !env.links.get(from).is_some_and(supports_introductions) {
             return env.cx.report_violation(from, "an introduction on a link without the feature");
         }
         let key = (answer.nonce, answer.node.node());
-        let Some(question) = self.introductions.get(key, now) else { return };
+        let Some(request) = self.introductions.get(key, now) else { return };
         let Some(address) = answer.node.addresses().first() else { return };
-        if !question.is_answered(from, *address) {
+        if !request.record_reply(from, *address) {
             return; // every neighbor of the target replies
         }
-        let asker = question.from;
+        let asker = request.from;
         match asker {
             Some(asker) if env.links.get(asker).is_some_and(Link::is_up) => {
                 env.cx.send_control(asker, ControlFrame::Introduced(answer));
             }
             Some(_) => {}
             // The target may have been banned or have left meanwhile.
-            None if self.wants(key.1) => self.dial_told(env, &answer.node),
+            None if self.wants(key.1) => self.dial_reported_address(env, &answer.node),
             None => {}
         }
     }
 
     /// Dials a member at the first of its reported addresses.
-    fn dial_told(&mut self, env: &mut Env<'_>, told: &NodeAddress) {
+    fn dial_reported_address(&mut self, env: &mut Env<'_>, told: &NodeAddress) {
         if env.links.up_to(told.node()).is_some() {
             return;
         }
-        if let Some(address) = env.links.dialable_part(env.cx, told) {
+        if let Some(address) = env.links.dialable_addresses(env.cx, told) {
             let addresses = address.addresses().iter().take(1).copied().collect();
             let candidate = Candidate { node: Some(told.node()), addresses };
             self.dial_for_direct(env, told.node(), candidate);

@@ -29,7 +29,7 @@ const FRAME_BYTES: usize = 96;
 const ATTEMPTS_MAX: u8 = 3;
 
 /// Overall timeout for a direct message.
-const DIRECT_LIMIT: Duration = Duration::from_secs(10);
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after which a dialed member is assumed to be behind NAT, and an introduction is requested. Longer
 /// than a handshake across the globe.
@@ -89,14 +89,14 @@ impl Direct {
         if env.links.up_to(member).is_some() {
             return Ok(None);
         }
-        match self.way_to(env, member) {
+        match self.candidate_for(env, member) {
             Ok(_) | Err(DirectError::Unreachable) => {}
             Err(error) => return Err(error),
         }
         if self.pending.len() >= PENDING_MAX {
             return Err(DirectError::TooMany(PENDING_MAX));
         }
-        if !self.ask_for_introduction(env, now, member) {
+        if !self.request_introduction(env, now, member) {
             return Err(DirectError::Unreachable);
         }
         env.cx.timers.set_by(Timer::Introduce(member), now + HEAD_START);
@@ -110,7 +110,7 @@ impl Direct {
         to: NodeId,
         payload: Option<Bytes>,
     ) -> Result<u64, DirectError> {
-        let way = self.way_to(env, to);
+        let way = self.candidate_for(env, to);
         if let Err(error) = way
             && error != DirectError::Unreachable
         {
@@ -124,7 +124,7 @@ impl Direct {
         if link.is_none() {
             match way {
                 Ok(candidate) if !is_dialed(env, to) => self.dial_for_direct(env, to, candidate),
-                Err(error) if !is_dialed(env, to) && !self.ask_for_introduction(env, now, to) => {
+                Err(error) if !is_dialed(env, to) && !self.request_introduction(env, now, to) => {
                     return Err(error);
                 }
                 _ => {}
@@ -144,7 +144,7 @@ impl Direct {
         let token = self.next_token;
         self.next_token += 1;
         self.pending.insert(token, Pending { to, payload, sent: None, attempts: 0 });
-        cx.timers.set(Timer::Direct(token), now + DIRECT_LIMIT);
+        cx.timers.set(Timer::Direct(token), now + DIRECT_TIMEOUT);
         token
     }
 
@@ -155,10 +155,10 @@ impl Direct {
         now: Time,
         member: NodeId,
     ) -> Result<Candidate, DirectError> {
-        let way = self.way_to(env, member)?;
+        let way = self.candidate_for(env, member)?;
         if let Some(link) = env.links.up_to(member).filter(|link| link.purpose == LinkPurpose::Direct) {
             let id = link.id;
-            env.links.keep_direct_link(env.cx, now, id);
+            env.links.refresh_idle_timeout(env.cx, now, id);
             // The peer's core does not see the stream either, so reset its idle timer with a ping.
             let nonce = env.cx.rng.number();
             env.cx.send_control(id, ControlFrame::Ping(nonce));
@@ -166,7 +166,7 @@ impl Direct {
         Ok(way)
     }
 
-    fn way_to(&self, env: &Env<'_>, member: NodeId) -> Result<Candidate, DirectError> {
+    fn candidate_for(&self, env: &Env<'_>, member: NodeId) -> Result<Candidate, DirectError> {
         if env.cx.leaving != Leaving::No {
             return Err(DirectError::Leaving);
         }
@@ -213,7 +213,7 @@ impl Direct {
         for token in linked {
             self.finish_direct(env.cx, token, Ok(()));
         }
-        env.links.keep_direct_link(env.cx, now, id);
+        env.links.refresh_idle_timeout(env.cx, now, id);
     }
 
     /// Sends the messages queued for `peer` after earlier ones completed, dialing a new link if necessary.
@@ -225,7 +225,7 @@ impl Direct {
             return self.send_waiting_directs(env, now, peer, link);
         }
         env.cx.timers.set_by(Timer::Introduce(peer), now + HEAD_START);
-        match self.way_to(env, peer) {
+        match self.candidate_for(env, peer) {
             Ok(candidate) if !is_dialed(env, peer) => self.dial_for_direct(env, peer, candidate),
             Ok(_) | Err(DirectError::Unreachable) => {}
             Err(error) => self.fail_directs(env.cx, |p| p.to == peer && p.sent.is_none(), error),
@@ -244,7 +244,7 @@ impl Direct {
         let peer = link.peer;
         env.cx.emit(Event::Direct { from: peer, payload });
         env.cx.send_control(from, ControlFrame::DirectAck { nonce });
-        env.links.keep_direct_link(env.cx, now, from);
+        env.links.refresh_idle_timeout(env.cx, now, from);
     }
 
     pub(crate) fn on_direct_ack(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, nonce: u64) {
@@ -367,7 +367,7 @@ impl Direct {
 
     /// Handles a failed dial by requesting an introduction, since the member may be able to dial this node.
     pub(crate) fn no_way_to(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
-        if self.wants(node) && env.links.up_to(node).is_none() && !self.ask_for_introduction(env, now, node) {
+        if self.wants(node) && env.links.up_to(node).is_none() && !self.request_introduction(env, now, node) {
             self.fail_waiting_directs(env.cx, node);
         }
     }
@@ -378,7 +378,7 @@ impl Direct {
             return;
         }
         if !env.links.reaches(node) && env.links.up_to(node).is_none() {
-            self.ask_for_introduction(env, now, node);
+            self.request_introduction(env, now, node);
         }
         // Check again later: a pending link may fail, and a reply may be lost.
         env.cx.timers.set(Timer::Introduce(node), now + HEAD_START);
@@ -404,7 +404,7 @@ impl Direct {
         if !self.wants(peer) || env.links.reaches(peer) || env.links.up_to(peer).is_some() {
             return;
         }
-        match self.way_to(env, peer) {
+        match self.candidate_for(env, peer) {
             Ok(candidate) if purpose == LinkPurpose::Neighbor => self.dial_for_direct(env, peer, candidate),
             _ => self.fail_waiting_directs(env.cx, peer),
         }

@@ -29,7 +29,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn only_the_link_that_carried_a_message_can_acknowledge_or_lose_it() {
+fn ack_or_loss_on_another_link_is_ignored() {
     let mut lower = lower();
     let [carrier, other] = [1, 2].map(|n| lower.links.add_neighbor(&mut lower.cx, n));
     let (mut direct, env) = (Direct::default(), &mut direct_env!(lower));

@@ -12,10 +12,10 @@ use crate::output::NeighborLoss;
 use crate::time::Time;
 
 /// Maximum time to keep receiving messages after a Disconnect.
-const DRAIN_LIMIT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for sending a farewell.
-pub(crate) const FINISH_LIMIT: Duration = DRAIN_LIMIT.saturating_mul(2);
+pub(crate) const FINISH_LIMIT: Duration = DRAIN_TIMEOUT.saturating_mul(2);
 
 /// The state of a link at the time when it closed.
 pub(crate) struct Closed {
@@ -64,7 +64,7 @@ impl Links {
         link.verdict = Some(NeighborLoss::Disconnected(reason));
         cx.timers.cancel_link(id);
         if pending {
-            cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
+            cx.timers.set(Timer::Link(id), now + DRAIN_TIMEOUT);
         }
         pending
     }
@@ -89,7 +89,7 @@ impl Links {
         let link = self.get_mut(id)?;
         if waits {
             link.replaced = true;
-            cx.timers.set(Timer::Link(id), now + DRAIN_LIMIT);
+            cx.timers.set(Timer::Link(id), now + DRAIN_TIMEOUT);
             return None;
         }
         let loss = link.verdict.get_or_insert(loss).clone();

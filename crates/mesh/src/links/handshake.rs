@@ -36,7 +36,7 @@ pub(crate) enum DuplicateVerdict {
 /// Link age below which a duplicate may result from a simultaneous dial. After that, a peer that still had
 /// the link would not dial, so the old link is tested. Longer than any frame's transit time, and shorter than
 /// the transport's detection of a dead peer.
-const FRESH: Duration = Duration::from_secs(5);
+const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(5);
 
 /// Minimum timeout for the ping that tests an older link to the same node.
 const TEST_MIN: Duration = Duration::from_millis(50);
@@ -62,7 +62,7 @@ impl Links {
             high_since: now,
             bulk_high_since: now,
             bulk: Level::Low,
-            told_congested: false,
+            congestion_reported: false,
             replaced: false,
             lanes_finished: 0,
             rtt: opened.rtt,
@@ -83,7 +83,7 @@ impl Links {
             balance: None,
             confirming: None,
             heals_until: (purpose == Some(DialPurpose::Heal)).then(|| now + HEALING),
-            came_to_heal: false,
+            opened_to_heal: false,
         });
         cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
     }
@@ -107,12 +107,12 @@ impl Links {
     pub(crate) fn note_connect(&mut self, id: LinkId, connect: &Connect) {
         let peer = connect.member.facts().node;
         // A further link to the same peer inherits the flag from the first.
-        let came_to_heal = self.flooding().any(|link| link.peer == peer && link.came_to_heal);
+        let opened_to_heal = self.flooding().any(|link| link.peer == peer && link.opened_to_heal);
         let Some(link) = self.get_mut(id) else { return };
         link.purpose = connect.purpose;
         link.epoch = Some(connect.epoch);
         link.kind = if connect.kind == LinkKind::Far { LinkKind::Far } else { LinkKind::Near };
-        link.came_to_heal = came_to_heal;
+        link.opened_to_heal = opened_to_heal;
         link.coordinate = connect.coordinate;
     }
 
@@ -130,11 +130,11 @@ impl Links {
         debug_assert!(link.peer != cx.me.node, "nobody is its own neighbor");
         (link.state, link.since, link.status) = (LinkState::Up, now, status);
         cx.timers.cancel(&Timer::Link(id));
-        self.keep_direct_link(cx, now, id);
+        self.refresh_idle_timeout(cx, now, id);
     }
 
     /// Restarts the idle timeout of a direct link.
-    pub(crate) fn keep_direct_link(&self, cx: &mut Context, now: Time, id: LinkId) {
+    pub(crate) fn refresh_idle_timeout(&self, cx: &mut Context, now: Time, id: LinkId) {
         if self.get(id).is_some_and(|l| l.purpose == LinkPurpose::Direct && l.is_up()) {
             cx.timers.set(Timer::Link(id), now + DIRECT_IDLE);
         }
@@ -166,7 +166,7 @@ impl Links {
                 DuplicateVerdict::Stale
             };
         }
-        if new.opened_by_us() == old.opened_by_us() || now.since(old.since) >= FRESH {
+        if new.opened_by_us() == old.opened_by_us() || now.since(old.since) >= SIMULTANEOUS_DIAL_WINDOW {
             return DuplicateVerdict::Test(old.id);
         }
         // Simultaneous dial: the link dialed by the larger id is closed.

@@ -83,7 +83,7 @@ pub(crate) struct Link {
     pub(crate) bulk: Level,
     pub(super) bulk_high_since: Time,
     /// Whether the neighbor was notified that this node announces messages instead of pushing them.
-    pub(super) told_congested: bool,
+    pub(super) congestion_reported: bool,
     /// Whether the link has ended and only represents its peer until the replacement is up.
     pub(crate) replaced: bool,
     pub(super) lanes_finished: u8,
@@ -119,7 +119,7 @@ pub(crate) struct Link {
     /// The link was made to heal a partition, and is not dropped before this time.
     pub(crate) heals_until: Option<Time>,
     /// Whether the neighbor opened the link to heal a partition, and was accepted only for that reason.
-    pub(crate) came_to_heal: bool,
+    pub(crate) opened_to_heal: bool,
 }
 
 impl Link {

@@ -13,19 +13,19 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 /// Timeout for an RTT ping.
-const PING_LIMIT: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Minimum interval between pings once a link has enough samples, however often digests are sent. At 10 s,
 /// pings would be a seventh of an idle mesh's traffic.
-const MEASURED_PAUSE: Duration = Duration::from_secs(60);
+const STEADY_PING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Links {
     /// Sends an RTT ping, unless one was sent recently.
     pub(crate) fn measure(&mut self, cx: &mut Context, now: Time, id: LinkId) {
         let nonce = cx.rng.number();
         let Some(link) = self.get_mut(id).filter(|link| link.carries_floods()) else { return };
-        let recently = link.measuring.is_some_and(|(_, sent)| now.since(sent) < PING_LIMIT)
-            || (link.round_trips.is_full() && now.since(link.measured) < MEASURED_PAUSE);
+        let recently = link.measuring.is_some_and(|(_, sent)| now.since(sent) < PING_TIMEOUT)
+            || (link.round_trips.is_full() && now.since(link.measured) < STEADY_PING_INTERVAL);
         if recently {
             return;
         }
@@ -35,11 +35,11 @@ impl Links {
     }
 
     /// Pings a neighbor immediately to learn how many links it can spare.
-    pub(crate) fn ask_balance(&mut self, cx: &mut Context, now: Time, id: LinkId) {
+    pub(crate) fn request_balance(&mut self, cx: &mut Context, now: Time, id: LinkId) {
         let nonce = cx.rng.number();
         let Some(link) = self.get_mut(id).filter(|link| link.carries_floods()) else { return };
         // The pong to an outstanding ping carries the balance too.
-        if link.measuring.is_none_or(|(_, sent)| now.since(sent) >= PING_LIMIT) {
+        if link.measuring.is_none_or(|(_, sent)| now.since(sent) >= PING_TIMEOUT) {
             link.measuring = Some((nonce, now));
             link.measured = now;
             cx.send_control(id, ControlFrame::Ping(nonce));
@@ -47,9 +47,9 @@ impl Links {
     }
 
     pub(crate) fn on_ping(&self, cx: &mut Context, now: Time, id: LinkId, nonce: u64, balance: Balance) {
-        self.keep_direct_link(cx, now, id);
+        self.refresh_idle_timeout(cx, now, id);
         let pong = if self.supports(id, Features::NEIGHBORHOOD) {
-            Pong { nonce, coordinate: self.vivaldi.told(), balance: Some(balance) }
+            Pong { nonce, coordinate: self.vivaldi.advertised(), balance: Some(balance) }
         } else {
             Pong::plain(nonce)
         };
@@ -74,7 +74,7 @@ impl Links {
 
     /// Returns the coordinate to advertise in a handshake, if the peer supports coordinates.
     pub(crate) fn place_for(&self, id: LinkId) -> Option<Coordinate> {
-        self.vivaldi.told().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
+        self.vivaldi.advertised().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
     }
 
     /// Sends a ping that must be answered for the link to stay.

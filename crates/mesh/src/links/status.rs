@@ -28,15 +28,15 @@ pub(crate) enum Arrival {
 pub(crate) struct NeighborStatus {
     arrival: Arrival,
     /// The time since which this node may have been partitioned from the neighbor.
-    apart_since: Option<Moment>,
+    partitioned_since: Option<Moment>,
     joined: Option<Moment>,
     transient: bool,
     leaving: bool,
 }
 
 impl NeighborStatus {
-    pub(crate) fn new(arrival: Arrival, apart_since: Option<Moment>) -> Self {
-        Self { arrival, apart_since, ..Self::default() }
+    pub(crate) fn new(arrival: Arrival, partitioned_since: Option<Moment>) -> Self {
+        Self { arrival, partitioned_since, ..Self::default() }
     }
 
     /// Applies a status frame. Returns whether the neighbor must now be sent timelines of what it may have
@@ -50,9 +50,9 @@ impl NeighborStatus {
 
     /// Returns whether the neighbor has expired messages from the time when the two were partitioned. Returns
     /// `true` at most once.
-    pub(super) fn forgot_while_apart(&mut self, now: Time, status: PeerStatus) -> bool {
+    pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
-        self.apart_since.take().is_some_and(|since| forgotten >= Some(since))
+        self.partitioned_since.take().is_some_and(|since| forgotten >= Some(since))
     }
 
     /// Returns the earliest time at which the neighbor may have joined.

@@ -47,7 +47,7 @@ impl Links {
     ) -> Option<StatusChange> {
         let known = &mut self.get_mut(id)?.status;
         let promoted = status.custodian && !known.is_custodian();
-        let forgot = known.forgot_while_apart(now, status);
+        let forgot = known.expired_while_partitioned(now, status);
         Some(StatusChange {
             promoted,
             missed: known.update(now, status),
@@ -65,8 +65,8 @@ impl Links {
         // A later report of "high" does not downgrade "full".
         link.level = if level == Level::Low { level } else { link.level.max(level) };
         let (congested, up) = (link.level == Level::Full, link.carries_floods());
-        if up && (congested || level == Level::Low) && congested != link.told_congested {
-            link.told_congested = congested;
+        if up && (congested || level == Level::Low) && congested != link.congestion_reported {
+            link.congestion_reported = congested;
             cx.send_control(id, ControlFrame::Congestion { congested });
         }
         level == Level::Low && up
@@ -93,7 +93,7 @@ impl Links {
     /// `protected_until`.
     pub(crate) fn note_healer(&mut self, id: LinkId, protected_until: Option<Time>) {
         if let Some(link) = self.get_mut(id) {
-            link.came_to_heal = true;
+            link.opened_to_heal = true;
             link.heals_until = protected_until.or(link.heals_until);
         }
     }
@@ -129,10 +129,10 @@ impl Links {
 
     /// Filters a node's reported addresses so that this node does not dial its own machine. Removes this
     /// node's addresses, and loopback addresses unless this node or one of its links uses loopback.
-    pub(crate) fn dialable_part<'a>(
+    pub(crate) fn dialable_addresses<'a>(
         &self,
         cx: &Context,
-        told: &'a NodeAddress,
+        reported: &'a NodeAddress,
     ) -> Option<Cow<'a, NodeAddress>> {
         let own = &cx.me.addresses;
         let is_loopback = |address: &SocketAddr| address.ip().is_loopback();
@@ -140,11 +140,11 @@ impl Links {
         let is_own =
             |address: &SocketAddr| own.contains(address) && RelayAddress::from_entry(*address).is_none();
         let is_odd = |address: &SocketAddr| is_loopback(address) || is_own(address);
-        if !told.addresses().iter().any(is_odd) {
-            return Some(Cow::Borrowed(told));
+        if !reported.addresses().iter().any(is_odd) {
+            return Some(Cow::Borrowed(reported));
         }
         let is_local = own.iter().any(is_loopback) || self.iter().any(|link| is_loopback(&link.address));
         let may_be = |address: &&SocketAddr| !is_own(address) && (is_local || !is_loopback(address));
-        NodeAddress::new(told.node(), told.addresses().iter().filter(may_be).copied()).map(Cow::Owned)
+        NodeAddress::new(reported.node(), reported.addresses().iter().filter(may_be).copied()).map(Cow::Owned)
     }
 }

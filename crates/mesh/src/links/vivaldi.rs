@@ -56,7 +56,7 @@ impl Default for Vivaldi {
 
 impl Vivaldi {
     /// Returns the coordinate to advertise, or `None` before the first measurement.
-    pub(crate) fn told(&self) -> Option<Coordinate> {
+    pub(crate) fn advertised(&self) -> Option<Coordinate> {
         (self.error < 1.0).then(|| self.coordinate())
     }
 
@@ -225,28 +225,31 @@ mod tests {
     }
 
     #[test]
-    fn places_come_to_predict_round_trip_times() {
+    fn coordinates_converge_to_predict_rtts() {
         let (early, late) = (converge(8), converge(64));
         assert!(late < 0.2, "mean relative error {late:.3} after 64 pings each");
         assert!(late < early / 2.0, "{early:.3} then {late:.3}");
     }
 
     #[test]
-    fn nonsense_moves_a_place_only_so_far() {
+    fn extreme_samples_keep_the_coordinate_in_range() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut place = Vivaldi::default();
-        assert_eq!(place.told(), None, "nothing measured yet");
+        assert_eq!(place.advertised(), None, "nothing measured yet");
         let liar = Coordinate::new(i32::MIN, i32::MAX, u32::MAX, 0);
         for rtt in [0, 1, u64::MAX / 2].repeat(100) {
             place.settle(&[(liar, Duration::from_micros(rtt))], &mut rng);
-            let told = place.coordinate();
-            assert_eq!(told, Coordinate::new(told.x(), told.y(), told.height(), told.error()));
+            let advertised = place.coordinate();
+            assert_eq!(
+                advertised,
+                Coordinate::new(advertised.x(), advertised.y(), advertised.height(), advertised.error())
+            );
         }
         assert!(place.x.is_finite() && place.y.is_finite() && place.height.is_finite());
     }
 
     #[test]
-    fn a_vague_place_predicts_nothing() {
+    fn high_error_coordinate_gives_no_prediction() {
         let place = Vivaldi::default();
         assert_eq!(place.predict(&Coordinate::new(1, 1, 1, 0)), None);
         let place = Vivaldi { error: 0.1, ..Vivaldi::default() };
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_of_the_recent_counts() {
+    fn rtt_is_the_minimum_of_recent_samples() {
         let mut trips = RoundTrips::default();
         assert_eq!(trips.least(), None);
         let ms = Duration::from_millis;

@@ -14,7 +14,9 @@ use peerchannel_wire::{
     ControlFrame, MemberContent, MemberDigest, MemberMark, MemberRange, MemberStatus, MemberSum, NodeId,
 };
 
-use super::digest_ranges::{LISTED, Marks, are_in_order, by_weight, is_hint, is_of_large_table, narrower};
+use super::digest_ranges::{
+    LISTED, Marks, are_in_order, compares_large_table, is_hint, pack_into_frames, split_range,
+};
 use super::members::rank_of;
 use super::range_sums::Range;
 use super::snapshot::{self, Progress, Snapshot, Source, TableSize};
@@ -28,15 +30,15 @@ use crate::time::Time;
 
 /// Interval between comparisons on a link whose tables agreed. It is below the maximum interval of stream
 /// digests, with which each comparison is sent.
-const COMPARE_AGREED: Duration = Duration::from_secs(22);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 
 /// Interval between comparisons after a difference was found.
-const COMPARE_AGAIN: Duration = Duration::from_secs(5);
+const COMPARE_RETRY: Duration = Duration::from_secs(5);
 
 /// A neighbor with at most this many members in a range is sent the whole range without a request.
 const NEARLY_EMPTY: u32 = 4;
 
-/// Maximum number of marks in a hint frame: what `by_weight` allows, less a margin.
+/// Maximum number of marks in a hint frame: what `pack_into_frames` allows, less a margin.
 const HINTS_MAX: usize = 200;
 
 /// The member count in the digests of a node that still waits for its first complete table.
@@ -67,7 +69,7 @@ impl Membership {
             Some(snapshot) if snapshot.should_request(now, source) => self.request_table(env, now, source),
             Some(_) if ours && !heals => self.peers.of_mut(link).compare_at = now + snapshot::REQUEST_TIMEOUT,
             _ if ours => self.compare_members(env, now, id),
-            _ => self.peers.of_mut(link).compare_at = now + COMPARE_AGAIN,
+            _ => self.peers.of_mut(link).compare_at = now + COMPARE_RETRY,
         }
         self.start_gossip(env, now, id);
     }
@@ -85,7 +87,7 @@ impl Membership {
                     self.knows_baseline && env.cx.dials.is_empty() && self.has_no_upstream(env.links);
                 self.request_table_again(env, now);
             }
-            Progress::Done => self.members_known(env.cx),
+            Progress::Done => self.mark_synced(env.cx),
         }
     }
 
@@ -127,7 +129,7 @@ impl Membership {
         self.is_founder &= self.peers.of(link).newcomer || digest.members == PARTIAL;
         let completed = self.peers.of_mut(link).note_table(digest.members == PARTIAL);
         let Some(snapshot) = self.snapshot_from(env.links, from) else { return };
-        if is_of_large_table(digest) {
+        if compares_large_table(digest) {
             snapshot.on_size(TableSize { level: digest.level, members: digest.members });
         }
         let source = Source { link: from, is_joining: false };
@@ -160,7 +162,7 @@ impl Membership {
     pub(super) fn complete_snapshot(&mut self, cx: &mut Context, now: Time, node: NodeId) {
         let Some(mut snapshot) = self.snapshot.take() else { return };
         if snapshot.on_record(node, |level| self.table_sum(cx, now, level)) {
-            self.members_known(cx);
+            self.mark_synced(cx);
         } else {
             self.snapshot = Some(snapshot);
         }
@@ -192,7 +194,7 @@ impl Membership {
     pub(crate) fn compare_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id).filter(|link| link.compares()) else { return };
         self.peers.of_mut(link).compare_at =
-            now + if self.peers.of(link).agreed { COMPARE_AGREED } else { COMPARE_AGAIN };
+            now + if self.peers.of(link).agreed { COMPARE_INTERVAL } else { COMPARE_RETRY };
         if self.peers.of(link).differs {
             let at = self.peers.of(link).compare_at;
             env.cx.timers.set_by(Timer::Digest(id), at);
@@ -215,7 +217,7 @@ impl Membership {
     /// sample must use that level, or the comparison would restart with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
-        for ranges in by_weight(ranges) {
+        for ranges in pack_into_frames(ranges) {
             cx.send_control(id, ControlFrame::MemberDigest(MemberDigest { level, members, ranges }));
         }
     }
@@ -272,7 +274,7 @@ impl Membership {
         if !are_in_order(&digest.ranges) {
             return env.cx.report_violation(from, "ranges of a member digest out of order");
         }
-        self.hear_level(env, now, from, &digest);
+        self.adopt_neighbor_level(env, now, from, &digest);
         self.note_table(env, now, from, &digest);
         if !is_hint(&digest) && self.is_comparison_premature(env.links, from) {
             return;
@@ -311,21 +313,21 @@ impl Membership {
                         }
                     }
                     if same {
-                        self.tell_agreement(env, from, level);
+                        self.send_agreement(env, from, level);
                         continue;
                     }
                     if theirs.count() <= NEARLY_EMPTY && ours.count() as usize > LISTED {
                         self.queue_range(env, now, from, level, ids);
                     } else {
-                        answer.extend(narrower(&self.marks(env.cx, now, level, ids), ids));
+                        answer.extend(split_range(&self.marks(env.cx, now, level, ids), ids));
                     }
                 }
                 MemberContent::Marks { marks: theirs, reply } => {
                     let whole = reply.then_some(ids);
-                    let (same, conflicts) = self.settle_marks(env, now, from, level, &theirs, whole);
+                    let (same, conflicts) = self.reconcile_marks(env, now, from, level, &theirs, whole);
                     if same && is_conclusive && whole == Some((None, None)) {
                         self.note_agreement(env, now, from, true);
-                        self.tell_agreement(env, from, level);
+                        self.send_agreement(env, from, level);
                     }
                     if !conflicts.is_empty() {
                         let content = MemberContent::Marks { marks: conflicts, reply: false };
@@ -342,7 +344,7 @@ impl Membership {
 
     /// Adopts the median sampling level of the neighbors if they see a far larger mesh. Trusting a single
     /// neighbor would let it make this node drop its members.
-    fn hear_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
+    fn adopt_neighbor_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let whole =
             |range: &MemberRange| range.until.is_none() && matches!(range.content, MemberContent::Sum(_));
         // A reply uses the coarser of the two levels. Only a request shows the sender's own level.
@@ -358,7 +360,7 @@ impl Membership {
         {
             self.members.set_level(level);
             self.level_changed(env);
-            env.cx.timers.set_by(Timer::Sample, now + COMPARE_AGAIN);
+            env.cx.timers.set_by(Timer::Sample, now + COMPARE_RETRY);
         }
     }
 
@@ -373,9 +375,9 @@ impl Membership {
     }
 
     /// Notifies the neighbor that the tables agree, once per new link or resolved difference.
-    fn tell_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
+    fn send_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
         let Some(link) = env.links.get(id) else { return };
-        if !std::mem::replace(&mut self.peers.of_mut(link).agreement_told, true) {
+        if !std::mem::replace(&mut self.peers.of_mut(link).agreement_sent, true) {
             let members = self.table_size().members;
             env.cx.send_control(
                 id,
@@ -389,7 +391,7 @@ impl Membership {
         self.peers.of_mut(link).agreed = same;
         if same {
             self.peers.of_mut(link).differs = false;
-            self.members_known(env.cx);
+            self.mark_synced(env.cx);
         } else {
             self.note_difference(env, now, id);
         }
@@ -399,14 +401,14 @@ impl Membership {
     fn note_difference(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         self.peers.of_mut(link).differs = true;
-        self.peers.of_mut(link).agreement_told = false;
-        self.peers.of_mut(link).compare_at = self.peers.of(link).compare_at.min(now + COMPARE_AGAIN);
+        self.peers.of_mut(link).agreement_sent = false;
+        self.peers.of_mut(link).compare_at = self.peers.of(link).compare_at.min(now + COMPARE_RETRY);
         let at = self.peers.of(link).compare_at;
         env.cx.timers.set_by(Timer::Digest(id), at);
     }
 
     /// Marks the initial member table as complete, and emits `MembersKnown` once.
-    fn members_known(&mut self, cx: &mut Context) {
+    fn mark_synced(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.synced, true) {
             cx.timers.cancel(&Timer::Snapshot);
             self.snapshot = None;
@@ -429,7 +431,7 @@ impl Membership {
     /// Compares a neighbor's marks with the local ones. Returns whether they are equal, and the local marks
     /// of failed members that the neighbor lists as alive. `whole` is the range that `theirs` lists
     /// completely, if the neighbor wants a reply with the differences.
-    fn settle_marks(
+    fn reconcile_marks(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -448,7 +450,7 @@ impl Membership {
             match known {
                 None if self.members.get(mark.node).is_some() || mark.node == env.cx.me.node => {
                     // The member is known, but departed too long ago or is outside the compared sample.
-                    self.doubt_if_buried(env, now, from, mark);
+                    self.reconcile_tombstone(env, now, from, mark);
                 }
                 None if self.members.is_inside(mark.node) => wanted.push(mark.node),
                 None => {}
@@ -481,12 +483,12 @@ impl Membership {
         }
         if whole.is_none() {
             // Several neighbors announce a fresh change at once: pull it only from the first.
-            wanted.retain(|node| self.rumors.may_ask(*node, now));
+            wanted.retain(|node| self.rumors.may_pull(*node, now));
         }
         if whole == Some((None, None))
             && self.snapshot_from(env.links, from).is_some_and(|snapshot| snapshot.on_listing(&wanted))
         {
-            self.members_known(env.cx);
+            self.mark_synced(env.cx);
         }
         let differ = owed.len() + wanted.len() > 0;
         if differ {

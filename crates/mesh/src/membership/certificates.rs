@@ -41,7 +41,7 @@ pub(crate) struct Certificates {
 
     expelled: BTreeSet<NodeId>,
     // Invariant: the nodes of `expelled`, in the order of expulsion.
-    expelled_in_turn: VecDeque<NodeId>,
+    expulsion_order: VecDeque<NodeId>,
 }
 
 impl Certificates {
@@ -55,10 +55,10 @@ impl Certificates {
 
     fn expel(&mut self, node: NodeId) {
         if self.expelled.insert(node) {
-            self.expelled_in_turn.push_back(node);
+            self.expulsion_order.push_back(node);
         }
         if self.expelled.len() > EXPELLED_MAX
-            && let Some(longest) = self.expelled_in_turn.pop_front()
+            && let Some(longest) = self.expulsion_order.pop_front()
         {
             self.expelled.remove(&longest);
         }
@@ -112,7 +112,7 @@ impl Membership {
 
     /// Asks a neighbor for the record of a publisher whose messages it forwards.
     pub(crate) fn request_record(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, origin: NodeId) {
-        if env.links.get(from).is_some_and(Link::compares) && self.rumors.may_ask(origin, now) {
+        if env.links.get(from).is_some_and(Link::compares) && self.rumors.may_pull(origin, now) {
             env.cx.send_control(from, ControlFrame::MemberPull(vec![origin]));
         }
     }
@@ -120,7 +120,7 @@ impl Membership {
     /// Records that a member's signature and certificate were accepted.
     pub(super) fn note_certified(&mut self, node: NodeId) {
         if self.certificates.expelled.remove(&node) {
-            self.certificates.expelled_in_turn.retain(|expelled| *expelled != node);
+            self.certificates.expulsion_order.retain(|expelled| *expelled != node);
         }
         if self.certificates.own.is_some() {
             self.events.push_back(MembershipEvent::Certified(node));
@@ -131,11 +131,11 @@ impl Membership {
     pub(crate) fn expel(&mut self, env: &mut Env<'_>, node: NodeId) {
         self.certificates.expel(node);
         let inside = self.members.is_inside(node);
-        let told_as_gone = self.just_failed.remove(&node).is_some();
+        let already_reported = self.just_failed.remove(&node).is_some();
         if let Some(member) = self.members.expel(node)
             && member.status == MemberStatus::Alive
             && inside
-            && !told_as_gone
+            && !already_reported
         {
             let name = member.record.facts().name.clone();
             env.cx.emit(Event::MemberDown { node, name, loss: MemberLoss::Expelled });

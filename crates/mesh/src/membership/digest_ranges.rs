@@ -20,7 +20,7 @@ pub(super) fn is_hint(digest: &MemberDigest) -> bool {
 }
 
 /// Returns whether a digest belongs to the comparison of a table that is too large to list at once.
-pub(super) fn is_of_large_table(digest: &MemberDigest) -> bool {
+pub(super) fn compares_large_table(digest: &MemberDigest) -> bool {
     digest.ranges.iter().any(|range| {
         (range.from, range.until) != (None, None)
             || matches!(range.content, MemberContent::Sum(sum) if sum.count() as usize > LISTED)
@@ -38,7 +38,7 @@ pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
 
 /// Builds the reply for a range whose sums differ: its marks if they are few, otherwise the sums of
 /// subranges.
-pub(super) fn narrower(marks: &[(MemberMark, MemberSum)], (from, until): Range) -> Vec<MemberRange> {
+pub(super) fn split_range(marks: &[(MemberMark, MemberSum)], (from, until): Range) -> Vec<MemberRange> {
     let list = marks.len() <= LISTED;
     let size = if list { LISTED } else { marks.len().div_ceil(PARTS) };
     let parts: Vec<&[(MemberMark, MemberSum)]> =
@@ -60,7 +60,7 @@ pub(super) fn narrower(marks: &[(MemberMark, MemberSum)], (from, until): Range) 
 }
 
 /// Packs ranges into frames of at most 256 marks each, so that no frame exceeds the size limit.
-pub(super) fn by_weight(ranges: Vec<MemberRange>) -> Vec<Vec<MemberRange>> {
+pub(super) fn pack_into_frames(ranges: Vec<MemberRange>) -> Vec<Vec<MemberRange>> {
     let mut frames: Vec<Vec<MemberRange>> = Vec::new();
     let mut weight = POSITIONS_MAX;
     for range in ranges {
@@ -103,9 +103,9 @@ mod tests {
     }
 
     #[test]
-    fn parts_cover_the_range_without_a_hole() {
+    fn subranges_cover_the_range_without_gaps() {
         for count in [0, 1, 63, 64, 65, 1000, 10_001] {
-            let parts = narrower(&marks(count), (None, None));
+            let parts = split_range(&marks(count), (None, None));
             assert!(parts.len() <= PARTS);
             assert_eq!((parts[0].from, parts[parts.len() - 1].until), (None, None));
             assert!(are_in_order(&parts));
@@ -123,10 +123,10 @@ mod tests {
     }
 
     #[test]
-    fn frames_keep_their_limit() {
+    fn packed_frames_fit_the_size_limit() {
         let all = marks(64);
-        let ranges: Vec<MemberRange> = (0..40).flat_map(|_| narrower(&all, (None, None))).collect();
-        for ranges in by_weight(ranges) {
+        let ranges: Vec<MemberRange> = (0..40).flat_map(|_| split_range(&all, (None, None))).collect();
+        for ranges in pack_into_frames(ranges) {
             let digest = MemberDigest { level: 0, members: 0, ranges };
             let frame = ControlFrame::MemberDigest(digest).encode();
             assert!(frame.len() < peerchannel_wire::limits::CONTROL_FRAME_MAX);

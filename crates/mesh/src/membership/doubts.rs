@@ -12,10 +12,10 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 /// Minimum interval between forwarded doubts about one member, long enough for its reply.
-const DOUBT_PAUSE: Duration = Duration::from_secs(10);
+const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time after which an unanswered doubt becomes a suspicion, in addition to the maximum reply jitter.
-const DOUBT_LIMIT: Duration = Duration::from_secs(3);
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Burst limit for a neighbor's doubts, in addition to one per member. Two partitions that declared each
 /// other failed may merge over a single link.
@@ -26,13 +26,13 @@ const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 
 /// Maximum jitter of replies to doubts, and the jitter added per member: a thousand members that were all
 /// declared failed reply within two seconds.
-const ANSWER_SPREAD_MAX: Duration = Duration::from_secs(5);
-const ANSWER_SPREAD: Duration = Duration::from_millis(2);
+const REPLY_JITTER_MAX: Duration = Duration::from_secs(5);
+const REPLY_JITTER_PER_MEMBER: Duration = Duration::from_millis(2);
 
 impl Membership {
     /// Reconciles a neighbor's mark for a known member that is excluded from comparisons, such as one that
     /// failed long ago.
-    pub(super) fn doubt_if_buried(
+    pub(super) fn reconcile_tombstone(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -54,40 +54,40 @@ impl Membership {
         }
         if self.may_doubt(env, now, from, mark.node) {
             env.cx.stats.members_doubted += 1;
-            self.pass_doubt(env, now, from, mark);
-            let within = DOUBT_LIMIT + self.answer_spread();
+            self.forward_doubt(env, now, from, mark);
+            let within = DOUBT_TIMEOUT + self.reply_jitter();
             self.suspect_unless_answered(env, now, mark.node, within);
         }
     }
 
     /// Floods this node's own doubt about a member. Returns whether any neighbor can forward it.
-    pub(super) fn doubt_openly(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
+    pub(super) fn flood_doubt(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
         let others: Vec<LinkId> = env.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
         for id in &others {
             self.queue_doubt(env, now, *id, mark);
         }
         // The member's reply also answers doubts that other nodes raise meanwhile.
-        self.members.may_doubt(mark.node, DOUBT_PAUSE, now);
+        self.members.may_doubt(mark.node, DOUBT_INTERVAL, now);
         !others.is_empty()
     }
 
     /// Returns whether the rate limits allow forwarding a doubt. Each doubt costs one flood, and its reply
     /// another.
     fn may_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, node: NodeId) -> bool {
-        if !self.members.may_doubt(node, DOUBT_PAUSE, now) {
+        if !self.members.may_doubt(node, DOUBT_INTERVAL, now) {
             return false;
         }
         let burst = DOUBTS_BURST + self.members.len();
         let link = env.links.get(from);
         let able =
-            link.is_some_and(|link| self.peers.of_mut(link).questioned.take(now, burst, DOUBTS_WINDOW));
+            link.is_some_and(|link| self.peers.of_mut(link).doubt_limit.take(now, burst, DOUBTS_WINDOW));
         if !able {
             env.cx.overloaded("doubts about members");
         }
         able
     }
 
-    fn pass_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
+    fn forward_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, mark: MemberMark) {
         let others: Vec<LinkId> =
             env.links.iter().filter(|l| l.compares() && l.id != from).map(|l| l.id).collect();
         for id in others {
@@ -117,7 +117,7 @@ impl Membership {
                 && known.incarnation == mark.incarnation
                 && self.may_doubt(env, now, from, mark.node)
             {
-                self.pass_doubt(env, now, from, mark);
+                self.forward_doubt(env, now, from, mark);
             }
         }
     }
@@ -128,13 +128,13 @@ impl Membership {
         if (mark.epoch, mark.incarnation) != current || cx.leaving != Leaving::No {
             return;
         }
-        let spread = self.answer_spread();
+        let spread = self.reply_jitter();
         let within = cx.rng.within(spread);
         self.refute_within(cx, now, within);
     }
 
-    pub(super) fn answer_spread(&self) -> Duration {
+    pub(super) fn reply_jitter(&self) -> Duration {
         let members = u32::try_from(self.members.alive()).unwrap_or(u32::MAX);
-        (ANSWER_SPREAD * members.min(10_000)).min(ANSWER_SPREAD_MAX)
+        (REPLY_JITTER_PER_MEMBER * members.min(10_000)).min(REPLY_JITTER_MAX)
     }
 }

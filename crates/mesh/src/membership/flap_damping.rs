@@ -17,10 +17,10 @@ use crate::time::Time;
 
 /// Minimum delay before a failed member's return is reported. It exceeds the 3.5 s between the first and the
 /// last neighbor noticing a crash, plus 3 s for the verdict.
-const LASTING: Duration = Duration::from_secs(10);
+const DAMPING_PERIOD: Duration = Duration::from_secs(10);
 
 /// Members recently reported to the application as failed, with their epochs. Bounded by the departure
-/// reports that neighbors may send within [`LASTING`].
+/// reports that neighbors may send within [`DAMPING_PERIOD`].
 pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {
@@ -42,7 +42,7 @@ impl Membership {
             }
             Change::Down if failed.is_none() && member.status == MemberStatus::Failed => {
                 self.just_failed.insert(facts.node, facts.epoch);
-                cx.timers.set(Timer::JustFailed(facts.node), now + LASTING);
+                cx.timers.set(Timer::JustFailed(facts.node), now + DAMPING_PERIOD);
                 true
             }
             _ => failed.is_none(),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{ControlFrame, Member, MemberMark, MemberStatus, NodeId};
 
-use super::rumor::{EAGER, HINT_PAUSE};
+use super::rumor::{EAGER_FANOUT, HINT_INTERVAL};
 use super::{Env, Membership};
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
@@ -72,17 +72,17 @@ impl Membership {
     pub(crate) fn spread(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, except: Option<LinkId>) {
         let mut links = env.links.flooding_ids();
         links.retain(|id| Some(*id) != except);
-        let calm = self.rumors.is_calm(now);
+        let calm = self.rumors.take_full_push_token(now);
         // Departures go to all neighbors at once, because the mark of a failed member would act as a doubt.
-        if calm || links.len() <= EAGER || !(node == env.cx.me.node || self.members.is_alive(node)) {
+        if calm || links.len() <= EAGER_FANOUT || !(node == env.cx.me.node || self.members.is_alive(node)) {
             self.rumors.forget(node);
         } else {
             let (able, plain): (Vec<LinkId>, Vec<LinkId>) =
                 links.into_iter().partition(|id| env.links.get(*id).is_some_and(Link::compares));
-            links = env.cx.rng.sample(able, EAGER);
+            links = env.cx.rng.sample(able, EAGER_FANOUT);
             links.extend(plain);
             self.rumors.add(node, now, links.iter().copied().chain(except).collect());
-            self.hint_in_time(env.cx, now);
+            self.schedule_hints(env.cx, now);
         }
         for id in links {
             self.queue_gossip(env, now, id, |queue| {
@@ -92,11 +92,11 @@ impl Membership {
         }
     }
 
-    fn hint_in_time(&mut self, cx: &mut Context, now: Time) {
+    fn schedule_hints(&mut self, cx: &mut Context, now: Time) {
         if let Some(next) = self.rumors.next()
             && !cx.timers.is_set(&Timer::Hint)
         {
-            cx.timers.set(Timer::Hint, next.max(now + HINT_PAUSE));
+            cx.timers.set(Timer::Hint, next.max(now + HINT_INTERVAL));
         }
     }
 
@@ -109,7 +109,7 @@ impl Membership {
                 nodes.into_iter().filter_map(|node| self.mark_alive(env.cx, node)).collect();
             self.send_hints(env.cx, id, &marks);
         }
-        self.hint_in_time(env.cx, now);
+        self.schedule_hints(env.cx, now);
     }
 
     /// Returns a member's mark if the member is alive and in the sample.

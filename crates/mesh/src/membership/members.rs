@@ -40,11 +40,11 @@ const FACTS_BURST: u32 = 5;
 pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a forwarded doubt is remembered. It exceeds the minimum interval between doubts.
-const LATELY: Duration = Duration::from_secs(60);
+const DOUBT_RETENTION: Duration = Duration::from_secs(60);
 
 /// Time after the sample grows during which the added members cause no events, since they are not new to the
 /// mesh. Longer than neighbors take to reach the same level (a guess).
-const WIDENED_FOR: Duration = Duration::from_secs(300);
+const WIDENING_GRACE: Duration = Duration::from_secs(300);
 
 /// A member as the application sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl MemberView {
 
 /// The rate-limiting state of one member.
 #[derive(Debug)]
-struct Lately {
+struct RateLimits {
     /// When a doubt about the member was last forwarded, and the epoch and incarnation that it concerned.
     doubted: Option<(Time, (Epoch, u32))>,
     /// Rate limit on forwarding the member's record changes.
@@ -117,7 +117,7 @@ pub(crate) enum Change {
 pub(crate) struct Members {
     pub(crate) table: Table,
     /// Rate-limiting state, only for members that recently changed or were doubted.
-    lately: BTreeMap<NodeId, Lately>,
+    rate_limits: BTreeMap<NodeId, RateLimits>,
     mesh: MeshId,
     alive: usize,
     /// Number of present members in the sample. Invariant: matches the table.
@@ -128,7 +128,7 @@ pub(crate) struct Members {
     /// The running sum that neighbors compare at this level. Invariant: covers the rows that are `counted`.
     pub(crate) sum: MemberSum,
     /// The departure time of the oldest tombstone in `sum`. Tombstones are compared only for a limited time.
-    pub(super) grave: Option<Time>,
+    pub(super) oldest_tombstone: Option<Time>,
     /// The bound before the sample last grew, and the time until which the added members cause no events.
     widened: Option<(u64, Time)>,
     max: usize,
@@ -138,14 +138,14 @@ impl Members {
     pub(crate) fn new(mesh: MeshId, max: usize) -> Self {
         Self {
             table: Table::default(),
-            lately: BTreeMap::new(),
+            rate_limits: BTreeMap::new(),
             mesh,
             alive: 0,
             sampled: 0,
             level: 0,
             bound: u64::MAX,
             sum: MemberSum::default(),
-            grave: None,
+            oldest_tombstone: None,
             widened: None,
             max,
         }
@@ -197,7 +197,7 @@ impl Members {
     pub(super) fn note_widened(&mut self, from: u64, now: Time) {
         let before = self.widened.filter(|(_, until)| now < *until);
         let from = before.map_or(from, |(before, _)| before.min(from));
-        self.widened = Some((from, now + WIDENED_FOR));
+        self.widened = Some((from, now + WIDENING_GRACE));
     }
 
     /// Returns whether a previously unknown member probably appeared because the sample grew, rather than
@@ -251,8 +251,8 @@ impl Members {
             let sum = MemberSum::of(&MemberMark::of(&member));
             self.table.insert(Row::new(member, now, place, sum, linked));
             self.count(place, false, present);
-            self.count_in(node);
-            self.keep_bounds();
+            self.add_to_sum(node);
+            self.enforce_limits();
             return change;
         };
         let old = rank(&row.member);
@@ -282,8 +282,8 @@ impl Members {
         row.sum = MemberSum::of(&MemberMark::of(&member));
         (row.member, row.since) = (member, now);
         self.count(place, was_present, present);
-        self.count_in(node);
-        self.keep_bounds();
+        self.add_to_sum(node);
+        self.enforce_limits();
         match (was_alive, is_alive) {
             (true, true) if same_epoch && same_facts => Change::Restated,
             (true, true) if same_epoch => Change::Facts,
@@ -308,25 +308,30 @@ impl Members {
     pub(super) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
         let Some(known) = self.table.get(node).map(|row| MemberMark::of(&row.member)) else { return false };
         let state = (known.epoch, known.incarnation);
-        let Some(lately) = self.lately(node) else { return false };
-        let may = lately
+        let Some(rate_limits) = self.rate_limits(node) else { return false };
+        let may = rate_limits
             .doubted
             .is_none_or(|(at, about)| now.since(at) >= if about == state { pause } else { pause / 10 });
         if may {
-            lately.doubted = Some((now, state));
+            rate_limits.doubted = Some((now, state));
         }
         may
     }
 
     /// Takes a token for forwarding a change of a member's record. Returns whether one was available.
-    pub(super) fn may_pass_facts(&mut self, node: NodeId, now: Time) -> bool {
+    pub(super) fn may_forward_change(&mut self, node: NodeId, now: Time) -> bool {
         let window = FACTS_INTERVAL * FACTS_BURST;
-        self.lately(node).is_some_and(|lately| lately.changes.take(now, FACTS_BURST as usize, window))
+        self.rate_limits(node)
+            .is_some_and(|rate_limits| rate_limits.changes.take(now, FACTS_BURST as usize, window))
     }
 
-    fn lately(&mut self, node: NodeId) -> Option<&mut Lately> {
+    fn rate_limits(&mut self, node: NodeId) -> Option<&mut RateLimits> {
         self.table.get(node)?;
-        Some(self.lately.entry(node).or_insert(Lately { doubted: None, changes: TokenBucket::default() }))
+        Some(
+            self.rate_limits
+                .entry(node)
+                .or_insert(RateLimits { doubted: None, changes: TokenBucket::default() }),
+        )
     }
 
     /// Moves to the next coarser sampling level.
@@ -342,12 +347,12 @@ impl Members {
         (self.level, self.bound) = (level, share(level));
         let bound = self.bound;
         let outside = |row: &Row| level > 0 && row.place >= bound;
-        let (alive, lately) = (&mut self.alive, &mut self.lately);
+        let (alive, rate_limits) = (&mut self.alive, &mut self.rate_limits);
         self.table.retain(
             |row| !outside(row) || row.linked,
             |gone| {
                 *alive -= usize::from(is_present(&gone.member));
-                lately.remove(&gone.node());
+                rate_limits.remove(&gone.node());
             },
         );
         self.sampled = self.table.iter().filter(|row| is_present(&row.member) && !outside(row)).count();
@@ -355,7 +360,7 @@ impl Members {
             // Neighbors are retained at every level, and may overfill the finer sample.
             return self.set_level(level + 1);
         }
-        self.sum_anew();
+        self.recompute_sum();
     }
 
     /// Moves to the next finer level if the added members would fit. Returns whether the level changed.
@@ -372,7 +377,7 @@ impl Members {
         self.level > 0 && self.sampled * 4 < self.max * 3
     }
 
-    fn keep_bounds(&mut self) {
+    fn enforce_limits(&mut self) {
         while self.sampled > self.max && self.level < LEVELS_MAX {
             self.raise_level();
         }
@@ -393,7 +398,7 @@ impl Members {
 
     fn remove(&mut self, node: NodeId) {
         if let Some(row) = self.table.remove(node) {
-            self.lately.remove(&node);
+            self.rate_limits.remove(&node);
             self.count(row.place, is_present(&row.member), false);
             if row.counted {
                 self.sum = self.sum.minus(row.sum);
@@ -417,18 +422,19 @@ impl Members {
 
     /// Removes expired tombstones and idle rate-limiting state.
     pub(crate) fn forget_old(&mut self, now: Time) {
-        let (sum, lately) = (&mut self.sum, &mut self.lately);
+        let (sum, rate_limits) = (&mut self.sum, &mut self.rate_limits);
         self.table.retain(
             |row| row.is_alive() || now.since(row.since) < TOMBSTONE_LIFETIME,
             |gone| {
-                lately.remove(&gone.node());
+                rate_limits.remove(&gone.node());
                 if gone.counted {
                     *sum = sum.minus(gone.sum);
                 }
             },
         );
-        self.lately.retain(|_, lately| {
-            lately.changes.full_at() > now || lately.doubted.is_some_and(|(at, _)| now.since(at) < LATELY)
+        self.rate_limits.retain(|_, rate_limits| {
+            rate_limits.changes.full_at() > now
+                || rate_limits.doubted.is_some_and(|(at, _)| now.since(at) < DOUBT_RETENTION)
         });
     }
 
@@ -522,14 +528,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_raised_epoch_counts_as_a_change_and_a_first_sight_does_not() {
+    fn first_record_is_a_join_and_higher_epoch_a_return() {
         let mut members = members(10);
         let mut apply = |epoch| members.apply(member(epoch, 0, MemberStatus::Alive), false, Time::ZERO);
         assert_eq!((apply(1), apply(2), apply(3)), (Change::Up, Change::Back, Change::Back));
     }
 
     #[test]
-    fn tombstones_are_forgotten_after_a_while() {
+    fn tombstones_expire_after_their_lifetime() {
         let mut members = members(10);
         members.apply(member(1, 0, MemberStatus::Failed), false, Time::ZERO);
         members.forget_old(Time::ZERO + TOMBSTONE_LIFETIME);
@@ -537,7 +543,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_full_table_becomes_a_sample_that_estimates_the_rest() {
+    fn full_table_samples_and_estimates_the_mesh_size() {
         let mut members = members(256);
         for n in 0..10_000 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), false, Time::ZERO);
@@ -564,7 +570,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_neighbor_is_kept_whatever_its_place() {
+    fn neighbor_outside_the_sample_is_retained() {
         let mut members = members(4);
         for n in 0..100 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), n == 50, Time::ZERO);
@@ -575,7 +581,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_finer_sample_that_its_neighbors_overfill_is_not_taken() {
+    fn finer_level_is_rejected_if_neighbors_overfill_it() {
         let mut members = members(4);
         for n in 0..12 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), true, Time::ZERO);
@@ -589,15 +595,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn those_that_are_gone_are_bounded_and_facts_are_passed_on_in_turn() {
+    fn tombstones_are_bounded_and_changes_rate_limited() {
         let mut members = members(8);
         for n in 0..1000 {
             members.apply(of(id(n), 1, 0, MemberStatus::Left), false, Time::ZERO);
         }
         assert_eq!((members.table.len(), members.alive()), (16, 0));
         let first = members.iter().next().unwrap().record.facts().node;
-        let passed = (0..20).filter(|_| members.may_pass_facts(first, Time::ZERO)).count();
+        let passed = (0..20).filter(|_| members.may_forward_change(first, Time::ZERO)).count();
         assert_eq!(passed, FACTS_BURST as usize);
-        assert!(members.may_pass_facts(first, Time::ZERO + FACTS_INTERVAL));
+        assert!(members.may_forward_change(first, Time::ZERO + FACTS_INTERVAL));
     }
 }

@@ -136,7 +136,7 @@ impl Membership {
         check_bound("members", self.members.len(), 2 * env.cx.config.members_max + LINKS_MAX);
         check_bound("suspects", self.suspects.len(), self.members.len());
         debug_assert!(
-            env.links.flooding().all(|link| self.suspects.is_none_of(link.peer)),
+            env.links.flooding().all(|link| self.suspects.is_unsuspected(link.peer)),
             "a neighbor is a suspect"
         );
         if depth == Depth::Full {
@@ -146,7 +146,7 @@ impl Membership {
             self.peers.check(env.links);
             for timer in env.cx.timers.iter() {
                 let stands = match &timer {
-                    Timer::Suspect(node) => !self.suspects.is_none_of(*node),
+                    Timer::Suspect(node) => !self.suspects.is_unsuspected(*node),
                     Timer::Probe(nonce, node) => self.suspects.asks(*nonce, *node),
                     _ => true,
                 };

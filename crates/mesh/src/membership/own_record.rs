@@ -18,7 +18,7 @@ use crate::output::Output;
 use crate::time::Time;
 
 /// Minimum interval between changes of this node's record. Faster changes are coalesced.
-const OWN_PAUSE: Duration = Duration::from_millis(100);
+const RECORD_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum delay before this node advertises that it is dialable. It is not urgent, and changing every record
 /// costs a mesh of a thousand as much as a rejoin of all members, so it preferably goes with the next change.
@@ -32,7 +32,7 @@ const REFUTATIONS_BURST: usize = 5;
 const REFUTATIONS_WINDOW: Duration = Duration::from_secs(5);
 
 /// Delay of a refutation that exceeds the burst limit.
-const REFUTATION_PAUSE: Duration = Duration::from_secs(1);
+const REFUTATION_DELAY: Duration = Duration::from_secs(1);
 
 /// The metadata exceeds the size limit. The member record is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -131,7 +131,7 @@ impl Membership {
 
     /// Schedules the signing of a new record, which includes all changes made until then.
     pub(crate) fn change_own_record(&mut self, cx: &mut Context, now: Time, within: Duration) {
-        let at = (now + within).max(self.own_changed + OWN_PAUSE);
+        let at = (now + within).max(self.own_changed + RECORD_CHANGE_INTERVAL);
         cx.timers.set_by(Timer::OwnRecord, at);
     }
 
@@ -171,7 +171,7 @@ impl Membership {
         if self.refuting.incarnation != Some(self.incarnation) {
             let able = self.refuting.bucket.take(now, REFUTATIONS_BURST, REFUTATIONS_WINDOW);
             self.refuting.incarnation = Some(self.incarnation);
-            self.refuting.not_before = if able { now } else { now + REFUTATION_PAUSE };
+            self.refuting.not_before = if able { now } else { now + REFUTATION_DELAY };
         }
         let within = within.max(self.refuting.not_before.since(now));
         self.change_own_record(cx, now, within);

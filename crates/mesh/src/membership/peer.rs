@@ -18,7 +18,7 @@ pub(crate) struct Peer {
     /// Whether the last comparison found a difference. It is then repeated soon, even on an idle link.
     pub(super) differs: bool,
     /// Whether the neighbor was notified that the tables agree.
-    pub(super) agreement_told: bool,
+    pub(super) agreement_sent: bool,
     /// The sampling level that the neighbor advertises, and whether its table is well filled.
     pub(super) claims: Option<(u32, bool)>,
     /// Whether the neighbor was still joining when the link came up.
@@ -30,7 +30,7 @@ pub(crate) struct Peer {
     /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,
     /// Rate limit on the neighbor's doubts about members.
-    pub(super) questioned: TokenBucket,
+    pub(super) doubt_limit: TokenBucket,
     /// Rate limit on the neighbor's probes of suspects.
     pub(super) asks: TokenBucket,
 }
@@ -71,7 +71,7 @@ impl Membership {
     pub(crate) fn on_member_linked(&mut self, env: &mut Env<'_>, node: NodeId) {
         self.clear_suspicion(env, node);
         self.members.set_linked(node, true);
-        self.answer_questions(env, node);
+        self.answer_pending_probes(env, node);
     }
 
     /// Handles a closed link. If it broke, its peer becomes a suspect.

@@ -22,10 +22,10 @@ use crate::time::Time;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Burst limit for a neighbor's reports of departed members, in addition to one per member.
-const ENDS_BURST: usize = 64;
+const DEPARTURES_BURST: usize = 64;
 
 /// Refill time of the rate limit on departure reports. One burst can report the failure of all members.
-const ENDS_WINDOW: Duration = Duration::from_secs(60);
+const DEPARTURES_WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum jitter before a member that has re-entered the sample announces itself.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
@@ -66,20 +66,20 @@ impl Membership {
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
         let (is_unknown, is_end) = (known.is_none(), status != MemberStatus::Alive && news);
-        // A first table lists everyone who left within a minute, which can exceed the rate limit.
+        // A first table lists every member that left within a minute, which can exceed the rate limit.
         let is_requested = is_end
             && is_unknown
             && self.snapshot_from(env.links, from).is_some_and(|snapshot| snapshot.admit_departed(from));
-        if is_end && !is_requested && !self.may_report_end(env.links, now, from) {
+        if is_end && !is_requested && !self.may_report_departure(env.links, now, from) {
             return env.cx.overloaded("reports of members that are gone");
         }
         if verified || !self.members.is_news(&member, || env.links.reaches(node)) {
             return self.take_statement(env, now, from, member);
         }
-        if env.cx.jobs.verifies_record(&member) {
+        if env.cx.jobs.is_verifying_record(&member) {
             return;
         }
-        if !env.cx.jobs.has_room_of_records(member.record.encoded_len()) {
+        if !env.cx.jobs.has_capacity_for_record(member.record.encoded_len()) {
             return env.cx.overloaded("verifications");
         }
         self.verify_member(env.cx, from, member);
@@ -105,9 +105,9 @@ impl Membership {
 
     /// Takes a token for a neighbor's report of a departed member. Dropping a report is safe: other neighbors
     /// send it too, and anti-entropy repairs the rest.
-    fn may_report_end(&mut self, links: &Links, now: Time, from: LinkId) -> bool {
-        let burst = ENDS_BURST + self.members.len();
-        links.get(from).is_some_and(|link| self.peers.of_mut(link).ends.take(now, burst, ENDS_WINDOW))
+    fn may_report_departure(&mut self, links: &Links, now: Time, from: LinkId) -> bool {
+        let burst = DEPARTURES_BURST + self.members.len();
+        links.get(from).is_some_and(|link| self.peers.of_mut(link).ends.take(now, burst, DEPARTURES_WINDOW))
     }
 
     fn take_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: Member) {
@@ -144,7 +144,7 @@ impl Membership {
         // Only members in the sample cause member events, even if they are neighbors.
         let inside = self.members.is_inside(node);
         let was_failed = self.just_failed.contains_key(&node);
-        let told = inside && self.should_report(env.cx, now, member, &change);
+        let should_emit = inside && self.should_report(env.cx, now, member, &change);
         if self.members.level() != level {
             self.level_changed(env);
             env.cx.timers.set_by(Timer::Sample, now + SAMPLE_INTERVAL);
@@ -155,14 +155,16 @@ impl Membership {
             Change::Contradicted => return self.contradict(env, now, from, node),
             // The member is not new: only this node's sample grew.
             Change::Up if inside && !was_failed && self.members.is_added(node, now) => {}
-            Change::Up | Change::Back if told => {
+            Change::Up | Change::Back if should_emit => {
                 env.cx.emit(Event::MemberUp { node, name: facts.name.clone(), epoch: facts.epoch });
             }
-            Change::Facts if told => env.cx.emit(Event::MemberChanged { node, name: facts.name.clone() }),
+            Change::Facts if should_emit => {
+                env.cx.emit(Event::MemberChanged { node, name: facts.name.clone() })
+            }
             Change::Down if inside => {
                 let left = member.status == MemberStatus::Left;
                 let loss = if left { MemberLoss::Left } else { MemberLoss::Failed };
-                if told {
+                if should_emit {
                     env.cx.emit(Event::MemberDown { node, name: facts.name.clone(), loss });
                 }
                 if !left {
@@ -186,7 +188,7 @@ impl Membership {
         }
         // New epochs are rate limited too, since a member can raise its epoch as easily as its incarnation.
         let again = matches!(change, Change::Facts | Change::Restated | Change::Back);
-        if again && !self.members.may_pass_facts(node, now) {
+        if again && !self.members.may_forward_change(node, now) {
             self.withheld.insert(node);
             return env.cx.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
         }
@@ -210,7 +212,7 @@ impl Membership {
     /// Forwards the current records of members whose changes were delayed by the rate limit.
     pub(crate) fn spread_withheld(&mut self, env: &mut Env<'_>, now: Time) {
         for node in std::mem::take(&mut self.withheld) {
-            if self.members.may_pass_facts(node, now) {
+            if self.members.may_forward_change(node, now) {
                 self.spread(env, now, node, None);
             } else {
                 self.withheld.insert(node);

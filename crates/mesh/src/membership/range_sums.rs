@@ -13,36 +13,36 @@ use super::table::Row;
 use crate::time::Time;
 
 /// Age at which a tombstone is excluded from comparisons, because nodes expire tombstones at different times.
-const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
+const TOMBSTONE_COMPARED_FOR: Duration = Duration::from_secs(60);
 
 /// A half-open range of node ids. `None` is unbounded.
 pub(crate) type Range = (Option<NodeId>, Option<NodeId>);
 
 impl Members {
     /// Adds a new or changed row to the running sum.
-    pub(super) fn count_in(&mut self, node: NodeId) {
+    pub(super) fn add_to_sum(&mut self, node: NodeId) {
         let Some(row) = self.table.get_mut(node) else { return };
         if self.level > 0 && row.place >= self.bound {
             return;
         }
         row.counted = true;
         self.sum = self.sum.plus(row.sum);
-        if !row.is_alive() && self.grave.is_none_or(|first| row.since < first) {
-            self.grave = Some(row.since);
+        if !row.is_alive() && self.oldest_tombstone.is_none_or(|first| row.since < first) {
+            self.oldest_tombstone = Some(row.since);
         }
     }
 
     /// Recomputes the running sum after a level change. Old tombstones are included until the next
     /// comparison.
-    pub(super) fn sum_anew(&mut self) {
-        (self.sum, self.grave) = (MemberSum::default(), None);
+    pub(super) fn recompute_sum(&mut self) {
+        (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
         for row in self.table.iter_mut() {
             row.counted = level == 0 || row.place < bound;
             if row.counted {
                 self.sum = self.sum.plus(row.sum);
-                if !row.is_alive() && self.grave.is_none_or(|first| row.since < first) {
-                    self.grave = Some(row.since);
+                if !row.is_alive() && self.oldest_tombstone.is_none_or(|first| row.since < first) {
+                    self.oldest_tombstone = Some(row.since);
                 }
             }
         }
@@ -56,26 +56,26 @@ impl Members {
     /// Returns the sum of the compared marks in a range, excluding this node's own.
     pub(crate) fn sum(&mut self, level: u32, range: Range, now: Time) -> MemberSum {
         if level == self.level && range == (None, None) {
-            self.stop_comparing_old(now);
+            self.exclude_old_tombstones(now);
             return self.sum;
         }
         self.compared(level, range, now).fold(MemberSum::default(), |sum, row| sum.plus(row.sum))
     }
 
     /// Removes old tombstones from the running sum. Scans the table only when one is due.
-    fn stop_comparing_old(&mut self, now: Time) {
-        if self.grave.is_none_or(|first| now.since(first) < COMPARED_AFTER_END) {
+    fn exclude_old_tombstones(&mut self, now: Time) {
+        if self.oldest_tombstone.is_none_or(|first| now.since(first) < TOMBSTONE_COMPARED_FOR) {
             return;
         }
-        self.grave = None;
+        self.oldest_tombstone = None;
         let (level, bound) = (self.level, self.bound);
         for row in self.table.iter_mut().filter(|row| !row.is_alive()) {
-            let counts = now.since(row.since) < COMPARED_AFTER_END && (level == 0 || row.place < bound);
+            let counts = now.since(row.since) < TOMBSTONE_COMPARED_FOR && (level == 0 || row.place < bound);
             if counts != std::mem::replace(&mut row.counted, counts) {
                 self.sum = if counts { self.sum.plus(row.sum) } else { self.sum.minus(row.sum) };
             }
-            if counts && self.grave.is_none_or(|first| row.since < first) {
-                self.grave = Some(row.since);
+            if counts && self.oldest_tombstone.is_none_or(|first| row.since < first) {
+                self.oldest_tombstone = Some(row.since);
             }
         }
     }
@@ -95,7 +95,7 @@ impl Members {
 }
 
 fn is_compared(row: &Row, level: u32, bound: u64, now: Time) -> bool {
-    let fresh = row.is_alive() || now.since(row.since) < COMPARED_AFTER_END;
+    let fresh = row.is_alive() || now.since(row.since) < TOMBSTONE_COMPARED_FOR;
     fresh && (level == 0 || row.place < bound)
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use crate::membership::members::tests::{id, members, of};
 
     #[test]
-    fn sums_are_the_same_in_any_order_and_leave_out_old_graves() {
+    fn sums_ignore_insertion_order_and_old_tombstones() {
         let now = Time::ZERO + Duration::from_secs(100);
         let (mut a, mut b) = (members(100), members(100));
         for n in 0..20 {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_running_sum_is_that_of_the_rows_whatever_happened() {
+    fn running_sum_matches_rows_after_random_operations() {
         for seed in 0..50 {
             let mut rng = Rng::fork([seed; 32], 0);
             let mut members = members(24);

@@ -23,29 +23,29 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 /// Fanout of the eager push. With three, 94 % of a large mesh receive the record.
-pub(super) const EAGER: usize = 3;
+pub(super) const EAGER_FANOUT: usize = 3;
 
 /// Burst limit for changes that are pushed to all neighbors, such as a join or the formation of a small mesh.
-const CALM_MAX: usize = 16;
+const FULL_PUSH_BURST: usize = 16;
 
-/// Refill time of `CALM_MAX`. One change per 200 ms costs a node with eight neighbors about 8 KB/s.
-const CALM_WINDOW: Duration = Duration::from_millis(3200);
+/// Refill time of `FULL_PUSH_BURST`. One change per 200 ms costs a node with eight neighbors about 8 KB/s.
+const FULL_PUSH_WINDOW: Duration = Duration::from_millis(3200);
 
 /// Delay before marks are sent, which gives pushed records time to cross a few links.
-const HINT_AFTER: Duration = Duration::from_millis(500);
+const HINT_DELAY: Duration = Duration::from_millis(500);
 
 /// Minimum interval between hint frames, so that several marks share a frame.
-pub(super) const HINT_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const HINT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of rumors: one second at 4096 changes per second. At the limit, the oldest is left to
 /// anti-entropy.
 const RUMORS_MAX: usize = 4096;
 
 /// Minimum interval between pulls of the same record.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const PULL_RETRY: Duration = Duration::from_secs(2);
 
 /// Maximum number of tracked pulls. Further records are pulled from every neighbor that announces them.
-const ASKED_MAX: usize = 1024;
+const PULLS_MAX: usize = 1024;
 
 #[derive(Debug)]
 struct Rumor {
@@ -62,7 +62,7 @@ pub(crate) struct Rumors {
     queue: VecDeque<Rumor>,
     first: u64,
     // Rumors below this number were announced on the links that this node opened.
-    half_told: u64,
+    announced_outbound: u64,
     // The number of each member's latest rumor, which supersedes earlier ones.
     latest: BTreeMap<NodeId, u64>,
     asked: BTreeMap<NodeId, Time>,
@@ -71,8 +71,8 @@ pub(crate) struct Rumors {
 
 impl Rumors {
     /// Counts a change, and returns whether the rate is low enough to push it to all neighbors.
-    pub(super) fn is_calm(&mut self, now: Time) -> bool {
-        self.calm.take(now, CALM_MAX, CALM_WINDOW)
+    pub(super) fn take_full_push_token(&mut self, now: Time) -> bool {
+        self.calm.take(now, FULL_PUSH_BURST, FULL_PUSH_WINDOW)
     }
 
     /// Adds a rumor about a changed member. The given links need no announcement.
@@ -110,15 +110,15 @@ impl Rumors {
                 others.for_each(|(id, _)| hints.entry(*id).or_default().push(rumor.node));
             }
         };
-        self.half_told = self.half_told.max(self.first);
-        while let Some(rumor) = self.index(self.half_told).and_then(|index| self.queue.get(index))
-            && now >= rumor.at + HINT_AFTER
+        self.announced_outbound = self.announced_outbound.max(self.first);
+        while let Some(rumor) = self.index(self.announced_outbound).and_then(|index| self.queue.get(index))
+            && now >= rumor.at + HINT_DELAY
         {
-            tell(&self.latest, self.half_told, rumor, true);
-            self.half_told += 1;
+            tell(&self.latest, self.announced_outbound, rumor, true);
+            self.announced_outbound += 1;
         }
         while let Some(rumor) = self.queue.front()
-            && now >= rumor.at + HINT_AFTER * 2
+            && now >= rumor.at + HINT_DELAY * 2
         {
             tell(&self.latest, self.first, rumor, false);
             self.pop();
@@ -128,21 +128,22 @@ impl Rumors {
 
     /// Returns the time of the next announcement.
     pub(super) fn next(&self) -> Option<Time> {
-        let half = self.index(self.half_told.max(self.first)).and_then(|index| self.queue.get(index));
-        let half = half.map(|rumor| rumor.at + HINT_AFTER);
-        let whole = self.queue.front().map(|rumor| rumor.at + HINT_AFTER * 2);
+        let half =
+            self.index(self.announced_outbound.max(self.first)).and_then(|index| self.queue.get(index));
+        let half = half.map(|rumor| rumor.at + HINT_DELAY);
+        let whole = self.queue.front().map(|rumor| rumor.at + HINT_DELAY * 2);
         half.into_iter().chain(whole).min()
     }
 
     /// Returns whether to pull a record that a neighbor announced, and if so records the pull.
-    pub(super) fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
-        if self.asked.get(&node).is_some_and(|at| now.since(*at) < ASK_AGAIN) {
+    pub(super) fn may_pull(&mut self, node: NodeId, now: Time) -> bool {
+        if self.asked.get(&node).is_some_and(|at| now.since(*at) < PULL_RETRY) {
             return false;
         }
-        if self.asked.len() >= ASKED_MAX {
-            self.asked.retain(|_, at| now.since(*at) < ASK_AGAIN);
+        if self.asked.len() >= PULLS_MAX {
+            self.asked.retain(|_, at| now.since(*at) < PULL_RETRY);
         }
-        if self.asked.len() < ASKED_MAX {
+        if self.asked.len() < PULLS_MAX {
             self.asked.insert(node, now);
         }
         true
@@ -183,63 +184,63 @@ mod tests {
         Time::ZERO + Duration::from_millis(ms)
     }
 
-    fn told(rumors: &mut Rumors, ms: u64) -> Vec<(LinkId, Vec<NodeId>)> {
+    fn announced(rumors: &mut Rumors, ms: u64) -> Vec<(LinkId, Vec<NodeId>)> {
         rumors.due(at(ms), &LINKS).into_iter().collect()
     }
 
     #[test]
-    fn the_end_that_opened_a_link_tells_first_and_nobody_is_told_what_it_said() {
+    fn opener_announces_first_and_skips_informed_peers() {
         let mut rumors = Rumors::default();
         rumors.add(node(1), at(0), vec![]);
         rumors.add(node(2), at(100), vec![OURS]);
         rumors.add(node(3), at(200), vec![]);
         rumors.note_known(node(3), THEIRS);
-        assert_eq!((rumors.next(), told(&mut rumors, 499)), (Some(at(500)), vec![]));
-        assert_eq!(told(&mut rumors, 800), [(OURS, vec![node(1), node(3)])]);
-        assert_eq!(told(&mut rumors, 900), []);
+        assert_eq!((rumors.next(), announced(&mut rumors, 499)), (Some(at(500)), vec![]));
+        assert_eq!(announced(&mut rumors, 800), [(OURS, vec![node(1), node(3)])]);
+        assert_eq!(announced(&mut rumors, 900), []);
         assert_eq!(
-            (rumors.next(), told(&mut rumors, 2000)),
+            (rumors.next(), announced(&mut rumors, 2000)),
             (Some(at(1000)), vec![(THEIRS, vec![node(1), node(2)])])
         );
         assert_eq!((rumors.next(), rumors.latest.len()), (None, 0));
     }
 
     #[test]
-    fn only_the_latest_change_of_a_member_is_told() {
+    fn only_latest_change_of_a_member_is_announced() {
         let mut rumors = Rumors::default();
         rumors.add(node(1), at(0), vec![OURS]);
         rumors.add(node(1), at(300), vec![THEIRS]);
         rumors.add(node(2), at(300), vec![]);
         rumors.forget(node(2));
-        assert_eq!(told(&mut rumors, 600), []);
-        assert_eq!(told(&mut rumors, 800), [(OURS, vec![node(1)])]);
-        assert_eq!(told(&mut rumors, 5000), []);
+        assert_eq!(announced(&mut rumors, 600), []);
+        assert_eq!(announced(&mut rumors, 800), [(OURS, vec![node(1)])]);
+        assert_eq!(announced(&mut rumors, 5000), []);
     }
 
     #[test]
-    fn rumors_and_pulls_are_bounded_and_pulls_are_repeated_after_a_while() {
+    fn rumors_and_pulls_are_bounded_and_pulls_retried() {
         let mut rumors = Rumors::default();
         for n in 0..10_000_u64 {
             let mut id = [0; 32];
             id[..8].copy_from_slice(&n.to_be_bytes());
             rumors.add(NodeId::from_bytes(id), at(n), vec![]);
-            assert!(rumors.may_ask(NodeId::from_bytes(id), at(0)));
+            assert!(rumors.may_pull(NodeId::from_bytes(id), at(0)));
         }
         assert_eq!((rumors.queue.len(), rumors.latest.len()), (RUMORS_MAX, RUMORS_MAX));
-        assert_eq!(rumors.asked.len(), ASKED_MAX);
+        assert_eq!(rumors.asked.len(), PULLS_MAX);
         let first = NodeId::from_bytes([0; 32]);
-        assert!(!rumors.may_ask(first, at(1999)) && rumors.may_ask(first, at(2000)));
+        assert!(!rumors.may_pull(first, at(1999)) && rumors.may_pull(first, at(2000)));
         rumors.note_heard(first);
-        assert!(rumors.may_ask(first, at(2001)));
-        let told: usize = rumors.due(at(60_000), &LINKS).values().map(Vec::len).sum();
-        assert_eq!(told, 2 * RUMORS_MAX);
+        assert!(rumors.may_pull(first, at(2001)));
+        let announced: usize = rumors.due(at(60_000), &LINKS).values().map(Vec::len).sum();
+        assert_eq!(announced, 2 * RUMORS_MAX);
     }
 
     #[test]
-    fn calm_ends_with_many_changes_and_comes_back() {
+    fn full_push_budget_is_exhausted_and_refills() {
         let mut rumors = Rumors::default();
-        assert_eq!((0..100).filter(|_| rumors.is_calm(at(0))).count(), CALM_MAX);
-        assert_eq!((0..100).filter(|_| rumors.is_calm(at(600))).count(), 3);
-        assert_eq!((0..100).filter(|_| rumors.is_calm(at(60_000))).count(), CALM_MAX);
+        assert_eq!((0..100).filter(|_| rumors.take_full_push_token(at(0))).count(), FULL_PUSH_BURST);
+        assert_eq!((0..100).filter(|_| rumors.take_full_push_token(at(600))).count(), 3);
+        assert_eq!((0..100).filter(|_| rumors.take_full_push_token(at(60_000))).count(), FULL_PUSH_BURST);
     }
 }

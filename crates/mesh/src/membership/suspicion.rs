@@ -1,15 +1,15 @@
 //! The failure detector: suspicion, indirect probes, and protection against false positives.
 //!
 //! ```text
-//!   link lost while this node was paused ──> Excused ── if no other node can tell ──────┐
+//!   link lost while this node was paused ──> Excused ── if there is no neighbor ────────┐
 //!   a doubt of others; link lost just after a pause ─> Doubted ── at the deadline ──────┤
 //!   link lost, liveness probe failed ───────────────────────────────────────────────────┤
 //!          ┌────────────────────────────────────────────────────────────────────────────┘
 //!          v           a member has a link to it
 //!       Asking ───────────────────────────────────> Vouched ── 12 s, then 5 min ──> Asking
-//!          │   │ the same, the third time
+//!          │   │ the third vouch
 //!          │   └──────────────────────────────────> Summoned
-//!          │ nobody vouched in time                   │
+//!          │ no vouch in time                         │
 //!          v                                          │
 //!        failed <───────── it stays silent ───────────┘
 //! ```
@@ -19,7 +19,7 @@
 //!
 //! A node that loses a link floods a probe, which each node forwards once. The suspect and any node linked
 //! to it answer along the reverse path. A node that has not yet noticed its link is dead vouches too, but
-//! probes once it notices, and the last to notice finds nobody to vouch. So a crash costs a few small floods
+//! probes once it notices, and the last to notice receives no vouch. So a crash costs a few small floods
 //! and at most the slowest link's timeout, and a node that only paused or lost some links is not reported
 //! (docs/protocol.md section 3.10).
 
@@ -37,14 +37,14 @@ use crate::links::Link;
 use crate::time::Time;
 
 /// Minimum probe timeout when every member is a neighbor.
-const WAIT_NEAR: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT_FULL_MESH: Duration = Duration::from_millis(300);
 
 /// Minimum probe timeout when the probe and its reply must cross the mesh.
-const WAIT_SPREAD: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT_FLOODED: Duration = Duration::from_secs(1);
 
 /// Maximum probe timeout of a healthy node. After a slow link timeout of 9.5 s, all members learn of a crash
 /// within 15 s.
-const WAIT_MAX: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// How long an isolated node waits before it declares its last neighbors failed, multiplied by its local
 /// health factor. Its own network may be down, and it probes again once it has a neighbor.
@@ -65,26 +65,26 @@ const VOUCHES_KEPT_MAX: usize = 1024;
 
 /// Time that a summoned member has to refute, in addition to its reply jitter. It covers the doubt crossing
 /// the mesh, a pause too short for any link to notice (6 s), and the reply.
-const SUMMONS: Duration = Duration::from_secs(10);
+const SUMMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a probe is retained for routing its replies back.
-const QUESTION_LIFETIME: Duration = Duration::from_secs(5);
+const PROBE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of tracked probes from other nodes: enough for a third of a thousand members crashing
 /// together. At the limit, new probes are not forwarded, which at worst costs a later refutation. For
 /// fairness, a neighbor with fewer probes evicts one of the neighbor with the most.
-const QUESTIONS_MAX: usize = 1024;
+const PROBES_MAX: usize = 1024;
 
 /// Refill time of a neighbor's rate limit on probes, each of which reaches the whole mesh. The burst limit is
-/// `QUESTIONS_MAX`.
-const QUESTIONS_WINDOW: Duration = Duration::from_secs(60);
+/// `PROBES_MAX`.
+const PROBES_WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum number of neighbors to which one reply is forwarded. Every neighbor may have sent the probe.
 const ASKERS_MAX: usize = NEIGHBORS_MAX;
 
 /// Identifies a probe by its nonce and target. Including the target stops a peer from suppressing a probe by
 /// reusing its nonce for another target.
-type QuestionKey = (u64, NodeId);
+type ProbeKey = (u64, NodeId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -120,7 +120,7 @@ struct Suspect {
 }
 
 #[derive(Debug)]
-struct Question {
+struct PendingProbe {
     // The links that wait for a reply.
     askers: Vec<LinkId>,
     /// The link on which the probe first arrived, or `None` for this node's own probe.
@@ -131,27 +131,27 @@ struct Question {
 }
 
 /// The suspects and the probes in flight. The member table bounds the suspects, which have one local probe
-/// each at a time. `QUESTIONS_MAX` bounds the probes of other nodes.
+/// each at a time. `PROBES_MAX` bounds the probes of other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
     /// The number of vouches for each member's current epoch and incarnation. Bounded by `VOUCHES_KEPT_MAX`.
     vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
-    questions: BTreeMap<QuestionKey, Question>,
+    probes: BTreeMap<ProbeKey, PendingProbe>,
     // Invariant: the number of probes that first arrived on each link; no entry is zero.
     shares: BTreeMap<LinkId, usize>,
 }
 
 impl Suspects {
-    fn remember(&mut self, key: QuestionKey, question: Question) {
-        if let Some(link) = question.first {
+    fn remember(&mut self, key: ProbeKey, probe: PendingProbe) {
+        if let Some(link) = probe.first {
             *self.shares.entry(link).or_default() += 1;
         }
-        self.questions.insert(key, question);
+        self.probes.insert(key, probe);
     }
 
-    fn forget(&mut self, key: QuestionKey) {
-        let Some(Question { first: Some(link), .. }) = self.questions.remove(&key) else { return };
+    fn forget(&mut self, key: ProbeKey) {
+        let Some(PendingProbe { first: Some(link), .. }) = self.probes.remove(&key) else { return };
         if let Some(share) = self.shares.get_mut(&link) {
             *share -= 1;
             if *share == 0 {
@@ -161,8 +161,8 @@ impl Suspects {
     }
 
     /// Returns whether another probe from `link` fits, and which probe must be evicted for it.
-    fn room_for(&self, link: LinkId) -> (bool, Option<QuestionKey>) {
-        if self.shares.values().sum::<usize>() < QUESTIONS_MAX {
+    fn room_for(&self, link: LinkId) -> (bool, Option<ProbeKey>) {
+        if self.shares.values().sum::<usize>() < PROBES_MAX {
             return (true, None);
         }
         let own = self.shares.get(&link).copied().unwrap_or(0);
@@ -170,8 +170,8 @@ impl Suspects {
         let Some((loudest, _)) = loudest.filter(|(_, share)| **share > own + 1) else {
             return (false, None);
         };
-        let of_loudest = self.questions.iter().filter(|(_, question)| question.first == Some(*loudest));
-        let oldest = of_loudest.min_by_key(|(key, question)| (question.since, **key));
+        let of_loudest = self.probes.iter().filter(|(_, probe)| probe.first == Some(*loudest));
+        let oldest = of_loudest.min_by_key(|(key, probe)| (probe.since, **key));
         (oldest.is_some(), oldest.map(|(key, _)| *key))
     }
 
@@ -193,27 +193,27 @@ impl Suspects {
         self.table.len()
     }
 
-    pub(super) fn is_none_of(&self, node: NodeId) -> bool {
+    pub(super) fn is_unsuspected(&self, node: NodeId) -> bool {
         !self.table.contains_key(&node)
     }
 
     /// Returns whether a probe is being tracked.
     pub(super) fn asks(&self, nonce: u64, node: NodeId) -> bool {
-        self.questions.contains_key(&(nonce, node))
+        self.probes.contains_key(&(nonce, node))
     }
 
     /// Returns the probes with this nonce: one, unless a peer reused the nonce.
-    fn of_nonce(&self, nonce: u64) -> Vec<QuestionKey> {
+    fn probes_with_nonce(&self, nonce: u64) -> Vec<ProbeKey> {
         let ids = [NodeId::from_bytes([0; 32]), NodeId::from_bytes([0xff; 32])];
-        self.questions.range((nonce, ids[0])..=(nonce, ids[1])).map(|(key, _)| *key).collect()
+        self.probes.range((nonce, ids[0])..=(nonce, ids[1])).map(|(key, _)| *key).collect()
     }
 
     /// Asserts the invariants in debug builds.
     pub(super) fn check(&self) {
-        let others = self.questions.values().filter(|question| question.first.is_some()).count();
-        debug_assert!(others <= QUESTIONS_MAX, "{others} questions of others");
+        let others = self.probes.values().filter(|probe| probe.first.is_some()).count();
+        debug_assert!(others <= PROBES_MAX, "{others} questions of others");
         debug_assert!(others == self.shares.values().sum(), "the shares are not as counted");
-        let askers = self.questions.values().map(|question| question.askers.len()).max();
+        let askers = self.probes.values().map(|probe| probe.askers.len()).max();
         debug_assert!(askers.unwrap_or(0) <= ASKERS_MAX, "{askers:?} ask one question");
     }
 
@@ -222,9 +222,9 @@ impl Suspects {
     }
 
     /// Returns the nonce of this node's own probe of `node`.
-    fn own_question(&self, node: NodeId) -> Option<u64> {
-        let own = |key: &QuestionKey, question: &Question| key.1 == node && question.first.is_none();
-        self.questions.iter().find(|(key, question)| own(key, question)).map(|(key, _)| key.0)
+    fn own_probe(&self, node: NodeId) -> Option<u64> {
+        let own = |key: &ProbeKey, probe: &PendingProbe| key.1 == node && probe.first.is_none();
+        self.probes.iter().find(|(key, probe)| own(key, probe)).map(|(key, _)| key.0)
     }
 }
 
@@ -239,15 +239,17 @@ impl Membership {
             let stage = if env.cx.own_fault { Stage::Excused } else { Stage::Doubted };
             return self.set_suspect(env.cx, node, stage, env.cx.withheld_until, Asked::First);
         }
-        self.ask_about(env, now, node, Asked::First)
+        self.start_probe(env, now, node, Asked::First)
     }
 
     /// Probes a member to which this node lost no link. One vouch is enough: if the voucher's link turns out
     /// to be dead, the voucher sends its own probe.
     pub(crate) fn check_on(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
-        if self.may_be_suspected(env, node) && self.suspects.is_none_of(node) && now >= env.cx.withheld_until
+        if self.may_be_suspected(env, node)
+            && self.suspects.is_unsuspected(node)
+            && now >= env.cx.withheld_until
         {
-            self.ask_about(env, now, node, Asked::Last);
+            self.start_probe(env, now, node, Asked::Last);
         }
     }
 
@@ -283,15 +285,15 @@ impl Membership {
         true
     }
 
-    fn ask_about(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, asked: Asked) -> bool {
+    fn start_probe(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, asked: Asked) -> bool {
         let links = env.links.flooding_ids();
-        self.set_suspect(env.cx, node, Stage::Asking, now + self.patience(env, now), asked);
+        self.set_suspect(env.cx, node, Stage::Asking, now + self.probe_timeout(env, now), asked);
         self.ask(env, now, node, None, links);
         true
     }
 
     /// Returns the timeout for probe replies.
-    fn patience(&self, env: &Env<'_>, now: Time) -> Duration {
+    fn probe_timeout(&self, env: &Env<'_>, now: Time) -> Duration {
         let links = env.links.flooding().count();
         let slowest = env.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
         if links == 0 {
@@ -299,12 +301,12 @@ impl Membership {
             return ISOLATED_SUSPICION * env.cx.health.factor(now);
         }
         let base = if self.members.alive() <= links + 1 {
-            (slowest * 4).max(WAIT_NEAR)
+            (slowest * 4).max(PROBE_TIMEOUT_FULL_MESH)
         } else {
-            (slowest * 8).max(WAIT_SPREAD)
+            (slowest * 8).max(PROBE_TIMEOUT_FLOODED)
         };
         // Replies cannot be routed back once the probe has expired.
-        (base.min(WAIT_MAX) * env.cx.health.factor(now)).min(QUESTION_LIFETIME)
+        (base.min(PROBE_TIMEOUT_MAX) * env.cx.health.factor(now)).min(PROBE_LIFETIME)
     }
 
     /// Sends a probe on `links`, for this node or on behalf of `asker`.
@@ -332,14 +334,14 @@ impl Membership {
         }
         // A probe keeps its nonce on every hop, so that duplicates are recognized.
         let nonce = asker.map_or_else(|| env.cx.rng.number(), |(_, nonce)| nonce);
-        let question = Question {
+        let probe = PendingProbe {
             askers: asker.into_iter().map(|(link, _)| link).collect(),
             first: asker.map(|(link, _)| link),
             since: now,
             answered: false,
         };
-        self.suspects.remember((nonce, node), question);
-        env.cx.timers.set(Timer::Probe(nonce, node), now + QUESTION_LIFETIME);
+        self.suspects.remember((nonce, node), probe);
+        env.cx.timers.set(Timer::Probe(nonce, node), now + PROBE_LIFETIME);
         for id in links {
             let Some(link) = env.links.get(id) else { continue };
             let spread = link.compares();
@@ -348,12 +350,12 @@ impl Membership {
     }
 
     /// Handles a duplicate of a probe that was already forwarded.
-    fn on_copy(&mut self, env: &mut Env<'_>, node: NodeId, nonce: u64, from: LinkId) {
-        let Some(question) = self.suspects.questions.get_mut(&(nonce, node)) else { return };
-        if question.answered {
+    fn on_duplicate_probe(&mut self, env: &mut Env<'_>, node: NodeId, nonce: u64, from: LinkId) {
+        let Some(probe) = self.suspects.probes.get_mut(&(nonce, node)) else { return };
+        if probe.answered {
             self.answer_probe(env, from, nonce, true);
-        } else if question.askers.len() < ASKERS_MAX && !question.askers.contains(&from) {
-            question.askers.push(from);
+        } else if probe.askers.len() < ASKERS_MAX && !probe.askers.contains(&from) {
+            probe.askers.push(from);
         }
     }
 
@@ -373,8 +375,8 @@ impl Membership {
         }
         if env.links.flooding().count() == 1 {
             // All probed neighbors are gone, so start over with new probes.
-            let own = self.suspects.questions.iter().filter(|(_, question)| question.first.is_none());
-            let own: Vec<QuestionKey> = own.map(|(key, _)| *key).collect();
+            let own = self.suspects.probes.iter().filter(|(_, probe)| probe.first.is_none());
+            let own: Vec<ProbeKey> = own.map(|(key, _)| *key).collect();
             for (nonce, node) in own {
                 self.forget_question(env.cx, nonce, node);
             }
@@ -384,9 +386,9 @@ impl Membership {
             return;
         }
         let spread = env.links.get(new).is_some_and(Link::compares);
-        let until = now + self.patience(env, now);
+        let until = now + self.probe_timeout(env, now);
         for node in suspects {
-            let Some(nonce) = self.suspects.own_question(node) else { continue };
+            let Some(nonce) = self.suspects.own_probe(node) else { continue };
             env.cx.send_control(new, ControlFrame::Probe { node, nonce, spread });
             if let Some(suspect) = self.suspects.table.get(&node) {
                 let (due, asked) = (suspect.due.max(until), suspect.asked);
@@ -412,14 +414,14 @@ impl Membership {
             // If the member has failed, its other neighbors report it.
             self.members.set_linked(node, false);
         } else if matches!(stage, Stage::Asking | Stage::Summoned) && !late {
-            self.conclude(env, now, node);
+            self.declare_failed(env, now, node);
         } else {
             // A reply may have been missed while this node was paused.
-            self.ask_about(env, now, node, asked);
+            self.start_probe(env, now, node, asked);
         }
     }
 
-    fn conclude(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+    fn declare_failed(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if let Some(member) = self.members.get(node).cloned() {
             env.cx.stats.members_failed += 1;
             self.apply(env, now, None, &Member { status: MemberStatus::Failed, ..member });
@@ -431,11 +433,11 @@ impl Membership {
         if !answers {
             return; // having no link to the target is no evidence of failure
         }
-        for key in self.suspects.of_nonce(nonce) {
-            let Some(question) = self.suspects.questions.get_mut(&key) else { continue };
-            question.answered = true;
-            let own = question.first.is_none();
-            let askers = std::mem::take(&mut question.askers);
+        for key in self.suspects.probes_with_nonce(nonce) {
+            let Some(probe) = self.suspects.probes.get_mut(&key) else { continue };
+            probe.answered = true;
+            let own = probe.first.is_none();
+            let askers = std::mem::take(&mut probe.askers);
             for link in askers {
                 self.answer_probe(env, link, nonce, true);
             }
@@ -446,10 +448,10 @@ impl Membership {
     }
 
     /// Answers the pending probes of a node to which a link has just come up.
-    pub(super) fn answer_questions(&mut self, env: &mut Env<'_>, node: NodeId) {
-        let of_node = self.suspects.questions.iter_mut().filter(|(key, _)| key.1 == node);
+    pub(super) fn answer_pending_probes(&mut self, env: &mut Env<'_>, node: NodeId) {
+        let of_node = self.suspects.probes.iter_mut().filter(|(key, _)| key.1 == node);
         let waiting: Vec<(u64, Vec<LinkId>)> =
-            of_node.map(|(key, question)| (key.0, std::mem::take(&mut question.askers))).collect();
+            of_node.map(|(key, probe)| (key.0, std::mem::take(&mut probe.askers))).collect();
         for (nonce, askers) in waiting {
             for link in askers {
                 self.answer_probe(env, link, nonce, true);
@@ -487,10 +489,10 @@ impl Membership {
 
     /// Floods a doubt that the suspect must refute itself. Returns `false` if no neighbor can forward it.
     fn summon(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
-        if !self.doubt_openly(env, now, MemberMark { status: MemberStatus::Failed, ..mark }) {
+        if !self.flood_doubt(env, now, MemberMark { status: MemberStatus::Failed, ..mark }) {
             return false;
         }
-        let due = now + SUMMONS + self.answer_spread() + self.patience(env, now);
+        let due = now + SUMMONS_TIMEOUT + self.reply_jitter() + self.probe_timeout(env, now);
         self.set_suspect(env.cx, mark.node, Stage::Summoned, due, Asked::Last)
     }
 
@@ -538,10 +540,10 @@ impl Membership {
             return self.answer_probe(env, from, nonce, false);
         }
         if self.suspects.asks(nonce, node) {
-            return self.on_copy(env, node, nonce, from);
+            return self.on_duplicate_probe(env, node, nonce, from);
         }
         let link = env.links.get(from);
-        if !link.is_some_and(|link| self.peers.of_mut(link).asks.take(now, QUESTIONS_MAX, QUESTIONS_WINDOW)) {
+        if !link.is_some_and(|link| self.peers.of_mut(link).asks.take(now, PROBES_MAX, PROBES_WINDOW)) {
             return env.cx.overloaded("questions about suspects");
         }
         let others: Vec<LinkId> =
@@ -560,12 +562,12 @@ impl Membership {
 mod tests {
     use super::*;
 
-    fn key(nonce: u64) -> QuestionKey {
+    fn key(nonce: u64) -> ProbeKey {
         (nonce, NodeId::from_bytes([1; 32]))
     }
 
-    fn question(first: u64, millis: u64) -> Question {
-        Question {
+    fn probe(first: u64, millis: u64) -> PendingProbe {
+        PendingProbe {
             askers: Vec::new(),
             first: Some(LinkId(first)),
             since: Time::ZERO + Duration::from_millis(millis),
@@ -574,11 +576,11 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbor_that_asks_without_end_does_not_keep_others_from_asking() {
+    fn probe_flood_by_one_neighbor_does_not_starve_others() {
         let mut suspects = Suspects::default();
-        for nonce in 0..QUESTIONS_MAX as u64 {
+        for nonce in 0..PROBES_MAX as u64 {
             assert_eq!(suspects.room_for(LinkId(1)), (true, None));
-            suspects.remember(key(nonce), question(1, 5000 - nonce));
+            suspects.remember(key(nonce), probe(1, 5000 - nonce));
         }
         assert_eq!(suspects.room_for(LinkId(1)), (false, None), "as many as there may be");
         // Other neighbors evict the first one's probes, oldest first, until the shares are equal.
@@ -587,12 +589,12 @@ mod tests {
             if !room {
                 break;
             }
-            assert_eq!(instead, Some(key(QUESTIONS_MAX as u64 - 1 - (nonce - 5000))));
+            assert_eq!(instead, Some(key(PROBES_MAX as u64 - 1 - (nonce - 5000))));
             suspects.forget(instead.unwrap());
-            suspects.remember(key(nonce), question(2, 0));
+            suspects.remember(key(nonce), probe(2, 0));
             suspects.check();
         }
-        let half = QUESTIONS_MAX / 2;
+        let half = PROBES_MAX / 2;
         assert_eq!(suspects.shares.values().copied().collect::<Vec<_>>(), [half, half]);
         let (room, instead) = suspects.room_for(LinkId(3));
         assert!(room && instead.is_some());

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_what_a_map_does() {
+    fn table_matches_a_btree_map() {
         for seed in 0..20 {
             let mut rng = Rng::fork([seed; 32], 0);
             let (mut table, mut map) = (Table::default(), BTreeMap::new());
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_small() {
+    fn row_fits_in_72_bytes() {
         assert!(size_of::<Row>() <= 72, "{}", size_of::<Row>());
     }
 }

@@ -28,7 +28,7 @@ impl Membership {
 }
 
 #[test]
-fn suspect_that_nobody_vouches_for_is_reported_as_failed() {
+fn suspect_without_a_vouch_is_reported_as_failed() {
     let mut lower = lower();
     let mut membership = Membership::new(&lower.cx, NonZeroU32::MIN);
     let env = &mut membership_env!(lower);
@@ -42,7 +42,7 @@ fn suspect_that_nobody_vouches_for_is_reported_as_failed() {
 
 /// In a sample, a member outside it is kept only for its link.
 #[test]
-fn a_suspect_that_speaks_for_itself_is_not_kept_as_a_neighbor() {
+fn cleared_suspect_outside_the_sample_is_removed() {
     let mut lower = lower();
     let mut membership = Membership::new(&lower.cx, NonZeroU32::MIN);
     let env = &mut membership_env!(lower);

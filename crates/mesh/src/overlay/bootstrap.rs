@@ -17,23 +17,23 @@ use crate::time::Time;
 /// joining nodes dial it meanwhile, so it would otherwise end up with too many links. Before it knows the
 /// mesh size, it would also dial as if the mesh were small. Simulated, `churn-10` with 300 nodes: 12 links
 /// made per departure, against 15 without this delay.
-const ARRIVAL: Duration = Duration::from_secs(6);
+const JOIN_GRACE: Duration = Duration::from_secs(6);
 
 /// Time for which the node with the larger id waits for the other to dial. In a small mesh, two unlinked
 /// nodes learn of each other simultaneously and both want a link. Equal to the time after which a dial is
 /// hedged.
-pub(super) const GIVE_WAY: Duration = HEDGE;
+pub(super) const DIAL_DEFERRAL: Duration = HEDGE;
 
 impl Overlay {
     /// Returns the end of the period after joining in which this node accepts fewer links. Returns `None` if
     /// it has no link, or knows all members of a small mesh.
-    pub(super) fn arrives_until(&self, env: &Env<'_>) -> Option<Time> {
+    pub(super) fn join_grace_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
-        (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + ARRIVAL)
+        (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + JOIN_GRACE)
     }
 
     /// Returns the number of links that a node dials immediately after joining.
-    pub(super) fn links_at_first(&self, cx: &Context) -> usize {
+    pub(super) fn initial_links(&self, cx: &Context) -> usize {
         let low = cx.config.neighbors_low;
         low.saturating_sub(1).max(2).min(low)
     }
@@ -51,8 +51,8 @@ impl Overlay {
     /// point every node of a small mesh wants a link to every other.
     pub(crate) fn leave_half_the_dials(&mut self, env: &mut Env<'_>, now: Time) {
         for node in self.passive.nodes() {
-            if self.leaves_dialing_to(env, node) {
-                self.passive.pause(node, now + GIVE_WAY);
+            if self.expects_dial_from(env, node) {
+                self.passive.pause(node, now + DIAL_DEFERRAL);
             }
         }
         if env.membership.is_small(env.cx) {
@@ -62,7 +62,7 @@ impl Overlay {
 
     /// Returns whether a newly learned member is expected to dial this node. Returns `false` while all
     /// neighbors are joining, because that member may hold earlier messages and not know this node.
-    pub(super) fn leaves_dialing_to(&self, env: &Env<'_>, other: NodeId) -> bool {
+    pub(super) fn expects_dial_from(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)
             && !self.neighborhood.awaits_baseline

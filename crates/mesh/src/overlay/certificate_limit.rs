@@ -21,7 +21,7 @@ use crate::time::Time;
 
 /// Initial and maximum interval between dials outside a crowd. It grows by a quarter after each dial that
 /// adds no neighbor (guesses). The maximum equals the default resolver interval.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
 
 /// Delay before querying the resolvers when no candidate outside a crowd is known. A query costs other nodes
 /// more than a dial.
@@ -29,20 +29,20 @@ pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Backoff for dials that look for a specific kind of neighbor, such as one outside a crowd.
 #[derive(Debug)]
-pub(crate) struct Beside {
+pub(crate) struct SearchBackoff {
     pub(super) at: Time,
     pub(super) pause: Duration,
     /// Number of neighbors of the wanted kind at the last dial.
     others: usize,
 }
 
-impl Default for Beside {
+impl Default for SearchBackoff {
     fn default() -> Self {
-        Self { at: Time::ZERO, pause: PAUSES.0, others: 0 }
+        Self { at: Time::ZERO, pause: BACKOFF_RANGE.0, others: 0 }
     }
 }
 
-impl Beside {
+impl SearchBackoff {
     /// Returns whether the next dial is due, and if so advances the backoff. A new neighbor of the wanted
     /// kind resets the backoff, since there may be more.
     pub(super) fn is_due(&mut self, now: Time, others: usize, rng: &mut Rng) -> bool {
@@ -53,7 +53,7 @@ impl Beside {
             return false;
         }
         let at = now + rng.jitter(self.pause);
-        *self = Self { at, pause: (self.pause * 5 / 4).min(PAUSES.1), others };
+        *self = Self { at, pause: (self.pause * 5 / 4).min(BACKOFF_RANGE.1), others };
         true
     }
 }
@@ -82,12 +82,12 @@ impl Overlay {
     }
 
     /// Returns whether a neighbor belongs to `crowd`.
-    pub(super) fn is_of(&self, env: &Env<'_>, crowd: Option<&MemberName>, link: &Link) -> bool {
+    pub(super) fn is_in_crowd(&self, env: &Env<'_>, crowd: Option<&MemberName>, link: &Link) -> bool {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
     /// Returns the newest neighbor in a crowd, which is evicted to admit a node with a different `name`.
-    pub(super) fn gives_way(
+    pub(super) fn crowd_link_to_evict(
         &self,
         env: &Env<'_>,
         now: Time,
@@ -96,32 +96,32 @@ impl Overlay {
     ) -> Option<LinkId> {
         let crowd = self.crowd(env).filter(|crowd| crowd != name)?;
         let links = neighbors.iter().filter_map(|id| env.links.get(*id));
-        let able = links.filter(|link| self.is_of(env, Some(&crowd), link) && !link.is_healing(now));
+        let able = links.filter(|link| self.is_in_crowd(env, Some(&crowd), link) && !link.is_healing(now));
         able.max_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
     /// Returns the target number of neighbors outside a crowd: half of the slots, at most the neighbor
     /// target.
-    fn wanted_beside_crowd(&self, env: &Env<'_>) -> usize {
+    fn wanted_outside_crowd(&self, env: &Env<'_>) -> usize {
         let most = self.neighbors_max_now(env.cx, env.membership);
         env.cx.config.neighbors_target.min(most - most / 2)
     }
 
     /// Returns whether to dial a node outside the crowd now. Failed dials back off, because if most members
     /// are undialable, the dialable ones are neighbors of every node.
-    pub(super) fn wants_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
+    pub(super) fn wants_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
-            self.neighborhood.beside = Beside::default();
+            self.neighborhood.beside = SearchBackoff::default();
             return false;
         };
-        let others = env.links.flooding().filter(|link| !self.is_of(env, Some(&crowd), link)).count();
-        if others >= self.wanted_beside_crowd(env)
+        let others = env.links.flooding().filter(|link| !self.is_in_crowd(env, Some(&crowd), link)).count();
+        if others >= self.wanted_outside_crowd(env)
             || !self.neighborhood.beside.is_due(now, others, &mut env.cx.rng)
         {
             return false;
         }
-        if self.vouched_by_others(env, now, &crowd).next().is_some()
-            || self.named_beside(env, now, &crowd).is_some()
+        if self.members_of_other_holders(env, now, &crowd).next().is_some()
+            || self.candidate_outside_crowd(env, now, &crowd).is_some()
         {
             return true;
         }
@@ -130,12 +130,12 @@ impl Overlay {
     }
 
     /// Chooses a dial target outside the crowd, if there is a crowd. It takes priority over other candidates.
-    pub(super) fn choose_beside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
+    pub(super) fn choose_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let crowd = self.crowd(env)?;
-        let count = self.vouched_by_others(env, now, &crowd).count();
+        let count = self.members_of_other_holders(env, now, &crowd).count();
         let index = env.cx.rng.below(count);
-        let Some(chosen) = self.vouched_by_others(env, now, &crowd).nth(index) else {
-            return self.named_beside(env, now, &crowd);
+        let Some(chosen) = self.members_of_other_holders(env, now, &crowd).nth(index) else {
+            return self.candidate_outside_crowd(env, now, &crowd);
         };
         let (node, addresses) = (chosen.node(), chosen.addresses().to_vec());
         self.passive.add(Candidate { node: Some(node), addresses }, Source::Referral, now, &mut env.cx.rng);
@@ -143,7 +143,7 @@ impl Overlay {
     }
 
     /// Iterates over the members with other certificate holders that appear dialable now.
-    fn vouched_by_others(
+    fn members_of_other_holders(
         &self,
         env: &Env<'_>,
         now: Time,
@@ -157,11 +157,16 @@ impl Overlay {
             .filter(|facts| !env.policy.avoids(facts.node))
             .filter(move |facts| !env.links.reaches(facts.node) && self.passive.may_dial(facts.node, now))
             .filter_map(|facts| NodeAddress::new(facts.node, facts.addresses.iter().copied()))
-            .filter_map(|address| env.links.dialable_part(env.cx, &address).map(Cow::into_owned))
+            .filter_map(|address| env.links.dialable_addresses(env.cx, &address).map(Cow::into_owned))
     }
 
     /// Returns a candidate from the passive view that is not known to belong to the crowd.
-    fn named_beside(&mut self, env: &mut Env<'_>, now: Time, crowd: &MemberName) -> Option<CandidateKey> {
+    fn candidate_outside_crowd(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        crowd: &MemberName,
+    ) -> Option<CandidateKey> {
         let of_crowd = |node| {
             env.membership.members().get(node).is_some_and(|member| member.record.facts().name == *crowd)
         };

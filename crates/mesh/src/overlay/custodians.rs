@@ -22,7 +22,7 @@ impl Overlay {
         // A known member can be unreachable too, if the one-shot publisher that connected it has left. The
         // longest-running member is the likeliest custodian.
         let free =
-            |node| !env.links.reaches(node) && !env.policy.avoids(node) && !self.leaves_alone(env, node);
+            |node| !env.links.reaches(node) && !env.policy.avoids(node) && !self.skips_suspended(env, node);
         let dialable = |node| free(node) && self.passive.may_dial(node, now);
         let members = env
             .membership
@@ -33,7 +33,7 @@ impl Overlay {
             .min_by_key(|member| member.record.facts().epoch)
             .and_then(|member| member.record.address());
         if let Some(address) = &oldest {
-            self.hear_of(env, now, address, Source::Referral);
+            self.add_candidate(env, now, address, Source::Referral);
         }
         self.dial_one(env, now, |node, _| oldest.as_ref().is_some_and(|oldest| oldest.node() == node));
         self.dial_one(env, now, |_, known| !known);

@@ -16,24 +16,24 @@ use crate::membership::is_present;
 use crate::time::Time;
 
 /// Backoff after an admission refusal that is unlikely to change.
-const PAUSE_REFUSED: Duration = Duration::from_secs(30);
+const BACKOFF_REFUSED: Duration = Duration::from_secs(30);
 
 /// Maximum retry delay that a refusing node may request.
-const PAUSE_ASKED_MAX: Duration = Duration::from_secs(300);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// Backoff after a link was pruned or refused as surplus. It applies only in large meshes, which have other
 /// candidates.
-const PAUSE_AFTER_PRUNE: Duration = Duration::from_secs(60);
+const BACKOFF_AFTER_PRUNE: Duration = Duration::from_secs(60);
 
 /// Backoff before redialing a node that was dropped or has left.
 pub(crate) const PAUSE_AFTER_GOODBYE: Duration = Duration::from_secs(10);
 
 /// Backoff after a peer closed a link during the handshake without a reply, which it may do every time.
-const PAUSE_AFTER_SILENCE: Duration = Duration::from_secs(1);
+const BACKOFF_UNANSWERED: Duration = Duration::from_secs(1);
 
 /// Backoff before redialing a suspended member. Only an isolated node dials one, since no neighbor can report
 /// its return.
-const PAUSE_SUSPENDED: Duration = Duration::from_secs(20);
+const BACKOFF_SUSPENDED: Duration = Duration::from_secs(20);
 
 impl Overlay {
     /// Records an admitted connection. `dial` is the dial that opened it, if any.
@@ -60,7 +60,7 @@ impl Overlay {
             (Some(key), ..) => self.back_off_candidate(env, now, key, failure),
             (None, Some(node), DialPurpose::Liveness) => return self.on_probe_failed(env.cx, node, failure),
             (None, Some(node), DialPurpose::Heal) => {
-                let hurry = self.seeks_past(env.links, now);
+                let hurry = self.probes_reservoir_fast(env.links, now);
                 return self.reservoir.failed(node, hurry, now, &mut env.cx.rng);
             }
             _ => {}
@@ -72,7 +72,7 @@ impl Overlay {
         let isolated = env.links.flooding().next().is_none();
         let given_up = match failure {
             DialFailure::Oneself => {
-                self.passive.failed_for_long(key, now, &mut env.cx.rng);
+                self.passive.failed_permanently(key, now, &mut env.cx.rng);
                 false
             }
             DialFailure::Refused { reason, retry_after } => {
@@ -89,12 +89,12 @@ impl Overlay {
                         | AdmissionRefusal::TicketRevoked
                         | AdmissionRefusal::TicketUsedUp
                 ) || reason.is_of_certificate();
-                let asked = retry_after.map(|after| after.min(PAUSE_ASKED_MAX));
-                let pause = asked.or(lasting.then_some(PAUSE_REFUSED));
+                let asked = retry_after.map(|after| after.min(RETRY_AFTER_MAX));
+                let pause = asked.or(lasting.then_some(BACKOFF_REFUSED));
                 self.passive.failed(key, pause, isolated, now, &mut env.cx.rng)
             }
             DialFailure::Unacceptable { .. } => {
-                self.passive.failed(key, Some(PAUSE_REFUSED), isolated, now, &mut env.cx.rng)
+                self.passive.failed(key, Some(BACKOFF_REFUSED), isolated, now, &mut env.cx.rng)
             }
             DialFailure::Unreachable(_) | DialFailure::WrongNode(_) => {
                 self.passive.failed(key, None, isolated, now, &mut env.cx.rng)
@@ -117,7 +117,7 @@ impl Overlay {
     ) {
         self.pause_candidate(peer, now + pause);
         if reason == RefuseReason::NodeBusy && env.membership.is_large(env.cx) {
-            self.passive.spare(peer, now + PAUSE_AFTER_PRUNE);
+            self.passive.spare(peer, now + BACKOFF_AFTER_PRUNE);
         }
     }
 
@@ -128,7 +128,7 @@ impl Overlay {
     pub(crate) fn note_new_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         if let Some(address) = self.address_of(env.membership, link)
-            && let Some(address) = env.links.dialable_part(env.cx, &address)
+            && let Some(address) = env.links.dialable_addresses(env.cx, &address)
         {
             self.neighborhood.sampler.feed(&address);
         }
@@ -147,7 +147,7 @@ impl Overlay {
         let (peer, coordinate, rtt) = (link.peer, link.coordinate, link.rtt);
         let (dialed, measured) = (link.opened_by_us(), link.round_trips.count() > 0);
         let Some(address) = self.address_of(env.membership, link) else { return };
-        self.hear_of(env, now, &address, Source::Referral);
+        self.add_candidate(env, now, &address, Source::Referral);
         self.passive.was_neighbor(peer, dialed, coordinate, now);
         if measured {
             self.passive.note_measured(peer, rtt);
@@ -158,14 +158,14 @@ impl Overlay {
     pub(crate) fn pause_after(&mut self, env: &Env<'_>, now: Time, peer: NodeId, reason: DisconnectReason) {
         self.passive.pause(peer, now + PAUSE_AFTER_GOODBYE);
         if reason == DisconnectReason::NotUsefulNeighbor && env.membership.is_large(env.cx) {
-            self.passive.spare(peer, now + PAUSE_AFTER_PRUNE);
+            self.passive.spare(peer, now + BACKOFF_AFTER_PRUNE);
         }
     }
 
     /// Handles the loss of the last neighbor.
     pub(crate) fn on_isolated(&mut self, cx: &mut Context, now: Time) {
         self.retry_soon(cx, now);
-        self.seek_past(cx, now);
+        self.speed_up_reservoir(cx, now);
     }
 
     /// Handles a link that was closed and removed.
@@ -175,10 +175,10 @@ impl Overlay {
             self.on_partition_suspected(env, now);
         }
         if closed.unanswered.is_some() {
-            let rests = env.membership.members().is_suspended(closed.peer);
+            let is_suspended = env.membership.members().is_suspended(closed.peer);
             self.pause_candidate(
                 closed.peer,
-                now + if rests { PAUSE_SUSPENDED } else { PAUSE_AFTER_SILENCE },
+                now + if is_suspended { BACKOFF_SUSPENDED } else { BACKOFF_UNANSWERED },
             );
         }
         self.maintain_soon(env.cx, now);
@@ -222,15 +222,20 @@ impl Overlay {
         let chosen = env.cx.rng.sample(records, count);
         let mut known: Vec<NodeAddress> = chosen.into_iter().filter_map(MemberRecord::address).collect();
         if !complete {
-            let told = self.passive.to_tell(REFERRALS_MAX, now, &mut env.cx.rng, |_| false);
-            known.extend(told.into_iter().map(|told| told.address).filter(|a| Some(a.node()) != peer));
+            let advertised = self.passive.sample_to_advertise(REFERRALS_MAX, now, &mut env.cx.rng, |_| false);
+            known.extend(
+                advertised
+                    .into_iter()
+                    .map(|advertised| advertised.address)
+                    .filter(|a| Some(a.node()) != peer),
+            );
         }
         env.cx.rng.sample(known, REFERRALS_MAX)
     }
 
     pub(crate) fn learn_referrals(&mut self, env: &mut Env<'_>, now: Time, referrals: &[NodeAddress]) {
         for referral in referrals {
-            self.hear_of(env, now, referral, Source::Referral);
+            self.add_candidate(env, now, referral, Source::Referral);
         }
     }
 }

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use peerchannel_wire::{LinkKind, NodeAddress, NodeId};
 
-use super::bootstrap::GIVE_WAY;
+use super::bootstrap::DIAL_DEFERRAL;
 use super::candidate::Source;
-use super::certificate_limit::Beside;
+use super::certificate_limit::SearchBackoff;
 use super::quota::Healers;
 use super::sampler::Sampler;
-use super::swap::{PAUSE_FIRST, Swap};
+use super::swap::{SWAP_INTERVAL_FIRST, Swap};
 use super::{Env, Overlay};
 use crate::context::{CandidateKey, Context, Timer, TokenBucket};
 use crate::input::{Candidate, DialId, LinkId};
@@ -44,18 +44,18 @@ pub(crate) struct Neighborhood {
     /// Time of the next top-up dial, which adds a link between the low limit and the target.
     pub(super) top_up: Option<Time>,
     /// Number of top-up dials since the last one that added a neighbor.
-    pub(super) vain_top_ups: u32,
+    pub(super) failed_top_ups: u32,
     /// The time since which this node has had fewer links than its low limit.
     pub(super) below_low: Option<Time>,
     /// Whether this node has been below its low limit long enough to report that to the nodes it dials.
     pub(super) lacking: bool,
     pub(super) swap: Swap,
-    pub(super) swap_pause: Duration,
+    pub(super) swap_interval: Duration,
     pub(super) trials: TokenBucket,
     /// Backoff for dials outside a crowd that shares one certificate holder.
-    pub(super) beside: Beside,
+    pub(super) beside: SearchBackoff,
     /// Backoff for dials that replace neighbors that withhold messages.
-    pub(super) deliverers: Beside,
+    pub(super) deliverers: SearchBackoff,
     /// Referrals from neighbors that deliver messages, oldest first.
     pub(super) named: VecDeque<NodeAddress>,
     /// Whether all neighbors so far are joining too, so that none has sent a baseline.
@@ -76,14 +76,14 @@ impl Neighborhood {
             sampler,
             dialable: false,
             top_up: None,
-            vain_top_ups: 0,
+            failed_top_ups: 0,
             below_low: None,
             lacking: false,
             swap: Swap::Idle,
-            swap_pause: PAUSE_FIRST,
+            swap_interval: SWAP_INTERVAL_FIRST,
             trials: TokenBucket::default(),
-            beside: Beside::default(),
-            deliverers: Beside::default(),
+            beside: SearchBackoff::default(),
+            deliverers: SearchBackoff::default(),
             named: VecDeque::new(),
             awaits_baseline: false,
             rotation: None,
@@ -196,7 +196,7 @@ impl Overlay {
 
     /// Chooses the candidate to dial for a link of `kind`, if any is eligible now.
     pub(super) fn choose(&mut self, env: &mut Env<'_>, now: Time, kind: LinkKind) -> Option<CandidateKey> {
-        if let Some(key) = self.choose_beside_crowd(env, now) {
+        if let Some(key) = self.choose_outside_crowd(env, now) {
             return Some(key);
         }
         let linked = env.links.flooding().next().is_some();
@@ -209,15 +209,15 @@ impl Overlay {
         let chosen = match kind {
             LinkKind::Far => self.choose_far(env, now),
             LinkKind::Near | LinkKind::Trial if env.membership.is_large(env.cx) => {
-                let rests = |node| linked && env.membership.members().is_suspended(node);
-                let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
+                let is_suspended = |node| linked && env.membership.members().is_suspended(node);
+                let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || is_suspended(node);
                 let nearest = self.passive.nearest(now, env.links.vivaldi(), skip);
                 nearest.map(|(key, _)| key)
             }
             LinkKind::Near | LinkKind::Trial => None,
         };
-        let rests = |node| linked && env.membership.members().is_suspended(node);
-        let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
+        let is_suspended = |node| linked && env.membership.members().is_suspended(node);
+        let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || is_suspended(node);
         chosen.or_else(|| {
             let any = self.passive.eligible(1, now, &mut env.cx.rng, skip);
             any.first().copied()
@@ -226,7 +226,7 @@ impl Overlay {
 
     /// Returns whether to skip a suspended member. Neighbors report its return, so only an isolated node
     /// dials it.
-    pub(super) fn leaves_alone(&self, env: &Env<'_>, node: NodeId) -> bool {
+    pub(super) fn skips_suspended(&self, env: &Env<'_>, node: NodeId) -> bool {
         env.membership.members().is_suspended(node) && env.links.flooding().next().is_some()
     }
 
@@ -244,8 +244,11 @@ impl Overlay {
             .filter(|address| self.passive.may_dial(address.node(), now))
             .cloned()
             .collect();
-        let roomy: Vec<NodeAddress> =
-            sample.iter().filter(|address| !self.is_crowded(env, address.addresses())).cloned().collect();
+        let roomy: Vec<NodeAddress> = sample
+            .iter()
+            .filter(|address| !self.exceeds_prefix_limit(env, address.addresses()))
+            .cloned()
+            .collect();
         // Exceed the per-prefix limit if there is no other candidate.
         let pool = if roomy.is_empty() { sample } else { roomy };
         let chosen = env.cx.rng.sample(pool, 1).pop()?;
@@ -256,7 +259,7 @@ impl Overlay {
 
     /// Returns whether the network of any of these addresses has reached `FAR_PER_PREFIX`, counting pending
     /// dials. All addresses are checked, because a peer could list a meaningless one first.
-    fn is_crowded(&self, env: &Env<'_>, addresses: &[SocketAddr]) -> bool {
+    fn exceeds_prefix_limit(&self, env: &Env<'_>, addresses: &[SocketAddr]) -> bool {
         let networks = addresses.iter().filter_map(|address| prefix(address.ip()));
         networks.into_iter().any(|network| self.far_links_into(env, network) >= FAR_PER_PREFIX)
     }
@@ -269,7 +272,7 @@ impl Overlay {
         let dials = env.cx.dials.values().filter(|dial| dial.kind == LinkKind::Far);
         let coming = dials
             .filter_map(|dial| dial.candidate.as_ref())
-            .filter(|key| self.passive.places_of(key).iter().any(is_there));
+            .filter(|key| self.passive.addresses_of(key).iter().any(is_there));
         own.count() + coming.count()
     }
 
@@ -282,18 +285,24 @@ impl Overlay {
     }
 
     /// Adds a node to the passive view and the sampler.
-    pub(crate) fn hear_of(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress, source: Source) {
+    pub(crate) fn add_candidate(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        address: &NodeAddress,
+        source: Source,
+    ) {
         let node = address.node();
         if node == env.cx.me.node || env.policy.avoids(node) {
             return;
         }
-        let Some(address) = env.links.dialable_part(env.cx, address) else { return };
+        let Some(address) = env.links.dialable_addresses(env.cx, address) else { return };
         self.neighborhood.sampler.feed(&address);
         let candidate = Candidate { node: Some(node), addresses: address.addresses().to_vec() };
-        let is_new = self.passive.places_of(&CandidateKey::Node(node)).is_empty();
+        let is_new = self.passive.addresses_of(&CandidateKey::Node(node)).is_empty();
         self.passive.add(candidate, source, now, &mut env.cx.rng);
-        if is_new && self.leaves_dialing_to(env, node) {
-            self.passive.pause(node, now + GIVE_WAY);
+        if is_new && self.expects_dial_from(env, node) {
+            self.passive.pause(node, now + DIAL_DEFERRAL);
         }
     }
 
@@ -305,11 +314,11 @@ impl Overlay {
         self.passive.forgive(address.node());
         // In a large mesh, records arrive by the thousand. They fill the passive view but evict nothing.
         if self.passive.is_full() {
-            if let Some(address) = env.links.dialable_part(env.cx, address) {
+            if let Some(address) = env.links.dialable_addresses(env.cx, address) {
                 self.neighborhood.sampler.feed(&address);
             }
         } else {
-            self.hear_of(env, now, address, Source::Referral);
+            self.add_candidate(env, now, address, Source::Referral);
         }
     }
 
@@ -342,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_public_networks_are_counted() {
+    fn prefix_exists_only_for_public_addresses() {
         let check = |text: &str, public: bool| {
             assert_eq!(prefix(text.parse().unwrap()).is_some(), public, "{text}");
         };
@@ -358,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_told_apart_by_their_first_bits() {
+    fn prefix_is_24_bits_for_ipv4_and_48_for_ipv6() {
         let of = |text: &str| prefix(text.parse().unwrap());
         assert_eq!(of("8.8.8.8"), of("8.8.8.200"));
         assert_ne!(of("8.8.8.8"), of("8.8.9.8"));

@@ -1,6 +1,6 @@
 //! Liveness probes, which find failed members that no neighbor is left to report.
 //!
-//! If a member fails together with all its neighbors, nobody sees a link break. So each node periodically
+//! If a member fails together with all its neighbors, no node sees a link fail. So each node periodically
 //! checks one random member that it has no link to. It dials a member known to be dialable, and suspects it
 //! if the dial fails, so that its neighbors can vouch for it. Other members get a flooded probe directly, at
 //! a rate of one a minute for the whole mesh, whatever its size.
@@ -18,18 +18,18 @@ use crate::output::Output;
 use crate::time::Time;
 
 /// Mesh-wide interval between flooded probes of undialable members. Each probe reaches every member.
-const QUESTION_INTERVAL: Duration = Duration::from_secs(60);
+const FLOODED_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Speed-up of liveness probes after a partition or mass failure, when some members may have failed with all
 /// their neighbors. Of 20 nodes, each then checks a member every 30 s, and the mesh floods a probe every 6 s.
-const HASTE: u32 = 10;
+const SPEEDUP: u32 = 10;
 
 impl Overlay {
     pub(crate) fn probe_liveness(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;
         }
-        let (interval, haste) = self.liveness_interval(env, now);
+        let (interval, speedup) = self.liveness_interval(env, now);
         let pause = env.cx.rng.jitter(interval);
         env.cx.timers.set(Timer::Liveness, now + pause);
         let unseen: Vec<NodeId> = env
@@ -56,7 +56,7 @@ impl Overlay {
         let Some(member) = env.membership.members().get(node) else { return };
         let address = member.record.address().filter(|_| able || member.record.facts().dialable);
         let address =
-            address.and_then(|address| env.links.dialable_part(env.cx, &address).map(Cow::into_owned));
+            address.and_then(|address| env.links.dialable_addresses(env.cx, &address).map(Cow::into_owned));
         if let Some(address) = address {
             env.cx.stats.audits += 1;
             // The link may become a neighbor link, but maintenance does not count on it.
@@ -71,8 +71,8 @@ impl Overlay {
         }
         // The members share one mesh-wide probe rate. This node probes with a probability of its own interval
         // divided by the mesh-wide interval times the mesh size.
-        let everybody = env.membership.members().estimate(env.cx.me.node);
-        let turns = (QUESTION_INTERVAL / haste).as_millis().saturating_mul(everybody as u128);
+        let mesh_size = env.membership.members().estimate(env.cx.me.node);
+        let turns = (FLOODED_PROBE_INTERVAL / speedup).as_millis().saturating_mul(mesh_size as u128);
         let odds = usize::try_from(turns / pause.as_millis().max(1)).unwrap_or(usize::MAX);
         if env.cx.rng.below(odds.max(1)) == 0 {
             env.cx.stats.audits += 1;
@@ -83,9 +83,9 @@ impl Overlay {
     /// Schedules an early probe after a mass failure, which may include members whose neighbors all failed
     /// too.
     pub(super) fn probe_liveness_soon(&mut self, env: &mut Env<'_>, now: Time) {
-        let (interval, haste) = self.liveness_interval(env, now);
+        let (interval, speedup) = self.liveness_interval(env, now);
         // More members may fail in the next seconds, so the speed-up is decided when the timer fires.
-        let at = now + env.cx.rng.within(interval * haste / HASTE);
+        let at = now + env.cx.rng.within(interval * speedup / SPEEDUP);
         env.cx.timers.set_by(Timer::Liveness, at);
     }
 
@@ -93,15 +93,15 @@ impl Overlay {
     fn liveness_interval(&self, env: &Env<'_>, now: Time) -> (Duration, u32) {
         // All members probe the same sample, so scale the interval to probe each member as often as in a
         // small mesh.
-        let everybody = env.membership.members().estimate(env.cx.me.node);
-        let crowd = everybody.div_ceil(env.membership.members().alive() + 1).clamp(1, 1000);
-        let haste = if self.lacks_many(env.membership, now) { HASTE } else { 1 };
-        (env.cx.config.audit_interval * u32::try_from(crowd).unwrap_or(1) / haste, haste)
+        let mesh_size = env.membership.members().estimate(env.cx.me.node);
+        let crowd = mesh_size.div_ceil(env.membership.members().alive() + 1).clamp(1, 1000);
+        let speedup = if self.had_mass_failure(env.membership, now) { SPEEDUP } else { 1 };
+        (env.cx.config.audit_interval * u32::try_from(crowd).unwrap_or(1) / speedup, speedup)
     }
 
     /// Returns whether a quarter of the members recently failed and have not returned. Failure reports are
     /// unsigned, but falsely reported members refute them, which ends the speed-up.
-    fn lacks_many(&self, membership: &Membership, now: Time) -> bool {
+    fn had_mass_failure(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();
         self.reservoir.suspects_partition(now) && {

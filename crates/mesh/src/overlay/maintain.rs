@@ -26,7 +26,7 @@ const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 const RESOLVE_ISOLATED_MAX: Duration = Duration::from_secs(30);
 
 /// Maximum interval between resolver queries while the node has too few neighbors.
-const RESOLVE_HUNGRY_MAX: Duration = Duration::from_secs(60);
+const RESOLVE_LACKING_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum interval between maintenance runs while the node needs more links.
 const MAINTAIN_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,10 +36,10 @@ const SATISFIED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Interval between top-up dials, made when the node has enough links to work but fewer than its target.
 /// Joining nodes may fill the slots meanwhile (a guess, tuned by simulation).
-const TOP_UP_PAUSE: Duration = Duration::from_secs(10);
+const TOP_UP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between top-up dials when the node is at least one link above its low limit.
-const TOP_UP_PAUSE_ABOVE: Duration = Duration::from_secs(60);
+const TOP_UP_INTERVAL_ABOVE_LOW: Duration = Duration::from_secs(60);
 
 /// Maximum number of times that the top-up interval doubles after failed dials, so that a working node does
 /// not keep dialing full peers.
@@ -65,7 +65,7 @@ impl Overlay {
 
     /// Resets the resolver backoff, and queries now unless a query is pending.
     pub(super) fn resolve_soon(&mut self, cx: &mut Context, now: Time) {
-        self.resolve_pause = RESOLVE_FIRST;
+        self.resolve_backoff = RESOLVE_FIRST;
         // The reply to a pending query schedules the next one.
         if !self.resolving {
             self.resolve(cx, now);
@@ -80,7 +80,7 @@ impl Overlay {
         self.resolving = true;
         cx.push_output(Output::Resolve);
         // The driver's reply reschedules the timer. This is a fallback in case it never replies.
-        cx.timers.set(Timer::Resolve, now + RESOLVE_HUNGRY_MAX);
+        cx.timers.set(Timer::Resolve, now + RESOLVE_LACKING_MAX);
     }
 
     pub(crate) fn on_resolved(&mut self, env: &mut Env<'_>, now: Time, candidates: Vec<Candidate>) {
@@ -96,16 +96,16 @@ impl Overlay {
         let max = if neighbors == 0 {
             RESOLVE_ISOLATED_MAX
         } else if self.lacks_neighbors(env) {
-            RESOLVE_HUNGRY_MAX
+            RESOLVE_LACKING_MAX
         } else {
             env.cx.config.resolve_interval
         };
         // Even a node with enough neighbors queries a few times after joining, because nodes that start
         // together may at first find only some of each other.
-        let pause = env.cx.rng.jitter(self.resolve_pause.min(max));
-        let pause = if self.has_half_an_answer() { RESOLVE_AGAIN } else { pause };
-        self.resolve_pause =
-            (self.resolve_pause * 2).min(env.cx.config.resolve_interval.max(RESOLVE_HUNGRY_MAX));
+        let pause = env.cx.rng.jitter(self.resolve_backoff.min(max));
+        let pause = if self.has_partial_answer() { RESOLVE_AGAIN } else { pause };
+        self.resolve_backoff =
+            (self.resolve_backoff * 2).min(env.cx.config.resolve_interval.max(RESOLVE_LACKING_MAX));
         env.cx.timers.set(Timer::Resolve, now + pause);
     }
 
@@ -124,7 +124,7 @@ impl Overlay {
 
     /// Counts the neighbors, excluding those that connected to heal a partition, which any peer can claim.
     fn own_neighbors(&self, links: &Links) -> usize {
-        links.flooding().filter(|link| !link.came_to_heal).count()
+        links.flooding().filter(|link| !link.opened_to_heal).count()
     }
 
     /// Returns whether too few of the known members are neighbors, so that resolvers are queried often.
@@ -148,14 +148,14 @@ impl Overlay {
         self.note_lack(env, now);
         if self.lacks_neighbors(env) {
             // The last query may have been scheduled while the node had enough neighbors.
-            env.cx.timers.set_by(Timer::Resolve, now + RESOLVE_HUNGRY_MAX);
+            env.cx.timers.set_by(Timer::Resolve, now + RESOLVE_LACKING_MAX);
         }
-        let linked = env.links.iter().filter(|link| link.counts() && !link.came_to_heal).count();
+        let linked = env.links.iter().filter(|link| link.counts() && !link.opened_to_heal).count();
         self.passive.set_needy(linked < env.cx.config.neighbors_low);
-        let mut hungry = false;
+        let mut needs_links = false;
         for _ in 0..DIALS_MAX {
-            hungry = self.wants_to_dial(env, now) && self.passive.dialing() < DIALS_MAX;
-            if !hungry {
+            needs_links = self.wants_to_dial(env, now) && self.passive.dialing() < DIALS_MAX;
+            if !needs_links {
                 break;
             }
             // Far links come only from this node's own sampler, so a recommended node gets a near link.
@@ -166,19 +166,19 @@ impl Overlay {
             // Clear the deadline even without a candidate, or it would fire again immediately.
             if self.neighborhood.top_up.is_some_and(|at| at <= now) {
                 self.neighborhood.top_up = None;
-                self.neighborhood.vain_top_ups += u32::from(dialed);
+                self.neighborhood.failed_top_ups += u32::from(dialed);
             }
             if !dialed {
                 break;
             }
         }
-        let interval = if hungry { MAINTAIN_INTERVAL } else { SATISFIED_INTERVAL };
-        let rests = |node| self.leaves_alone(env, node);
+        let interval = if needs_links { MAINTAIN_INTERVAL } else { SATISFIED_INTERVAL };
+        let is_suspended = |node| self.skips_suspended(env, node);
         let times = [
             // With enough links, ignore candidate backoffs: the next link loss triggers a run immediately.
-            if hungry {
+            if needs_links {
                 self.passive
-                    .next_try(|node| env.links.reaches(node) || env.policy.avoids(node) || rests(node))
+                    .next_try(|node| env.links.reaches(node) || env.policy.avoids(node) || is_suspended(node))
             } else {
                 None
             },
@@ -186,9 +186,9 @@ impl Overlay {
             self.neighborhood.top_up,
             Some(self.neighborhood.beside.at).filter(|at| *at > now),
             Some(self.neighborhood.deliverers.at).filter(|at| *at > now),
-            env.policy.is_surrounded(env.links, now).then(|| now + Duration::from_millis(500)),
+            env.policy.is_eclipsed(env.links, now).then(|| now + Duration::from_millis(500)),
             self.next_shed(env, now),
-            self.arrives_until(env).filter(|end| *end > now),
+            self.join_grace_until(env).filter(|end| *end > now),
         ];
         let next = times.into_iter().flatten().min();
         let soonest = now + Duration::from_millis(50);
@@ -200,23 +200,23 @@ impl Overlay {
     /// the target they are spaced out, since inbound links may fill the slots.
     fn wants_to_dial(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         // Links opened to heal a partition do not count towards the target.
-        let own = |link: &&Link| !link.came_to_heal;
+        let own = |link: &&Link| !link.opened_to_heal;
         let linked = env.links.iter().filter(|link| link.counts() && (link.is_up() || link.opened_by_us()));
         let have = linked.filter(own).count() + self.passive.promising(now);
         let healing = env.links.flooding().filter(own).filter(|link| link.is_healing(now)).count();
-        if self.arrives_until(env).is_some_and(|end| now < end) {
-            return have < self.links_at_first(env.cx) || self.seeks_established(env, now, have);
+        if self.join_grace_until(env).is_some_and(|end| now < end) {
+            return have < self.initial_links(env.cx) || self.seeks_established(env, now, have);
         }
         if !env.membership.is_large(env.cx) {
             self.neighborhood.top_up = None;
             return have < self.wanted(env);
         }
-        if self.wants_beside_crowd(env, now) || self.wants_deliverer(env, now) {
+        if self.wants_outside_crowd(env, now) || self.wants_deliverer(env, now) {
             return true;
         }
         // The inbound neighbors may all belong to an attacker that withholds messages. Try up to four
         // outbound links at a time (a guess), and give each two seconds to deliver.
-        if env.policy.is_surrounded(env.links, now) {
+        if env.policy.is_eclipsed(env.links, now) {
             let young = |link: &&Link| link.opened_by_us() && now.since(link.since) < Duration::from_secs(2);
             return self.passive.promising(now) + env.links.flooding().filter(young).count() < 4;
         }
@@ -232,7 +232,7 @@ impl Overlay {
         if have < env.cx.config.neighbors_low {
             return true;
         }
-        let pause = self.top_up_pause(env.cx, have);
+        let pause = self.top_up_interval(env.cx, have);
         match self.neighborhood.top_up {
             // Reschedule a deadline that was set while the node had more links.
             Some(at) if at <= now + pause * 5 / 4 => at <= now,
@@ -244,14 +244,14 @@ impl Overlay {
     }
 
     /// Returns the interval between top-up dials, which grows above the low limit and with each failed dial.
-    fn top_up_pause(&self, cx: &Context, have: usize) -> Duration {
-        let pause = if have > cx.config.neighbors_low { TOP_UP_PAUSE_ABOVE } else { TOP_UP_PAUSE };
-        pause * 2u32.pow(self.neighborhood.vain_top_ups.min(TOP_UP_DOUBLINGS))
+    fn top_up_interval(&self, cx: &Context, have: usize) -> Duration {
+        let pause = if have > cx.config.neighbors_low { TOP_UP_INTERVAL_ABOVE_LOW } else { TOP_UP_INTERVAL };
+        pause * 2u32.pow(self.neighborhood.failed_top_ups.min(TOP_UP_DOUBLINGS))
     }
 
     /// Tracks how long this node has had too few links.
     fn note_lack(&mut self, env: &Env<'_>, now: Time) {
-        let arrives = self.arrives_until(env).is_some_and(|end| now < end);
+        let arrives = self.join_grace_until(env).is_some_and(|end| now < end);
         let lacks = self.own_neighbors(env.links) < env.cx.config.neighbors_low && !arrives;
         let since = lacks.then(|| self.neighborhood.below_low.unwrap_or(now));
         self.neighborhood.below_low = since;
@@ -301,7 +301,7 @@ impl Overlay {
     }
 
     /// Returns whether the resolvers must be queried again before this node assumes that it is alone.
-    const fn has_half_an_answer(&self) -> bool {
+    const fn has_partial_answer(&self) -> bool {
         self.resolves_in_parts && self.answers < 2
     }
 
@@ -329,7 +329,7 @@ impl Overlay {
 
     /// Returns whether a resolver reply is outstanding.
     pub(crate) const fn awaits_resolvers(&self) -> bool {
-        self.resolving || self.has_half_an_answer()
+        self.resolving || self.has_partial_answer()
     }
 
     /// Returns whether another node has dialed this one and become its neighbor.

@@ -53,7 +53,7 @@ pub(crate) struct Overlay {
     reservoir: Reservoir,
     /// Whether a query to the resolvers is outstanding.
     resolving: bool,
-    resolve_pause: Duration,
+    resolve_backoff: Duration,
     /// Whether the resolvers' first reply may omit nodes that the second one lists.
     resolves_in_parts: bool,
     /// Number of resolver replies so far.
@@ -90,7 +90,7 @@ impl Overlay {
             passive: PassiveView::new(cx.config.passive_max, cx.config.candidates_max),
             reservoir: Reservoir::new(&mut cx.rng),
             resolving: false,
-            resolve_pause: Duration::ZERO,
+            resolve_backoff: Duration::ZERO,
             resolves_in_parts: false,
             answers: 0,
             peers: PerLink::default(),

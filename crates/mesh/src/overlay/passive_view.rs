@@ -37,7 +37,7 @@ const FAILURES_MAX: u32 = 6;
 
 /// Number of failures that removes a referral that has never answered, if there are plenty of others. An
 /// unanswered dial costs more than a link.
-const FAILURES_OF_STRANGERS: u32 = 1;
+const FAILURES_UNPROVEN_MAX: u32 = 1;
 
 /// How long referrals to a node that was removed for dial failures are ignored. Undialable nodes are referred
 /// as often as others.
@@ -50,15 +50,15 @@ const SHUNNED_MAX: usize = 128;
 pub(super) const HEDGE: Duration = Duration::from_secs(2);
 
 /// Maximum time since a candidate was last seen for it to be advertised to other nodes.
-const TOLD_AGE_MAX: Duration = Duration::from_secs(600);
+const ADVERTISED_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct PassiveView {
     table: BTreeMap<CandidateKey, Entry>,
     /// Number of entries that came from referrals.
-    heard: usize,
-    heard_max: usize,
-    named_max: usize,
+    referrals: usize,
+    referrals_max: usize,
+    resolved_max: usize,
     shunned: BTreeMap<NodeId, Time>,
     /// Whether the node is below its low limit, and so ignores `spared_until`.
     needy: bool,
@@ -68,12 +68,12 @@ pub(crate) struct PassiveView {
 
 impl PassiveView {
     /// Creates a view with separate capacities for referrals and for entries from resolvers or earlier runs.
-    pub(super) fn new(heard_max: usize, named_max: usize) -> Self {
+    pub(super) fn new(referrals_max: usize, resolved_max: usize) -> Self {
         Self {
             table: BTreeMap::new(),
-            heard: 0,
-            heard_max,
-            named_max,
+            referrals: 0,
+            referrals_max,
+            resolved_max,
             shunned: BTreeMap::new(),
             needy: false,
             by_referral: true,
@@ -88,13 +88,13 @@ impl PassiveView {
         }
         let addresses = bounded(candidate.addresses);
         let heard_of = self.table.get(&key).is_some_and(|entry| entry.source == Source::Referral);
-        let named_now = source > Source::Referral && self.table.len() - self.heard >= self.named_max;
+        let named_now = source > Source::Referral && self.table.len() - self.referrals >= self.resolved_max;
         if heard_of && named_now && !self.make_room(source, rng) {
             return;
         }
         if let Some(entry) = self.table.get_mut(&key) {
             let named = entry.source > Source::Referral;
-            self.heard -= usize::from(!named && source > Source::Referral);
+            self.referrals -= usize::from(!named && source > Source::Referral);
             entry.source = entry.source.max(source);
             let unknown = addresses.iter().any(|address| !entry.addresses.contains(address));
             if !unknown {
@@ -119,10 +119,10 @@ impl PassiveView {
             if candidate.node.is_some_and(|node| self.shuns(node, now)) {
                 return;
             }
-            if self.heard >= self.heard_max && !self.make_room(source, rng) {
+            if self.referrals >= self.referrals_max && !self.make_room(source, rng) {
                 return;
             }
-        } else if self.table.len() - self.heard >= self.named_max && !self.make_room(source, rng) {
+        } else if self.table.len() - self.referrals >= self.resolved_max && !self.make_room(source, rng) {
             return;
         }
         let entry = Entry {
@@ -141,7 +141,7 @@ impl PassiveView {
             coordinate: None,
             measured: None,
         };
-        self.heard += usize::from(source == Source::Referral);
+        self.referrals += usize::from(source == Source::Referral);
         self.table.insert(key, entry);
     }
 
@@ -175,17 +175,17 @@ impl PassiveView {
 
     /// Asserts the invariants in debug builds.
     pub(super) fn check(&self) {
-        let heard = self.table.values().filter(|entry| entry.source == Source::Referral).count();
-        let named = self.table.len() - heard;
-        debug_assert!(heard == self.heard, "{heard} by hearsay, not {}", self.heard);
-        debug_assert!(heard <= self.heard_max, "{heard} by hearsay");
-        debug_assert!(named <= self.named_max, "{named} named by resolvers");
+        let referrals = self.table.values().filter(|entry| entry.source == Source::Referral).count();
+        let named = self.table.len() - referrals;
+        debug_assert!(referrals == self.referrals, "{referrals} by hearsay, not {}", self.referrals);
+        debug_assert!(referrals <= self.referrals_max, "{referrals} by hearsay");
+        debug_assert!(named <= self.resolved_max, "{named} named by resolvers");
         debug_assert!(self.shunned.len() <= SHUNNED_MAX, "{} shunned", self.shunned.len());
     }
 
     /// Returns whether there is no free slot for another referral.
     pub(super) fn is_full(&self) -> bool {
-        !self.by_referral || self.heard >= self.heard_max
+        !self.by_referral || self.referrals >= self.referrals_max
     }
 
     pub(super) const fn takes_referrals(&self) -> bool {
@@ -197,7 +197,7 @@ impl PassiveView {
         self.by_referral = take;
         if !take {
             self.table.retain(|_, entry| entry.source > Source::Referral || entry.dialing.is_some());
-            self.heard = self.table.values().filter(|entry| entry.source == Source::Referral).count();
+            self.referrals = self.table.values().filter(|entry| entry.source == Source::Referral).count();
         }
     }
 
@@ -205,7 +205,7 @@ impl PassiveView {
     /// entries that have worked are spared while they fill at most half of the capacity, so a flood of new
     /// entries cannot evict them all. Returns `false` if every entry is being dialed.
     fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
-        let max = if source > Source::Referral { self.named_max } else { self.heard_max };
+        let max = if source > Source::Referral { self.resolved_max } else { self.referrals_max };
         let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
         let free = || self.table.iter().filter(|(_, e)| e.dialing.is_none() && of_kind(e));
         let worst = free().map(|(_, entry)| entry.failures).max().unwrap_or(0);
@@ -220,7 +220,7 @@ impl PassiveView {
 
     fn drop_entry(&mut self, key: CandidateKey) {
         if let Some(entry) = self.table.remove(&key) {
-            self.heard -= usize::from(entry.source == Source::Referral);
+            self.referrals -= usize::from(entry.source == Source::Referral);
         }
     }
 
@@ -309,27 +309,27 @@ impl PassiveView {
 
     /// Returns up to `count` random dialable candidates to advertise, with their ages. Nodes matching `skip`
     /// are excluded.
-    pub(super) fn to_tell(
+    pub(super) fn sample_to_advertise(
         &self,
         count: usize,
         now: Time,
         rng: &mut Rng,
         skip: impl Fn(NodeId) -> bool,
     ) -> Vec<ShuffledNode> {
-        let told = self.table.iter().filter_map(|(key, entry)| {
+        let advertised = self.table.iter().filter_map(|(key, entry)| {
             let CandidateKey::Node(node) = key else { return None };
             let age = entry.age(now);
             let dialable = entry.worked || entry.vouched;
-            let worth = dialable && entry.failures == 0 && age < TOLD_AGE_MAX && !skip(*node);
+            let worth = dialable && entry.failures == 0 && age < ADVERTISED_AGE_MAX && !skip(*node);
             worth.then_some((*node, entry, age))
         });
-        let chosen = rng.sample(told.collect(), count);
-        let told = |(node, entry, age): (NodeId, &Entry, Duration)| {
+        let chosen = rng.sample(advertised.collect(), count);
+        let advertised = |(node, entry, age): (NodeId, &Entry, Duration)| {
             let address = NodeAddress::new(node, entry.addresses.iter().copied())?;
             let age_s = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
             Some(ShuffledNode { address, coordinate: entry.coordinate, age_s })
         };
-        chosen.into_iter().filter_map(told).collect()
+        chosen.into_iter().filter_map(advertised).collect()
     }
 
     /// Returns the node ids of all candidates whose id is known.
@@ -338,7 +338,7 @@ impl PassiveView {
     }
 
     /// Returns the addresses of a candidate.
-    pub(super) fn places_of(&self, key: &CandidateKey) -> &[SocketAddr] {
+    pub(super) fn addresses_of(&self, key: &CandidateKey) -> &[SocketAddr] {
         self.table.get(key).map_or(&[], |entry| &entry.addresses)
     }
 
@@ -420,7 +420,7 @@ impl PassiveView {
         now: Time,
         rng: &mut Rng,
     ) -> bool {
-        let many = self.heard > self.heard_max / 2 && !isolated;
+        let many = self.referrals > self.referrals_max / 2 && !isolated;
         let isolated_max = self.isolated_max();
         let Some(entry) = self.table.get_mut(&key) else { return false };
         entry.dialing = None;
@@ -429,7 +429,7 @@ impl PassiveView {
         if let CandidateKey::Place(_) = key {
             entry.found = None;
         }
-        let most = if many && !entry.worked { FAILURES_OF_STRANGERS } else { FAILURES_MAX + 1 };
+        let most = if many && !entry.worked { FAILURES_UNPROVEN_MAX } else { FAILURES_MAX + 1 };
         if entry.failures >= most && entry.source == Source::Referral {
             self.drop_entry(key);
             if let (true, CandidateKey::Node(node)) = (many, key) {
@@ -453,7 +453,7 @@ impl PassiveView {
         self.shunned.insert(node, now + SHUNNED_FOR);
     }
 
-    pub(super) fn failed_for_long(&mut self, key: CandidateKey, now: Time, rng: &mut Rng) {
+    pub(super) fn failed_permanently(&mut self, key: CandidateKey, now: Time, rng: &mut Rng) {
         self.failed(key, Some(BACKOFF_LASTING), false, now, rng);
     }
 

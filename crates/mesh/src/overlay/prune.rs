@@ -9,7 +9,7 @@ use std::time::Duration;
 use peerchannel_wire::{Balance, LinkKind};
 
 use super::selection::Rating;
-use super::swap::LIVED;
+use super::swap::LINK_AGE_MIN;
 use super::{Env, Overlay, OverlayEvent};
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
@@ -18,23 +18,23 @@ use crate::policy::PeerScore;
 use crate::time::Time;
 
 /// Interval between prune attempts, divided by the number of surplus links.
-const PRUNE_PAUSE: Duration = Duration::from_secs(10);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between prune attempts above the high limit, divided by the number of surplus links. A bootstrap
 /// node that a join burst has pushed to 32 links is below the limit after about ten seconds. With
-/// `PRUNE_PAUSE` and steps of at least 1.25 s, it took half a minute.
-const PRUNE_PAUSE_ABOVE_HIGH: Duration = Duration::from_secs(5);
+/// `PRUNE_INTERVAL` and steps of at least 1.25 s, it took half a minute.
+const PRUNE_INTERVAL_ABOVE_HIGH: Duration = Duration::from_secs(5);
 
 /// Minimum age of a link that is pruned above the high limit: enough to receive its peer's balance.
-const LIVED_ABOVE_HIGH: Duration = Duration::from_secs(3);
+const LINK_AGE_MIN_ABOVE_HIGH: Duration = Duration::from_secs(3);
 
 /// Minimum interval between balance queries to a peer that could spare no link, while this node is above the
 /// high limit. In a join burst, peers have found more links by then.
-const SAID_LONG_AGO: Duration = Duration::from_secs(5);
+const BALANCE_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Minimum interval between balance queries to a fully measured peer. If nearly all nodes are undialable, the
 /// dialable ones stay above their limit, and no peer can spare a link.
-const SAID_OFTEN: Duration = Duration::from_secs(60);
+const BALANCE_QUERY_INTERVAL_STEADY: Duration = Duration::from_secs(60);
 
 /// Minimum number of received copies before a link's share of first copies is meaningful.
 const COPIES_MIN: u64 = 64;
@@ -57,9 +57,9 @@ impl Overlay {
                 self.rating(env, now, link),
                 link.is_healing(now),
                 self.turn(env, now, link),
-                crowd.is_some() && !self.is_of(env, crowd.as_ref(), link),
+                crowd.is_some() && !self.is_in_crowd(env, crowd.as_ref(), link),
                 // Among links opened to heal a partition, drop the newest regardless of kind or utility.
-                (!came_to_heal(now, link)).then_some(rank),
+                (!opened_to_heal(now, link)).then_some(rank),
                 std::cmp::Reverse(link.since),
                 link.id,
             )
@@ -80,7 +80,7 @@ impl Overlay {
     pub(super) fn prune_soon(&mut self, env: &mut Env<'_>, now: Time) {
         let surplus = self.lasting_links(env.links, now).saturating_sub(self.wanted(env));
         if surplus > 0 && env.membership.is_large(env.cx) && !env.cx.timers.is_set(&Timer::Prune) {
-            let pause = if self.is_burdened(env, now) { PRUNE_PAUSE_ABOVE_HIGH } else { PRUNE_PAUSE };
+            let pause = if self.is_above_high(env, now) { PRUNE_INTERVAL_ABOVE_HIGH } else { PRUNE_INTERVAL };
             let pause = pause / u32::try_from(surplus.min(32)).unwrap_or(1);
             let next = now + env.cx.rng.jitter(pause);
             env.cx.timers.set(Timer::Prune, next);
@@ -95,7 +95,7 @@ impl Overlay {
         if let Some(id) = self.least_useful(env, now) {
             if env.links.get(id).is_some_and(|link| link.balance.is_some()) {
                 self.neighborhood.pruning = Some(id);
-                env.links.ask_balance(env.cx, now, id);
+                env.links.request_balance(env.cx, now, id);
             } else {
                 // The maintenance run after the drop schedules the next prune.
                 return self.drop_pruned(env.cx, id);
@@ -110,7 +110,8 @@ impl Overlay {
             return;
         }
         self.neighborhood.pruning = None;
-        if env.links.get(id).is_some_and(|link| link.carries_floods() && self.can_go(env, now, link)) {
+        if env.links.get(id).is_some_and(|link| link.carries_floods() && self.both_can_spare(env, now, link))
+        {
             self.drop_pruned(env.cx, id);
         }
     }
@@ -122,19 +123,19 @@ impl Overlay {
 
     fn least_useful(&self, env: &Env<'_>, now: Time) -> Option<LinkId> {
         let crowd = self.crowd(env);
-        let parts = |link: &Link| crowd.is_some() && !self.is_of(env, crowd.as_ref(), link);
-        let able = env.links.flooding().filter(|link| self.is_too_much(env, now, link) && !parts(link));
+        let parts = |link: &Link| crowd.is_some() && !self.is_in_crowd(env, crowd.as_ref(), link);
+        let able = env.links.flooding().filter(|link| self.is_surplus(env, now, link) && !parts(link));
         let worth_asking =
-            able.filter(|link| self.is_spared(env, now, link) || self.may_have_changed(env, now, link));
+            able.filter(|link| self.peer_can_spare(env, now, link) || self.is_balance_stale(env, now, link));
         worth_asking
             .min_by_key(|link| {
                 let useful = useful_share(env.policy.scores().of(link)).is_some_and(|share| share > USEFUL);
                 // Prefer a peer that said it can spare the link over one whose balance may have changed.
                 (
                     self.rating(env, now, link),
-                    !self.is_spared(env, now, link),
-                    !came_to_heal(now, link),
-                    came_to_heal(now, link).then_some(std::cmp::Reverse(link.since)),
+                    !self.peer_can_spare(env, now, link),
+                    !opened_to_heal(now, link),
+                    opened_to_heal(now, link).then_some(std::cmp::Reverse(link.since)),
                     useful,
                     link.kind == LinkKind::Far,
                     std::cmp::Reverse(link.rtt),
@@ -145,8 +146,8 @@ impl Overlay {
     }
 
     /// Returns whether both ends can spare a link.
-    fn can_go(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
-        self.is_too_much(env, now, link) && self.is_spared(env, now, link)
+    fn both_can_spare(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        self.is_surplus(env, now, link) && self.peer_can_spare(env, now, link)
     }
 
     /// Counts the links, excluding those that are healing a partition. These never cause other links to be
@@ -156,48 +157,49 @@ impl Overlay {
     }
 
     /// Returns whether this node is above its high limit, or at it if `dialable_high` leaves no headroom.
-    fn is_burdened(&self, env: &Env<'_>, now: Time) -> bool {
+    fn is_above_high(&self, env: &Env<'_>, now: Time) -> bool {
         let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
         have > high || (have == high && env.cx.config.dialable_high == high)
     }
 
     /// Returns whether this node can spare a link.
-    fn is_too_much(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
-        let burdened = self.is_burdened(env, now);
+    fn is_surplus(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        let above_high = self.is_above_high(env, now);
         // An inbound far link protects its opener from eclipse, so drop it only above the high limit.
         let chosen = link.kind == LinkKind::Far && !link.opened_by_us();
-        let able = self.is_replaceable(env, link) || (burdened && chosen) || came_to_heal(now, link);
-        let lived = now.since(link.since) >= if burdened { LIVED_ABOVE_HIGH } else { LIVED };
+        let able = self.is_replaceable(env, link) || (above_high && chosen) || opened_to_heal(now, link);
+        let lived = now.since(link.since) >= if above_high { LINK_AGE_MIN_ABOVE_HIGH } else { LINK_AGE_MIN };
         let able = able && self.rating(env, now, link) != Rating::Delivers;
         self.lasting_links(env.links, now) > self.wanted(env) && able && lived && !link.is_healing(now)
     }
 
     /// Returns whether the peer can spare the link, according to its last balance.
-    fn is_spared(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
-        let burdened = self.is_burdened(env, now);
+    fn peer_can_spare(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        let above_high = self.is_above_high(env, now);
         match link.balance {
             // The balance of a useless neighbor is ignored.
             _ if self.rating(env, now, link) == Rating::Useless => true,
             // A healing link was an extra one, and its peer has learned of other candidates by now.
-            _ if came_to_heal(now, link) => true,
+            _ if opened_to_heal(now, link) => true,
             // A peer at exactly its target would dial a replacement, which would then have a surplus. Below
             // the high limit the link stays, or the mesh would never converge.
-            Some(Balance { surplus, spare }) => surplus > 0 || (burdened && spare > 0),
+            Some(Balance { surplus, spare }) => surplus > 0 || (above_high && spare > 0),
             // An older release reports no balance.
-            None => burdened,
+            None => above_high,
         }
     }
 
     /// Returns whether this node is above the high limit and the peer's balance is old enough to query again.
-    fn may_have_changed(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
-        let pause = if link.round_trips.is_full() { SAID_OFTEN } else { SAID_LONG_AGO };
-        self.is_burdened(env, now) && link.balance.is_some() && now.since(link.measured) >= pause
+    fn is_balance_stale(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
+        let pause =
+            if link.round_trips.is_full() { BALANCE_QUERY_INTERVAL_STEADY } else { BALANCE_QUERY_INTERVAL };
+        self.is_above_high(env, now) && link.balance.is_some() && now.since(link.measured) >= pause
     }
 
     /// Returns how many links this node has above its low limit and above its target.
     pub(crate) fn balance(&self, env: &Env<'_>) -> Balance {
         // Links opened to heal a partition must not cause other links to be pruned.
-        let links = env.links.flooding().filter(|link| !link.came_to_heal).count();
+        let links = env.links.flooding().filter(|link| !link.opened_to_heal).count();
         let above = |limit: usize| u32::try_from(links.saturating_sub(limit)).unwrap_or(u32::MAX);
         Balance { spare: above(env.cx.config.neighbors_low), surplus: above(self.wanted(env)) }
     }
@@ -205,8 +207,8 @@ impl Overlay {
 
 /// Returns whether a peer opened the link to heal a partition and its protection has expired. Any peer can
 /// claim to heal, so these links are pruned first.
-fn came_to_heal(now: Time, link: &Link) -> bool {
-    link.came_to_heal && !link.is_healing(now)
+fn opened_to_heal(now: Time, link: &Link) -> bool {
+    link.opened_to_heal && !link.is_healing(now)
 }
 
 /// Returns the share of first copies per mille, once there are enough samples.

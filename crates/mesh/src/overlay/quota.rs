@@ -23,7 +23,7 @@ const TRIALS_ABOVE_TARGET: usize = 1;
 
 /// Minimum interval between evictions in favor of isolated nodes. A node refused meanwhile gets referrals to
 /// ten others, each with its own interval (a guess).
-const EVICTION_PAUSE: Duration = Duration::from_secs(2);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which a previously isolated neighbor is protected from eviction. It has found other neighbors by
 /// then (a guess).
@@ -95,7 +95,7 @@ impl Overlay {
     ) -> Room {
         let others: Vec<LinkId> =
             env.links.flooding().map(|link| link.id).filter(|id| Some(*id) != replaced).collect();
-        let heals = connect.healing && self.lets_heal(env, now, id, others.len());
+        let heals = connect.healing && self.admits_healer(env, now, id, others.len());
         let room = if heals { Room::Free } else { self.room_for(env, now, id, connect, others) };
         let urgency = match room {
             Room::Free if connect.urgent => Urgency::Urgent,
@@ -128,16 +128,16 @@ impl Overlay {
         neighbors: Vec<LinkId>,
     ) -> Room {
         let avoided = env.links.get(id).is_some_and(|link| env.policy.backoff().has(link.peer));
-        let way = self.gives_way(env, now, &neighbors, &connect.member.facts().name);
+        let way = self.crowd_link_to_evict(env, now, &neighbors, &connect.member.facts().name);
         let way =
             way.or_else(|| self.useless_neighbor(env, now, &neighbors, connect.kind)).filter(|_| !avoided);
-        match (self.room_beside(env, now, id, connect, neighbors), way) {
+        match (self.check_quota(env, now, id, connect, neighbors), way) {
             (Room::Refused(_) | Room::Instead(_), Some(link)) => Room::Instead(link),
             (room, _) => room,
         }
     }
 
-    fn room_beside(
+    fn check_quota(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -187,7 +187,7 @@ impl Overlay {
     /// Picks a random neighbor to evict for an isolated node (HyParView section 4.2). Outbound far links and
     /// recently admitted isolated nodes are exempt.
     fn make_room(&mut self, env: &mut Env<'_>, now: Time, neighbors: Vec<LinkId>) -> Option<LinkId> {
-        if self.neighborhood.evicted.is_some_and(|at| now.since(at) < EVICTION_PAUSE) {
+        if self.neighborhood.evicted.is_some_and(|at| now.since(at) < EVICTION_INTERVAL) {
             return None;
         }
         let made = |link: &Link| self.peers.of(link).urgency == Urgency::MadeRoom;
@@ -205,7 +205,7 @@ impl Overlay {
     /// Returns whether to accept a Connect that claims to heal a partition, above the limit if necessary. Any
     /// peer can claim that, so such links are rate limited per member and pruned first once their protection
     /// ends.
-    fn lets_heal(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
+    fn admits_healer(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
         let max = self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX;
         let Some(link) = env.links.get(id) else { return false };
         if env.membership.members().is_alive(link.peer) {

@@ -245,20 +245,20 @@ impl Overlay {
             );
             env.cx.push_output(Output::Dial { dial, candidate });
         }
-        let hurry = self.seeks_past(env.links, now);
+        let hurry = self.probes_reservoir_fast(env.links, now);
         let pause = env.cx.rng.jitter(if hurry { PROBE_INTERVAL_PARTITION } else { PROBE_INTERVAL });
         env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
     /// Returns whether the reservoir is dialed at the fast rate: a partition is suspected, or the node is
     /// isolated and the reservoir is not empty.
-    pub(super) fn seeks_past(&self, links: &Links, now: Time) -> bool {
+    pub(super) fn probes_reservoir_fast(&self, links: &Links, now: Time) -> bool {
         let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_partition(now)
     }
 
     /// Speeds up reservoir dials after the loss of the last neighbor.
-    pub(super) fn seek_past(&mut self, cx: &mut Context, now: Time) {
+    pub(super) fn speed_up_reservoir(&mut self, cx: &mut Context, now: Time) {
         self.reservoir.hurry(now);
         let at = now + cx.rng.jitter(PROBE_INTERVAL_PARTITION);
         cx.timers.set_by(Timer::Reservoir, at);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_a_uniform_sample_however_often_each_is_seen() {
+    fn sample_is_uniform_despite_repeated_offers() {
         let mut early = 0;
         for seed in 0..20 {
             let mut rng = Rng::fork([seed; 32], 0);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_are_dialed_ever_less_and_those_that_left_never() {
+    fn dead_member_backs_off_and_left_one_is_not_dialed() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_however_long_makes_nobody_forget_the_other_half() {
+    fn failures_during_a_partition_remove_no_member() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn many_losses_at_once_look_like_a_split_and_single_ones_do_not() {
+    fn only_correlated_losses_suggest_a_partition() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut reservoir = Reservoir::new(&mut Rng::fork([0; 32], 0));
         assert!(!reservoir.lost_link(at(100), 7));

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_gone_leaves_its_slots_to_others() {
+    fn removed_node_frees_its_slots() {
         let mut sampler = sampler(3);
         (0..10).for_each(|n| sampler.feed(&address(n)));
         let gone = sampler.sample().next().unwrap().node();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn new_addresses_of_a_sampled_node_are_taken() {
+    fn sampled_node_gets_its_addresses_updated() {
         let mut sampler = sampler(4);
         sampler.feed(&address(5));
         let moved = NodeAddress::new(address(5).node(), [([127, 0, 0, 1], 999).into()]).unwrap();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use peerchannel_wire::{LinkKind, NodeAddress, Shuffle};
 
 use super::candidate::Source;
-use super::certificate_limit::{Beside, RESOLVE_WITHIN};
+use super::certificate_limit::{RESOLVE_WITHIN, SearchBackoff};
 use super::{Env, Overlay};
 use crate::context::{CandidateKey, Timer};
 use crate::input::{Candidate, LinkId};
@@ -25,7 +25,7 @@ const NAMED_MAX: usize = 16;
 
 /// Time that a neighbor has to send its first message. One is pulled from it at the first digest comparison
 /// (a guess).
-const TRIED_FOR: Duration = Duration::from_secs(5);
+const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials to recommended nodes.
 const DIALS: usize = 2;
@@ -56,12 +56,14 @@ impl Overlay {
         {
             return;
         }
-        for told in shuffle.nodes() {
-            let node = told.address.node();
+        for advertised in shuffle.nodes() {
+            let node = advertised.address.node();
             if node == env.cx.me.node || env.policy.avoids(node) || env.links.reaches(node) {
                 continue;
             }
-            let Some(address) = env.links.dialable_part(env.cx, &told.address).map(Cow::into_owned) else {
+            let Some(address) =
+                env.links.dialable_addresses(env.cx, &advertised.address).map(Cow::into_owned)
+            else {
                 continue;
             };
             let named = &mut self.neighborhood.named;
@@ -87,7 +89,7 @@ impl Overlay {
     /// others with backoff.
     pub(super) fn wants_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         if !self.lacks_deliverers(env, now) {
-            self.neighborhood.deliverers = Beside::default();
+            self.neighborhood.deliverers = SearchBackoff::default();
             return false;
         }
         if self.neighborhood.named.iter().any(|address| self.may_deliver(env, now, address)) {
@@ -99,7 +101,7 @@ impl Overlay {
 
     fn may_deliver(&self, env: &Env<'_>, now: Time, address: &NodeAddress) -> bool {
         let node = address.node();
-        let able = !env.policy.avoids(node) && !env.links.reaches(node) && !self.leaves_alone(env, node);
+        let able = !env.policy.avoids(node) && !env.links.reaches(node) && !self.skips_suspended(env, node);
         able && self.passive.may_dial(node, now)
     }
 
@@ -111,7 +113,7 @@ impl Overlay {
         let Some(index) =
             self.neighborhood.named.iter().rposition(|address| self.may_deliver(env, now, address))
         else {
-            return self.choose_stranger(env, now);
+            return self.choose_random_candidate(env, now);
         };
         let chosen = self.neighborhood.named.remove(index)?;
         let candidate = Candidate { node: Some(chosen.node()), addresses: chosen.addresses().to_vec() };
@@ -121,15 +123,15 @@ impl Overlay {
 
     /// Chooses a random candidate, since an attacker can make its nodes look near or refer them often.
     /// Candidates from resolvers come first, because a resolver lists each node only once.
-    fn choose_stranger(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
+    fn choose_random_candidate(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let linked = env.links.flooding().next().is_some();
-        let rests = |node| linked && env.membership.members().is_suspended(node);
-        let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || rests(node);
+        let is_suspended = |node| linked && env.membership.members().is_suspended(node);
+        let skip = |node| env.links.reaches(node) || env.policy.avoids(node) || is_suspended(node);
         let heard = |node| self.passive.is_referral(node);
         let named = self.passive.eligible(1, now, &mut env.cx.rng, |node| skip(node) || heard(node)).pop();
         let chosen = named.or_else(|| self.passive.eligible(1, now, &mut env.cx.rng, skip).pop());
         // A node that receives no messages queries the resolvers even while it still has candidates.
-        let surrounded = env.policy.is_surrounded(env.links, now);
+        let surrounded = env.policy.is_eclipsed(env.links, now);
         if !self.resolving && (surrounded || named.is_none()) {
             let pause = if surrounded { RESOLVE_WITHIN } else { self.neighborhood.deliverers.pause };
             env.cx.timers.set_by(Timer::Resolve, now + pause.max(RESOLVE_WITHIN));
@@ -169,7 +171,7 @@ impl Overlay {
             Rating::Delivers
         } else if !link.is_healing(now)
             && (!env.policy.scores().of(link).unanswered.is_none()
-                || self.had_its_chance(env.policy, now, link))
+                || self.failed_trial_period(env.policy, now, link))
         {
             Rating::Useless
         } else {
@@ -177,9 +179,9 @@ impl Overlay {
         }
     }
 
-    fn had_its_chance(&self, policy: &Policy, now: Time, link: &Link) -> bool {
+    fn failed_trial_period(&self, policy: &Policy, now: Time, link: &Link) -> bool {
         let since = policy.scores().selecting_since().map(|by_score| by_score.max(link.since));
-        let tried = since.is_some_and(|since| now.since(since) >= TRIED_FOR);
+        let tried = since.is_some_and(|since| now.since(since) >= TRIAL_PERIOD);
         // Silence counts only if the mesh had recent traffic to forward.
         let talks = now.since(policy.scores().last_activity()) < SELECTING_FOR / 10;
         tried && talks && policy.scores().of(link).sent.is_none() && !self.is_own_far(link)

@@ -15,11 +15,11 @@ use crate::links::Link;
 use crate::time::Time;
 
 /// Interval between the shuffles of a recently joined node, with 50 % jitter.
-const PAUSE_YOUNG: Duration = Duration::from_secs(10);
+const SHUFFLE_INTERVAL_YOUNG: Duration = Duration::from_secs(10);
 
 /// Steady-state interval between shuffles. A shuffle has about 480 bytes with all headers and crosses four
 /// links, so shuffles take 4 x 480 / 30 = 64 B/s of a node's 450 B/s.
-const PAUSE: Duration = Duration::from_secs(30);
+const SHUFFLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Time after joining during which a node shuffles at the faster rate.
 const YOUNG: Duration = Duration::from_secs(120);
@@ -43,7 +43,7 @@ const SHUFFLES_MAX: usize = 16;
 const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
 impl Overlay {
     pub(super) fn start_shuffling(&mut self, cx: &mut Context, now: Time) {
-        let first = now + half_jitter(PAUSE_YOUNG, &mut cx.rng);
+        let first = now + half_jitter(SHUFFLE_INTERVAL_YOUNG, &mut cx.rng);
         cx.timers.set(Timer::Shuffle, first);
     }
 
@@ -53,7 +53,7 @@ impl Overlay {
         }
         let young = now.since(env.cx.started) < YOUNG
             || env.policy.selects_by_score(env.cx, env.links, env.membership, now);
-        let pause = if young { PAUSE_YOUNG } else { PAUSE };
+        let pause = if young { SHUFFLE_INTERVAL_YOUNG } else { SHUFFLE_INTERVAL };
         let next = now + half_jitter(pause, &mut env.cx.rng);
         env.cx.timers.set(Timer::Shuffle, next);
         if !env.membership.is_large(env.cx) || !self.passive.takes_referrals() {
@@ -64,14 +64,14 @@ impl Overlay {
         let mut nodes = Vec::new();
         if env.membership.is_dialable() {
             let me = NodeAddress::new(env.cx.me.node, env.cx.me.addresses.iter().copied());
-            let coordinate = env.links.vivaldi().told();
+            let coordinate = env.links.vivaldi().advertised();
             nodes.extend(me.map(|address| ShuffledNode { address, coordinate, age_s: 0 }));
         }
-        nodes.extend(self.neighbors_to_tell(env, now, to));
+        nodes.extend(self.neighbors_to_advertise(env, now, to));
 
         let linked = |node| env.links.reaches(node);
         if !env.policy.selects_by_score(env.cx, env.links, env.membership, now) {
-            nodes.extend(self.passive.to_tell(PASSIVE, now, &mut env.cx.rng, linked));
+            nodes.extend(self.passive.sample_to_advertise(PASSIVE, now, &mut env.cx.rng, linked));
         }
         if !nodes.is_empty() {
             env.cx.stats.shuffles_sent += 1;
@@ -81,7 +81,7 @@ impl Overlay {
 
     /// Picks the neighbors to advertise in a shuffle: those that this node dialed, which are therefore
     /// dialable. With score-based selection, picks dialable neighbors that deliver.
-    fn neighbors_to_tell(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
+    fn neighbors_to_advertise(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
         let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let says =
             |node| env.membership.members().get(node).is_some_and(|member| member.record.facts().dialable);
@@ -153,20 +153,20 @@ impl Overlay {
         }
     }
 
-    fn take_shuffled(&mut self, env: &mut Env<'_>, now: Time, told: &ShuffledNode) {
-        let node = told.address.node();
+    fn take_shuffled(&mut self, env: &mut Env<'_>, now: Time, advertised: &ShuffledNode) {
+        let node = advertised.address.node();
         if env.policy.avoids(node) {
             return;
         }
-        if let Some(address) = env.links.dialable_part(env.cx, &told.address) {
+        if let Some(address) = env.links.dialable_addresses(env.cx, &advertised.address) {
             self.neighborhood.sampler.feed(&address);
         }
         if node == env.cx.me.node || env.links.reaches(node) {
             return;
         }
-        self.hear_of(env, now, &told.address, Source::Referral);
-        let age = Duration::from_secs(told.age_s.into());
-        self.passive.vouch(node, told.coordinate, age, now);
+        self.add_candidate(env, now, &advertised.address, Source::Referral);
+        let age = Duration::from_secs(advertised.age_s.into());
+        self.passive.vouch(node, advertised.coordinate, age, now);
     }
 }
 
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credit_runs_out_and_comes_back() {
+    fn shuffle_rate_limit_is_exhausted_and_refills() {
         let mut now = Time::ZERO;
         let mut credit = crate::context::TokenBucket::default();
         let taken = (0..100).filter(|_| credit.take(now, SHUFFLES_MAX, SHUFFLES_WINDOW)).count();

@@ -23,16 +23,16 @@ use crate::links::Link;
 use crate::time::Time;
 
 /// Interval between swap attempts while they succeed (docs/protocol.md section 3.7).
-pub(super) const PAUSE_FIRST: Duration = Duration::from_secs(10);
+pub(super) const SWAP_INTERVAL_FIRST: Duration = Duration::from_secs(10);
 
 /// Maximum interval while no candidate looks faster. A check costs only a wakeup.
-const PAUSE_IDLE_MAX: Duration = Duration::from_secs(60);
+const SWAP_INTERVAL_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum interval while swap attempts fail.
-const PAUSE_FAILED_MAX: Duration = Duration::from_secs(600);
+const SWAP_INTERVAL_FAILED_MAX: Duration = Duration::from_secs(600);
 
 /// Burst limit for trials: enough to replace each near link once after joining.
-const TRIALS_AT_FIRST: usize = 4;
+const TRIALS_BURST: usize = 4;
 
 /// Refill time of the trial limit: one per 10 minutes. One node's gain is often another's loss, so without a
 /// limit the nodes of a stable mesh keep taking each other's neighbors. Simulated, 300 nodes made 4 links a
@@ -40,16 +40,16 @@ const TRIALS_AT_FIRST: usize = 4;
 const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
 /// Minimum age of a link before it is replaced, which prevents oscillation.
-pub(super) const LIVED: Duration = Duration::from_secs(30);
+pub(super) const LINK_AGE_MIN: Duration = Duration::from_secs(30);
 
 /// Number of RTT samples needed to evaluate a link.
 const PINGS: u32 = 3;
 
 /// Polling interval while a trial link is measured.
-const LOOK: Duration = Duration::from_millis(250);
+const TRIAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Timeout for measuring a trial link.
-const MEASURE_LIMIT: Duration = Duration::from_secs(10);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Minimum absolute RTT gain for a swap. On a local network, a 20 % difference is noise.
 const GAIN_MIN: Duration = Duration::from_millis(1);
@@ -72,7 +72,7 @@ pub(crate) enum Swap {
 
 impl Overlay {
     pub(super) fn start_swapping(&mut self, cx: &mut Context, now: Time) {
-        let first = now + cx.rng.jitter(LIVED);
+        let first = now + cx.rng.jitter(LINK_AGE_MIN);
         cx.timers.set(Timer::Swap, first);
         let rotation = now + cx.rng.jitter(ROTATION);
         cx.timers.set(Timer::Rotate, rotation);
@@ -80,18 +80,18 @@ impl Overlay {
 
     pub(crate) fn swap(&mut self, env: &mut Env<'_>, now: Time) {
         match self.neighborhood.swap {
-            Swap::Idle => self.look_for_nearer(env, now),
+            Swap::Idle => self.start_swap(env, now),
             // The outcome of the dial reschedules the timer.
-            Swap::Dialing(_) => env.cx.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX),
-            Swap::Measuring { link, until } => self.judge_trial(env, now, link, until),
+            Swap::Dialing(_) => env.cx.timers.set(Timer::Swap, now + SWAP_INTERVAL_IDLE_MAX),
+            Swap::Measuring { link, until } => self.evaluate_trial(env, now, link, until),
         }
     }
 
-    fn look_for_nearer(&mut self, env: &mut Env<'_>, now: Time) {
+    fn start_swap(&mut self, env: &mut Env<'_>, now: Time) {
         let linked = env.links.iter().filter(|link| link.counts()).count();
         let able = env.membership.is_large(env.cx)
             && !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
-            && self.neighborhood.trials.has_token(now, TRIALS_AT_FIRST, TRIALS_WINDOW)
+            && self.neighborhood.trials.has_token(now, TRIALS_BURST, TRIALS_WINDOW)
             && !env.cx.is_closing()
             && !env.cx.is_suspended()
             && linked >= self.wanted(env)
@@ -105,19 +105,19 @@ impl Overlay {
         {
             if let Some(dial) = self.dial(env, now, key, LinkKind::Trial) {
                 self.neighborhood.swap = Swap::Dialing(dial);
-                self.neighborhood.trials.take(now, TRIALS_AT_FIRST, TRIALS_WINDOW);
+                self.neighborhood.trials.take(now, TRIALS_BURST, TRIALS_WINDOW);
             }
-            return env.cx.timers.set(Timer::Swap, now + PAUSE_IDLE_MAX);
+            return env.cx.timers.set(Timer::Swap, now + SWAP_INTERVAL_IDLE_MAX);
         }
-        self.wait_for_swap(env.cx, now, PAUSE_IDLE_MAX);
+        self.schedule_swap(env.cx, now, SWAP_INTERVAL_IDLE_MAX);
     }
 
     /// Schedules the next swap attempt, with exponential backoff up to `most`.
-    fn wait_for_swap(&mut self, cx: &mut Context, now: Time, most: Duration) {
+    fn schedule_swap(&mut self, cx: &mut Context, now: Time, most: Duration) {
         self.neighborhood.swap = Swap::Idle;
-        let pause = self.neighborhood.swap_pause;
+        let pause = self.neighborhood.swap_interval;
         if pause < most {
-            self.neighborhood.swap_pause = (pause * 2).min(most);
+            self.neighborhood.swap_interval = (pause * 2).min(most);
         }
         let next = now + cx.rng.jitter(pause);
         cx.timers.set(Timer::Swap, next);
@@ -128,17 +128,17 @@ impl Overlay {
         env.links
             .flooding()
             .filter(|link| Some(link.id) != except && self.is_replaceable(env, link))
-            .filter(|link| now.since(link.since) >= LIVED && link.round_trips.count() >= PINGS)
+            .filter(|link| now.since(link.since) >= LINK_AGE_MIN && link.round_trips.count() >= PINGS)
             .filter(|link| link.balance.is_some_and(|balance| balance.spare > 0))
             .max_by_key(|link| (link.rtt, link.id))
     }
 
     /// Advances the swap or rotation for which an outbound link has come up.
     pub(super) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
-        self.neighborhood.vain_top_ups = 0;
+        self.neighborhood.failed_top_ups = 0;
         if self.neighborhood.swap == Swap::Dialing(dial) {
-            self.neighborhood.swap = Swap::Measuring { link: id, until: now + MEASURE_LIMIT };
-            env.cx.timers.set(Timer::Swap, now + LOOK);
+            self.neighborhood.swap = Swap::Measuring { link: id, until: now + MEASURE_TIMEOUT };
+            env.cx.timers.set(Timer::Swap, now + TRIAL_POLL_INTERVAL);
         } else {
             env.links.end_trial(id);
         }
@@ -163,14 +163,14 @@ impl Overlay {
         };
         if trial {
             cx.stats.swaps_failed += 1;
-            self.wait_for_swap(cx, now, PAUSE_FAILED_MAX);
+            self.schedule_swap(cx, now, SWAP_INTERVAL_FAILED_MAX);
         }
         if dial.is_some() && self.neighborhood.rotation == dial {
             self.neighborhood.rotation = None;
         }
     }
 
-    fn judge_trial(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, until: Time) {
+    fn evaluate_trial(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, until: Time) {
         let Some(link) = env.links.get(id).filter(|link| link.carries_floods()) else {
             return self.dial_came_to_nothing(env.cx, now, None, Some(id));
         };
@@ -179,9 +179,9 @@ impl Overlay {
             env.links.measure(env.cx, now, id);
             // Refresh the balance of the old link's peer before deciding.
             if let Some(old) = self.slowest(env, now, Some(id)).map(|link| link.id) {
-                env.links.ask_balance(env.cx, now, old);
+                env.links.request_balance(env.cx, now, old);
             }
-            return env.cx.timers.set(Timer::Swap, now + LOOK);
+            return env.cx.timers.set(Timer::Swap, now + TRIAL_POLL_INTERVAL);
         }
         self.passive.note_measured(peer, measured);
         let old = self.slowest(env, now, Some(id)).filter(|old| pings >= PINGS && gains(measured, old.rtt));
@@ -190,15 +190,15 @@ impl Overlay {
         self.neighborhood.swap = Swap::Idle;
         if let Some(old) = old {
             env.cx.stats.swaps += 1;
-            self.neighborhood.swap_pause = PAUSE_FIRST;
+            self.neighborhood.swap_interval = SWAP_INTERVAL_FIRST;
             self.events.push_back(OverlayEvent::Disconnect(old));
-            self.wait_for_swap(env.cx, now, PAUSE_FIRST);
+            self.schedule_swap(env.cx, now, SWAP_INTERVAL_FIRST);
         } else {
             env.cx.stats.swaps_failed += 1;
             if env.links.flooding().count() > self.wanted(env) {
                 self.events.push_back(OverlayEvent::Disconnect(id));
             }
-            self.wait_for_swap(env.cx, now, PAUSE_FAILED_MAX);
+            self.schedule_swap(env.cx, now, SWAP_INTERVAL_FAILED_MAX);
         }
     }
 
@@ -230,7 +230,7 @@ impl Overlay {
             .links
             .flooding()
             .filter(|link| link.id != new && link.kind == LinkKind::Far && link.opened_by_us())
-            .filter(|link| now.since(link.since) >= LIVED)
+            .filter(|link| now.since(link.since) >= LINK_AGE_MIN)
             .filter(|link| {
                 let old_release = !link.features.contains(Features::NEIGHBORHOOD);
                 old_release || link.balance.is_some_and(|balance| balance.spare > 0)
@@ -248,15 +248,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trials_run_out_and_are_earned_slowly() {
+    fn trial_budget_allows_a_burst_and_refills_slowly() {
         use crate::context::TokenBucket;
 
         let mut trials = TokenBucket::default();
         let mut made = 0;
         for second in 0..3600 {
             let now = Time::ZERO + Duration::from_secs(second);
-            if trials.has_token(now, TRIALS_AT_FIRST, TRIALS_WINDOW) {
-                assert!(trials.take(now, TRIALS_AT_FIRST, TRIALS_WINDOW));
+            if trials.has_token(now, TRIALS_BURST, TRIALS_WINDOW) {
+                assert!(trials.take(now, TRIALS_BURST, TRIALS_WINDOW));
                 made += 1;
             }
         }
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gain_is_a_fifth_and_a_millisecond() {
+    fn swap_needs_a_gain_of_20_percent_and_1_ms() {
         let check = |new: u64, old: u64, expected: bool| {
             assert_eq!(
                 gains(Duration::from_micros(new), Duration::from_micros(old)),

@@ -38,7 +38,7 @@ fn knowing(members: u8) -> (Overlay, Lower) {
 }
 
 #[test]
-fn probed_member_is_wanted_as_a_neighbor_by_a_node_that_has_too_few() {
+fn probed_member_is_wanted_below_the_low_limit() {
     let (mut overlay, mut lower) = knowing(1);
     let env = &mut overlay_env!(lower);
     overlay.probe_liveness(env, Time::ZERO);
@@ -47,7 +47,7 @@ fn probed_member_is_wanted_as_a_neighbor_by_a_node_that_has_too_few() {
 }
 
 #[test]
-fn a_dial_of_an_audit_stands_for_no_far_link() {
+fn liveness_dial_does_not_count_as_a_far_link() {
     let (mut overlay, mut lower) = knowing(20);
     let env = &mut overlay_env!(lower);
     let now = Time::ZERO + Duration::from_secs(600);
@@ -59,7 +59,7 @@ fn a_dial_of_an_audit_stands_for_no_far_link() {
 }
 
 #[test]
-fn link_that_is_being_pruned_does_not_count_towards_the_next_prune() {
+fn link_being_pruned_does_not_trigger_another_prune() {
     let (mut overlay, mut lower) = knowing(20);
     for n in 0..=lower.cx.config.neighbors_target {
         lower.links.add_neighbor(&mut lower.cx, 1 + u8::try_from(n).unwrap());

@@ -29,14 +29,14 @@ const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 const BACKOFFS_MAX: usize = 1024;
 
 /// For each node, the end of its backoff or the time of the next forgiveness, and its number of offenses.
-type Causes = BTreeMap<NodeId, (Time, u32)>;
+type Offenses = BTreeMap<NodeId, (Time, u32)>;
 
 /// The peers in backoff, and the offense counts of peers whose backoff has ended.
 #[derive(Debug, Default)]
 pub(crate) struct PeerBackoff {
     // Invariant: each map has at most `BACKOFFS_MAX` entries, and no node is in both.
-    now: Causes,
-    before: Causes,
+    now: Offenses,
+    before: Offenses,
     // Time of the latest offense by any peer.
     pub(crate) last: Option<Time>,
 }
@@ -50,41 +50,41 @@ impl PeerBackoff {
     pub(crate) fn add(&mut self, node: NodeId, now: Time) {
         self.last = Some(now);
         let earlier = self.now.remove(&node).or_else(|| self.before.remove(&node));
-        let causes = earlier.map_or(0, |(_, causes)| causes);
-        let lasts = BACKOFF_FIRST * 2u32.pow(causes.min(DOUBLINGS_MAX));
-        keep(&mut self.now, node, (now + lasts, causes.saturating_add(1)));
+        let offenses = earlier.map_or(0, |(_, offenses)| offenses);
+        let lasts = BACKOFF_FIRST * 2u32.pow(offenses.min(DOUBLINGS_MAX));
+        keep(&mut self.now, node, (now + lasts, offenses.saturating_add(1)));
     }
 
     /// Ends all backoffs, but retains the offense counts. Used when this node is isolated.
     fn forgive_all(&mut self, now: Time) {
-        for (node, (_, causes)) in std::mem::take(&mut self.now) {
-            keep(&mut self.before, node, (now + FORGIVEN_AFTER, causes));
+        for (node, (_, offenses)) in std::mem::take(&mut self.now) {
+            keep(&mut self.before, node, (now + FORGIVEN_AFTER, offenses));
         }
     }
 
     /// Ends expired backoffs, and forgives old offenses.
     pub(crate) fn forget_old(&mut self, now: Time) {
         let over = self.now.extract_if(.., |_, (until, _)| *until <= now);
-        for (node, (until, causes)) in over {
-            keep(&mut self.before, node, (until + FORGIVEN_AFTER, causes));
+        for (node, (until, offenses)) in over {
+            keep(&mut self.before, node, (until + FORGIVEN_AFTER, offenses));
         }
-        self.before.retain(|_, (until, causes)| {
-            while *until <= now && *causes > 0 {
-                *causes -= 1;
+        self.before.retain(|_, (until, offenses)| {
+            while *until <= now && *offenses > 0 {
+                *offenses -= 1;
                 *until = *until + FORGIVEN_AFTER;
             }
-            *causes > 0
+            *offenses > 0
         });
     }
 }
 
-fn keep(causes: &mut Causes, node: NodeId, cause: (Time, u32)) {
-    if causes.len() >= BACKOFFS_MAX
-        && let Some(soonest) = causes.iter().min_by_key(|(_, (until, _))| *until).map(|(node, _)| *node)
+fn keep(offenses: &mut Offenses, node: NodeId, cause: (Time, u32)) {
+    if offenses.len() >= BACKOFFS_MAX
+        && let Some(soonest) = offenses.iter().min_by_key(|(_, (until, _))| *until).map(|(node, _)| *node)
     {
-        causes.remove(&soonest);
+        offenses.remove(&soonest);
     }
-    causes.insert(node, cause);
+    offenses.insert(node, cause);
 }
 
 impl Policy {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_cause_again_is_avoided_for_longer_and_in_time_forgiven() {
+    fn repeat_offense_doubles_backoff_until_forgiven() {
         let mut avoided = PeerBackoff::default();
         // The time of each offense and the end of its backoff, in minutes.
         for (cause, until) in [(0, 10), (10, 30), (40, 80), (500, 510), (500, 520)] {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_forgives_and_does_not_forget() {
+    fn lifting_backoffs_retains_the_offense_count() {
         let mut avoided = PeerBackoff::default();
         avoided.add(node(1), at(0));
         avoided.forgive_all(at(1));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_are_avoided_as_there_is_room_for() {
+    fn full_backoff_table_evicts_the_earliest_expiry() {
         let mut avoided = PeerBackoff::default();
         for index in 0..=BACKOFFS_MAX {
             avoided.add(node(index), Time::ZERO + Duration::from_secs(index as u64));

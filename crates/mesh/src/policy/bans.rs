@@ -42,7 +42,7 @@ impl Bans {
     }
 
     /// Restricts a filter's verdict so that messages from a banned node are not delivered.
-    pub(super) fn temper(&self, message: &FilterView<'_>, verdict: Verdict) -> Verdict {
+    pub(super) fn restrict_verdict(&self, message: &FilterView<'_>, verdict: Verdict) -> Verdict {
         match verdict {
             _ if message.origination == Origination::Local || !self.has(message.origin) => verdict,
             Verdict::LocalAndRemote | Verdict::Remote => Verdict::Remote,
@@ -50,7 +50,7 @@ impl Bans {
         }
     }
 
-    fn first_end(&self) -> Option<Time> {
+    fn next_expiry(&self) -> Option<Time> {
         self.until.values().min().copied()
     }
 
@@ -65,8 +65,8 @@ impl Policy {
         self.bans.until.iter().map(move |(node, until)| (*node, until.since(now)))
     }
 
-    fn mind_bans(&mut self, cx: &mut Context) {
-        match self.bans.first_end() {
+    fn update_ban_timer(&mut self, cx: &mut Context) {
+        match self.bans.next_expiry() {
             Some(end) => cx.timers.set(Timer::Bans, end),
             None => cx.timers.cancel(&Timer::Bans),
         }
@@ -80,14 +80,14 @@ impl Policy {
             return Err(BanError::TooMany(BANS_MAX));
         }
         self.bans.until.insert(node, until);
-        self.mind_bans(cx);
+        self.update_ban_timer(cx);
         Ok(())
     }
 
     /// Lifts a ban. Returns whether there was one.
     pub(crate) fn remove_ban(&mut self, cx: &mut Context, node: NodeId) -> bool {
         let was = self.bans.until.remove(&node).is_some();
-        self.mind_bans(cx);
+        self.update_ban_timer(cx);
         was
     }
 }

@@ -105,7 +105,7 @@ impl Filters {
         self.mesh = filter;
     }
 
-    fn set_of_channel(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
+    fn set_for_channel(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
         match filter {
             Some(filter) => drop(self.channels.insert(channel, filter)),
             None => drop(self.channels.remove(&channel)),
@@ -113,7 +113,7 @@ impl Filters {
     }
 
     /// Returns whether any filter applies to a channel.
-    fn judge_channel(&self, channel: &ChannelName) -> bool {
+    fn applies_to(&self, channel: &ChannelName) -> bool {
         self.mesh.is_some() || self.channels.contains_key(channel)
     }
 
@@ -125,7 +125,7 @@ impl Filters {
             Some(filter) if of_mesh != Verdict::None => of_mesh.and(filter.judge(message)),
             _ => of_mesh,
         };
-        bans.temper(message, of_both)
+        bans.restrict_verdict(message, of_both)
     }
 }
 
@@ -144,7 +144,7 @@ impl Policy {
 
     /// Implements `Node::set_channel_filter`.
     pub(crate) fn set_channel_filter(&mut self, channel: ChannelName, filter: Option<Box<dyn Filter>>) {
-        self.filters.set_of_channel(channel, filter);
+        self.filters.set_for_channel(channel, filter);
     }
 
     /// Returns the combined verdict of the filters and bans for a message.
@@ -154,12 +154,12 @@ impl Policy {
 
     /// Returns whether no filter or ban applies to a remote stream.
     pub(crate) fn passes_all(&self, stream: &StreamId) -> bool {
-        !self.filters.judge_channel(&stream.channel) && !self.bans.has(stream.origin)
+        !self.filters.applies_to(&stream.channel) && !self.bans.has(stream.origin)
     }
 
     /// Returns whether any filter applies to a channel.
     pub(crate) fn filters_channel(&self, channel: &ChannelName) -> bool {
-        self.filters.judge_channel(channel)
+        self.filters.applies_to(channel)
     }
 }
 
@@ -168,13 +168,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_goes_where_both_filters_let_it() {
+    fn mesh_and_channel_verdicts_are_intersected() {
         use Verdict::{Local, LocalAndRemote, None, Remote};
         let check = |of_mesh: Verdict, of_channel: Verdict, both: Verdict| {
             let mut filters = Filters::default();
             let (channel, other) = (ChannelName::new("c").unwrap(), ChannelName::new("d").unwrap());
             filters.set(Some(Box::new(move |_: &FilterView<'_>| of_mesh)));
-            filters.set_of_channel(channel.clone(), Some(Box::new(move |_: &FilterView<'_>| of_channel)));
+            filters.set_for_channel(channel.clone(), Some(Box::new(move |_: &FilterView<'_>| of_channel)));
             let mut judge = |channel| {
                 let (origin, empty) = (NodeId::from_bytes([1; 32]), Bytes::new());
                 let origination = Origination::Remote;

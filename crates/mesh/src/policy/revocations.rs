@@ -21,12 +21,12 @@ use crate::time::Time;
 /// are revoked). At the limit, the one that expires first is evicted.
 const REVOKED_MAX: usize = 1024;
 
-/// Maximum number of revocations that a neighbor may send within [`TOLD_IN`]: twice a full table.
-const TOLD_MAX: usize = 2 * REVOKED_MAX;
-const TOLD_IN: Duration = Duration::from_secs(60);
+/// Maximum number of revocations that a neighbor may send within [`RECEIVED_WINDOW`]: twice a full table.
+const RECEIVED_MAX: usize = 2 * REVOKED_MAX;
+const RECEIVED_WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum tolerated clock skew between two members.
-const CLOCKS_APART: Duration = Duration::from_secs(24 * 60 * 60);
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The revoked grants that have not expired yet.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl Revocations {
         let lasts = Duration::from_millis(expires_ms.saturating_sub(now_ms));
         // No ticket lasts longer than the maximum plus clock skew. Such an entry would never expire.
         let known = self.revoked.get(&grant).is_some_and(|known| *known >= expires_ms);
-        if lasts.is_zero() || lasts > GRANT_LIFETIME_MAX + CLOCKS_APART || known {
+        if lasts.is_zero() || lasts > GRANT_LIFETIME_MAX + CLOCK_SKEW_MAX || known {
             return News::None;
         }
         self.revoked.retain(|_, expires_ms| *expires_ms > now_ms);
@@ -85,17 +85,17 @@ impl Policy {
         revocations: &[Revocation],
     ) {
         let Some(link) = links.get(from) else { return };
-        if !hears_revocations(link) {
+        if !supports_revocations(link) {
             return cx.report_violation(from, "revocations on a link without the feature");
         }
-        let told = revocations
+        let accepted = revocations
             .iter()
-            .take_while(|_| self.revocation_limits.of_mut(link).take(now, TOLD_MAX, TOLD_IN))
+            .take_while(|_| self.revocation_limits.of_mut(link).take(now, RECEIVED_MAX, RECEIVED_WINDOW))
             .count();
-        if told < revocations.len() {
+        if accepted < revocations.len() {
             cx.overloaded("revoked tickets of a neighbor");
         }
-        self.learn_revocations(cx, links, now, Some(from), &revocations[..told]);
+        self.learn_revocations(cx, links, now, Some(from), &revocations[..accepted]);
     }
 
     fn learn_revocations(
@@ -123,31 +123,31 @@ impl Policy {
         }
         let others: Vec<LinkId> = links
             .flooding()
-            .filter(|link| Some(link.id) != from && hears_revocations(link))
+            .filter(|link| Some(link.id) != from && supports_revocations(link))
             .map(|link| link.id)
             .collect();
         for link in others {
-            self.tell_revocations(cx, link, &news);
+            self.send_revocations(cx, link, &news);
         }
     }
 
     /// Sends all stored revocations to a new neighbor.
     pub(crate) fn introduce_revocations(&mut self, cx: &mut Context, links: &Links, to: LinkId) {
-        if links.get(to).is_some_and(hears_revocations) {
+        if links.get(to).is_some_and(supports_revocations) {
             let revocation =
                 |(grant, expires_ms): (&GrantId, &u64)| Revocation { grant: *grant, expires_ms: *expires_ms };
             let all: Vec<Revocation> = self.revocations.revoked.iter().map(revocation).collect();
-            self.tell_revocations(cx, to, &all);
+            self.send_revocations(cx, to, &all);
         }
     }
 
-    fn tell_revocations(&mut self, cx: &mut Context, to: LinkId, revocations: &[Revocation]) {
+    fn send_revocations(&mut self, cx: &mut Context, to: LinkId, revocations: &[Revocation]) {
         for some in revocations.chunks(REVOCATIONS_MAX) {
             cx.send_control(to, ControlFrame::Revocations(some.to_vec()));
         }
     }
 }
 
-const fn hears_revocations(link: &Link) -> bool {
+const fn supports_revocations(link: &Link) -> bool {
     link.features.contains(Features::GRANTS)
 }

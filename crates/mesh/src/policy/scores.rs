@@ -23,7 +23,7 @@ const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 /// Minimum interval between evictions while no neighbor delivers, since the fault may be this node's. An
 /// eclipsed node must try about a dozen neighbors before one delivers. In simulated meshes of 300 with half
 /// of the nodes withholding, half of the runs initially lost messages at 1 s, and one in eight at 250 ms.
-const PAUSE: Duration = Duration::from_millis(250);
+const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the eager-push fallback lasts after a neighbor withheld a message (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
@@ -177,7 +177,7 @@ impl Policy {
         let others = || links.flooding().filter(|link| link.id != by.id).map(|link| self.scores.of(link));
         let alone = others().next().is_none();
         let others_deliver = others().any(|score| score.useful > 0 && score.unanswered.is_none());
-        let soon = self.backoff.last.is_some_and(|last| now.since(last) < PAUSE);
+        let soon = self.backoff.last.is_some_and(|last| now.since(last) < EVICTION_INTERVAL);
         let score = self.scores.peers.of_mut(by);
         let evict = score.unanswered.add(now) && !alone && (!soon || others_deliver);
         score.evicted = evict;
@@ -217,7 +217,7 @@ impl Policy {
         now: Time,
     ) -> bool {
         let met_one = self.scores.last_withheld.is_some_and(|at| now.since(at) < SELECTING_FOR);
-        membership.is_large(cx) && (met_one || self.is_surrounded(links, now))
+        membership.is_large(cx) && (met_one || self.is_eclipsed(links, now))
     }
 
     /// Returns whether fewer than `DELIVERERS_MIN` neighbors have ever sent a message, so that the others
@@ -232,11 +232,11 @@ impl Policy {
     pub(crate) fn needs_fallback(&self, cx: &Context, links: &Links, now: Time) -> bool {
         let lately = |at: Option<Time>| at.is_some_and(|at| now.since(at) < FALLBACK_FOR);
         // If no neighbor delivers, no message arrives that could prove withholding.
-        cx.health.factor(now) == 1 && (lately(self.scores.last_withheld) || self.is_surrounded(links, now))
+        cx.health.factor(now) == 1 && (lately(self.scores.last_withheld) || self.is_eclipsed(links, now))
     }
 
     /// Returns whether neighbors announce messages but none of them delivers any.
-    pub(crate) fn is_surrounded(&self, links: &Links, now: Time) -> bool {
+    pub(crate) fn is_eclipsed(&self, links: &Links, now: Time) -> bool {
         self.scores.last_unanswered.is_some_and(|at| now.since(at) < FALLBACK_FOR)
             && !links.flooding().any(|link| self.delivers(links, link.id))
     }
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn four_open_questions_within_two_seconds_and_more_are_too_many() {
+    fn eviction_needs_four_unanswered_pulls_over_two_seconds() {
         let at = |ms| Time::ZERO + Duration::from_millis(ms);
         let mut unanswered = UnansweredPulls::default();
         let verdicts = [0, 300, 600, 900, 1900, 2000].map(|ms| unanswered.add(at(ms)));

@@ -20,7 +20,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn neighbor_that_keeps_ignoring_pulls_is_evicted_unless_it_is_the_only_one() {
+fn unresponsive_neighbor_is_evicted_unless_it_is_the_last() {
     let evicts = |neighbors: u8| {
         let Lower { mut cx, mut links, membership } = lower();
         let mut policy = Policy::new(Time::ZERO);

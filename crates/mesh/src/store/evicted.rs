@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn setting_an_evicted_key_again_makes_its_channel_whole() {
+    fn setting_an_evicted_key_again_clears_the_eviction() {
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let mut evicted = EvictedKeys::default();
         evicted.insert(&b, b"key");

@@ -196,9 +196,9 @@ impl Store {
         self.values.own_stamp(stream, key, wall_ms)
     }
 
-    /// See [`Values::note_date`].
+    /// See [`Values::note_publish_time`].
     pub(crate) fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
-        self.values.note_date(channel, key, published_ms);
+        self.values.note_publish_time(channel, key, published_ms);
     }
 
     /// Returns a single message if it is the latest value of its key.
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_found_inside_its_batch() {
+    fn find_returns_the_batch_containing_a_message() {
         let mut ring = Store::new(1 << 20);
         ring.keep(&stream(1), retained(5, &[1, 1, 1]));
         assert!(ring.find(&stream(1), seq(4)).is_none());
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn of_more_streams_than_a_listing_holds_the_newest_are_listed_and_the_others_are_ends() {
+    fn full_listing_has_newest_streams_and_ends_of_others() {
         let mut store = Store::new(1 << 24);
         let streams: Vec<StreamId> = (1..=2 * LISTED_MAX as u64)
             .map(|n| StreamId { epoch: Epoch::new(n).unwrap(), ..stream(1) })
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loudest_origin_loses_its_oldest_first() {
+    fn full_store_evicts_oldest_batch_of_largest_origin() {
         let mut ring = Store::new(10_000);
         ring.keep(&stream(1), retained(1, &[500]));
         for first in 1..=30 {
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fuller_of_two_copies_stays() {
+    fn duplicate_batch_with_more_payloads_is_retained() {
         let mut ring = Store::new(1 << 20);
         let full = retained(1, &[10, 10]);
         let withheld = full.batch.withhold(|s| s == seq(1)).unwrap();

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rule() {
+    fn merge_orders_by_time_and_preserves_stream_order() {
         assert_eq!(merged(&[]), []);
         assert_eq!(merged(&[&[], &[5]]), [(1, 1)]);
         assert_eq!(merged(&[&[1, 3], &[2, 4]]), [(0, 1), (1, 1), (0, 2), (1, 2)], "by publish time");

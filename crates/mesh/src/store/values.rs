@@ -23,7 +23,7 @@ const VALUE_OVERHEAD: usize = 384;
 const LISTED_MAX: usize = 8192;
 
 /// Maximum number of keys for which only a publish time is stored: a few MiB.
-const UNKEPT_MAX: usize = 16_384;
+const UNSTORED_MAX: usize = 16_384;
 
 /// The latest message with a given key.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub(crate) struct Values {
     messages: BTreeMap<(StreamId, Sequence), Bytes>,
     evicted: EvictedKeys,
     /// The publish times of values that other members have but this node does not store.
-    unkept: BTreeMap<(ChannelName, Bytes), u64>,
+    unstored: BTreeMap<(ChannelName, Bytes), u64>,
 }
 
 impl Values {
@@ -81,7 +81,7 @@ impl Values {
             turns: BTreeMap::new(),
             messages: BTreeMap::new(),
             evicted: EvictedKeys::default(),
-            unkept: BTreeMap::new(),
+            unstored: BTreeMap::new(),
         }
     }
 
@@ -106,7 +106,7 @@ impl Values {
                 // The value would evict all others and still not fit. It still supersedes the older value.
                 self.remove(&stream.channel, key);
                 self.evicted.insert(&stream.channel, key);
-                self.note_date(&stream.channel, key, batch.published_ms());
+                self.note_publish_time(&stream.channel, key, batch.published_ms());
                 continue;
             }
             // The key is a slice of the original frame, which it must not keep alive.
@@ -134,8 +134,9 @@ impl Values {
             let wins_tie = known.stream.origin == stream.origin && known.stream.epoch <= stream.epoch;
             known.published_ms().saturating_add(u64::from(!wins_tie))
         });
-        let unkept = (!self.unkept.is_empty()).then(|| (stream.channel.clone(), Bytes::copy_from_slice(key)));
-        let after_unkept = unkept.and_then(|key| self.unkept.get(&key)).map(|ms| ms.saturating_add(1));
+        let unstored =
+            (!self.unstored.is_empty()).then(|| (stream.channel.clone(), Bytes::copy_from_slice(key)));
+        let after_unkept = unstored.and_then(|key| self.unstored.get(&key)).map(|ms| ms.saturating_add(1));
         wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
     }
 
@@ -149,14 +150,14 @@ impl Values {
     }
 
     /// Records a publish time that later values of a key must exceed, even if that value is not stored.
-    pub(super) fn note_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
+    pub(super) fn note_publish_time(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         if self.value_of(channel, key).is_some_and(|known| known.published_ms() >= published_ms) {
             return;
         }
-        if self.unkept.len() >= UNKEPT_MAX {
-            self.unkept.pop_first();
+        if self.unstored.len() >= UNSTORED_MAX {
+            self.unstored.pop_first();
         }
-        let known_ms = self.unkept.entry((channel.clone(), Bytes::copy_from_slice(key))).or_default();
+        let known_ms = self.unstored.entry((channel.clone(), Bytes::copy_from_slice(key))).or_default();
         *known_ms = published_ms.max(*known_ms);
     }
 
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn of_each_key_the_last_stays_in_the_order_of_history() {
+    fn latest_value_per_key_follows_history_order() {
         let mut values = Values::new(1 << 20);
         values.keep(&stream(1), &batch(1, 10, &[("a", "old"), ("", "no key"), ("b", "x"), ("a", "new")]));
         assert_eq!(kept(&values), [(1, 4), (1, 3)]);
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_too_large_drives_out_only_the_older_of_its_key() {
+    fn oversized_value_evicts_only_its_own_key() {
         let mut values = Values::new(10_000);
         values.keep(&stream(1), &batch(1, 1, &[("a", "x"), ("b", "x")]));
         values.keep(&stream(1), &batch(3, 2, &[("a", &"x".repeat(9_700))]));
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_change_for_longest_makes_room() {
+    fn least_recently_updated_value_is_evicted() {
         let mut values = Values::new(10_000);
         for n in 1..=100 {
             values.keep(&stream(1), &batch(n, n, &[(&format!("key {n}"), "x")]));
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_arrival_does_not_matter() {
+    fn latest_value_is_independent_of_arrival_order() {
         let restarted = StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) };
         let writes = [(stream(1), 7, 50), (stream(2), 1, 30), (restarted, 1, 10)];
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_epoch_wins_regardless_of_the_clock() {
+    fn later_epoch_wins_regardless_of_the_clock() {
         let (later, mut values) =
             (StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) }, Values::new(1 << 20));
         values.keep(&stream(1), &batch(7, 50, &[("a", "old")]));
@@ -327,14 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_not_kept_raises_the_stamp_of_its_key() {
+    fn unstored_value_raises_the_timestamp_of_its_key() {
         let mut values = Values::new(1 << 20);
-        values.note_date(&stream(1).channel, b"a", 50);
+        values.note_publish_time(&stream(1).channel, b"a", 50);
         assert_eq!([b"a", b"b"].map(|key| values.stamp(&stream(1), key, 10)), [51, 10]);
     }
 
     #[test]
-    fn a_value_does_not_keep_its_original_batch_alive() {
+    fn value_does_not_keep_its_original_batch_alive() {
         let mut values = Values::new(1 << 20);
         let original = batch(1, 1, &[("a", "x"), ("", "unrelated")]);
         values.keep(&stream(1), &original);

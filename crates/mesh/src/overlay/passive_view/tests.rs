@@ -15,7 +15,7 @@ fn key(n: u8) -> CandidateKey {
 }
 
 #[test]
-fn failures_back_off_and_a_new_address_is_tried_at_once() {
+fn failure_backs_off_and_new_address_resets_backoff() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Referral, Time::ZERO, &mut rng);
@@ -31,7 +31,7 @@ fn failures_back_off_and_a_new_address_is_tried_at_once() {
 }
 
 #[test]
-fn hearsay_adds_to_what_a_resolver_said_and_another_order_is_no_news() {
+fn referral_only_appends_to_resolver_addresses() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     let (a, b, c) = (([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into(), ([127, 0, 0, 1], 3).into());
@@ -47,7 +47,7 @@ fn hearsay_adds_to_what_a_resolver_said_and_another_order_is_no_news() {
 }
 
 #[test]
-fn of_many_addresses_the_first_are_kept_and_the_one_that_worked() {
+fn address_limit_retains_the_last_good_address() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     let many = |from: u16| (from..from + 1000).map(|port| ([127, 0, 0, 1], port).into());
@@ -67,7 +67,7 @@ fn of_many_addresses_the_first_are_kept_and_the_one_that_worked() {
 }
 
 #[test]
-fn a_table_of_which_all_worked_or_are_being_dialed_does_not_grow() {
+fn view_of_proven_or_dialing_entries_stays_bounded() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(64, 8);
     for n in 1..=8 {
@@ -87,7 +87,7 @@ fn a_table_of_which_all_worked_or_are_being_dialed_does_not_grow() {
 }
 
 #[test]
-fn hearsay_is_dropped_after_many_failures_a_resolved_one_is_kept() {
+fn failures_remove_referrals_but_not_resolver_entries() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Referral, Time::ZERO, &mut rng);
@@ -103,7 +103,7 @@ fn hearsay_is_dropped_after_many_failures_a_resolved_one_is_kept() {
 }
 
 #[test]
-fn where_there_are_many_a_stranger_that_does_not_answer_is_shunned_for_a_while() {
+fn failed_referral_in_full_view_is_shunned_temporarily() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     for n in 1..=8 {
@@ -124,7 +124,7 @@ fn where_there_are_many_a_stranger_that_does_not_answer_is_shunned_for_a_while()
 }
 
 #[test]
-fn the_table_is_bounded_and_gives_up_the_worst() {
+fn full_view_evicts_the_entry_with_most_failures() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     for n in 1..=8 {
@@ -137,11 +137,11 @@ fn the_table_is_bounded_and_gives_up_the_worst() {
     for n in 10..60 {
         candidates.add(candidate(n), Source::Referral, Time::ZERO, &mut rng);
     }
-    assert_eq!((candidates.table.len(), candidates.heard), (16, 8), "each kind has its room");
+    assert_eq!((candidates.table.len(), candidates.referrals), (16, 8), "each kind has its room");
 }
 
 #[test]
-fn a_flood_of_new_ones_does_not_push_out_what_worked() {
+fn referral_flood_does_not_evict_proven_entries() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     for n in 1..=16 {
@@ -158,7 +158,7 @@ fn a_flood_of_new_ones_does_not_push_out_what_worked() {
 }
 
 #[test]
-fn an_anchor_is_tried_first_and_the_last_good_address_too() {
+fn anchor_and_last_good_address_are_dialed_first() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     for n in 1..=8 {
@@ -173,7 +173,7 @@ fn an_anchor_is_tried_first_and_the_last_good_address_too() {
 }
 
 #[test]
-fn the_nearest_is_found_by_its_coordinate_or_by_what_was_measured() {
+fn nearest_prefers_measured_rtt_over_coordinate() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     let at = |x| Coordinate::new(x, 0, 100, 10);
@@ -195,7 +195,7 @@ fn the_nearest_is_found_by_its_coordinate_or_by_what_was_measured() {
 }
 
 #[test]
-fn a_dial_that_hangs_is_not_counted_on() {
+fn unanswered_dial_is_hedged_after_a_delay() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Referral, Time::ZERO, &mut rng);
@@ -207,7 +207,7 @@ fn a_dial_that_hangs_is_not_counted_on() {
 }
 
 #[test]
-fn what_a_resolver_names_besides_takes_the_place_of_what_it_named() {
+fn promoted_referrals_respect_the_resolver_limit() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 2);
     for n in 1..=4 {
@@ -222,7 +222,7 @@ fn what_a_resolver_names_besides_takes_the_place_of_what_it_named() {
 
 /// Models a resolver that returns a thousand nodes, a few at a time.
 #[test]
-fn who_is_alone_tries_everybody_in_turn_however_many_others_are_named_meanwhile() {
+fn new_candidates_do_not_starve_older_ones() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 64);
     candidates.add(candidate(1), Source::Resolver, Time::ZERO, &mut rng);
@@ -239,7 +239,7 @@ fn who_is_alone_tries_everybody_in_turn_however_many_others_are_named_meanwhile(
 }
 
 #[test]
-fn who_takes_a_link_and_drops_it_again_and_again_keeps_nobody_else_waiting() {
+fn flapping_candidate_does_not_starve_others() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Resolver, Time::ZERO, &mut rng);
