@@ -1,4 +1,4 @@
-//! Whom this node links to beside the core's own choice: bans, and the password after a change.
+//! Access control outside the core: bans, revoked tickets, and password changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,147 +6,190 @@ use std::time::Duration;
 use peerchannel_mesh::{BanError, Input};
 use peerchannel_security::{ADMISSION_DEADLINE, StretchedPassword};
 use peerchannel_transport::{CloseReason, Connection};
-use peerchannel_wire::NodeId;
+use peerchannel_wire::{NodeId, Revocation};
 use tokio::time::{Instant, sleep};
 
-use super::Driver;
-use super::wake::{Done, Purpose};
+use super::context::Context;
+use super::discovery::Discovery;
+use super::links::Links;
+use super::tasks::{Done, Purpose, Tasks};
 use crate::net::{MeshEntry, NodeState, Proof, prove};
+use crate::platform::wall_ms;
 use crate::types::MeshEvent;
 
-/// What a node whose links end has to hear why, before its connection ends: the limit of a goodbye.
-const GOODBYE: Duration = Duration::from_secs(2);
+/// Delay before the connection of a rejected peer is closed, so that the peer first receives the reason on its
+/// links. It equals the time limit for a link's farewell.
+const DISCONNECT_DELAY: Duration = Duration::from_secs(2);
 
-/// How often a neighbor is asked for the new password that is too busy to answer.
-const PROOFS_MAX: u32 = 5;
+/// Maximum number of attempts to have a busy neighbor prove the new password.
+const PROOF_ATTEMPTS_MAX: u32 = 5;
 
-/// The pause between these.
-const PROOF_PAUSE: Duration = Duration::from_secs(1);
+/// Delay between attempts to have a neighbor prove the new password.
+const PROOF_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A change of the password that is not over.
-#[derive(Debug, Clone, Copy)]
+/// Upper bound on the overlap of two passwords, so that its end can be represented as an `Instant`.
+const OVERLAP_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The phase of a password change.
+///
+/// ```text
+/// Idle ──change──▶ Overlapping ──overlap ends──▶ Settling ──admission deadline──▶ Idle
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PasswordChange {
-    /// Both passwords are accepted until then.
-    Overlaps(Instant),
-    /// The former one is not accepted any more. A link that was admitted by it may still come up:
-    /// until then each new one is asked too.
-    Settles(Instant),
+    Idle,
+    /// Both passwords are accepted until this time.
+    Overlapping(Instant),
+    /// The previous password is no longer accepted, but a link that it admitted may still open. Until this
+    /// time, the peer of each new link must prove the new password.
+    Settling(Instant),
 }
 
 impl PasswordChange {
-    pub(super) const fn due(self) -> Instant {
-        match self {
-            Self::Overlaps(at) | Self::Settles(at) => at,
+    /// Switches to `password`, and also accepts the previous one for `overlap`. Repeating the current password
+    /// can only shorten the overlap.
+    pub(super) fn change(
+        &mut self,
+        cx: &Context,
+        discovery: &Discovery,
+        password: &StretchedPassword,
+        overlap: Duration,
+    ) {
+        if cx.entry.admission.replace_password(password.clone()) {
+            discovery.replace_secret(password);
+            self.start_overlap(overlap);
+            tracing::info!(mesh = %cx.info.mesh_name, ?overlap, "the password changed");
+        } else if self.shorten_overlap(overlap) {
+            tracing::info!(mesh = %cx.info.mesh_name, ?overlap, "the overlap of the previous password was shortened");
+        } else {
+            return;
         }
+        cx.registry.event(MeshEvent::PasswordChanged { overlap });
+    }
+
+    /// Enters the next phase if it is due. When the overlap ends, every neighbor must prove the new password.
+    pub(super) fn poll(&mut self, cx: &Context, links: &Links, tasks: &mut Tasks) {
+        if !self.advance() {
+            return;
+        }
+        cx.entry.admission.forget_former_password();
+        cx.registry.event(MeshEvent::FormerPasswordEnded);
+        // Relay clients that have the new password will reconnect.
+        cx.entry.relays.own.disconnect(|_| true);
+        for connection in links.connections() {
+            check_password(cx, tasks, connection);
+        }
+    }
+
+    /// Has the peer of a new link prove the new password, if the previous one may have admitted it.
+    pub(super) fn check_new_link(&self, cx: &Context, tasks: &mut Tasks, connection: Connection) {
+        if matches!(self, Self::Settling(_)) {
+            check_password(cx, tasks, connection);
+        }
+    }
+
+    /// Returns when the current phase ends.
+    pub(super) const fn due(&self) -> Option<Instant> {
+        match self {
+            Self::Idle => None,
+            Self::Overlapping(end) | Self::Settling(end) => Some(*end),
+        }
+    }
+
+    fn start_overlap(&mut self, overlap: Duration) {
+        *self = Self::Overlapping(Instant::now() + overlap.min(OVERLAP_MAX));
+    }
+
+    /// Ends a running overlap after `overlap` if that is sooner. Returns whether it was.
+    fn shorten_overlap(&mut self, overlap: Duration) -> bool {
+        let Self::Overlapping(end) = self else { return false };
+        let Some(sooner) = Instant::now().checked_add(overlap).filter(|sooner| *sooner < *end) else {
+            return false;
+        };
+        *end = sooner;
+        true
+    }
+
+    /// Enters the next phase if it is due. Returns whether that ended the overlap.
+    fn advance(&mut self) -> bool {
+        if self.due().is_none_or(|due| due > Instant::now()) {
+            return false;
+        }
+        let overlap_ended = matches!(self, Self::Overlapping(_));
+        *self = if overlap_ended { Self::Settling(Instant::now() + ADMISSION_DEADLINE) } else { Self::Idle };
+        overlap_ended
     }
 }
 
-impl Driver {
-    pub(super) fn ban(&self, node: NodeId, lasts: Duration) -> Result<(), BanError> {
-        self.core.with(|core, now| core.ban(now, node, lasts))?;
-        let now = self.node.state().now();
-        self.entry.admission.bans().add(now, node, now.saturating_add(lasts));
-        tracing::info!(node = %node.short(), ?lasts, "banned");
-        self.end_connection(node);
-        Ok(())
-    }
+/// Bans a node for `lasts`, in the core and in admission, and disconnects it.
+pub(super) fn ban(cx: &Context, node: NodeId, lasts: Duration) -> Result<(), BanError> {
+    cx.core.with(|core, now| core.ban(now, node, lasts))?;
+    let now = cx.node.state().now();
+    cx.entry.admission.bans().add(now, node, now.saturating_add(lasts));
+    tracing::info!(node = %node.short(), ?lasts, "banned");
+    disconnect(cx, node);
+    Ok(())
+}
 
-    pub(super) fn unban(&self, node: NodeId) -> bool {
-        self.entry.admission.bans().remove(&node);
-        self.core.with(|core, now| core.unban(now, node))
-    }
+/// Lifts a ban. Returns whether the node was banned.
+pub(super) fn unban(cx: &Context, node: NodeId) -> bool {
+    cx.entry.admission.bans().remove(&node);
+    cx.core.with(|core, now| core.unban(now, node))
+}
 
-    /// Proves another password from now on, and accepts the former one beside it for a while.
-    pub(super) fn change_password(&mut self, password: &StretchedPassword, overlap: Duration) {
-        if !self.entry.admission.replace_password(password.clone()) {
-            return self.shorten_overlap(overlap);
+/// Stops admitting by a revoked ticket. Returns whether this node issued it with a limited number of uses.
+pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) -> bool {
+    let admission = &cx.entry.admission;
+    let is_own = admission.grant_uses_left(&revocation.grant).is_some();
+    admission.revoke_grant(revocation, wall_ms());
+    is_own
+}
+
+/// Penalizes a neighbor for a protocol violation: its next admission is treated as that of an unknown peer,
+/// and its network is rate limited.
+pub(super) fn penalize(cx: &Context, node: NodeId) {
+    let state = cx.node.state();
+    if let Some((connection, _)) = state.pool.get(node) {
+        let ip = connection.remote_address().ip();
+        state.gate().misbehaved(state.now(), node, ip, *cx.entry.admission.mesh());
+    }
+}
+
+/// Logs that a neighbor did not prove the new password, and returns the input that makes the core drop it.
+pub(super) fn password_outdated(node: NodeId) -> Input {
+    tracing::info!(node = %node.short(), "a neighbor does not have the new password");
+    Input::PasswordOutdated { node }
+}
+
+/// Ends the relay session and byte streams of a rejected peer; the core closes its links. The connection stays
+/// open if this node is in other meshes, which may use it.
+pub(super) fn disconnect(cx: &Context, node: NodeId) {
+    cx.entry.relays.own.disconnect(|client| client == node);
+    let state = cx.node.state().clone();
+    let connections = state.pool.all(node);
+    state.clone().spawn(async move {
+        sleep(DISCONNECT_DELAY).await;
+        if state.meshes().len() <= 1 {
+            connections.iter().for_each(|connection| connection.close(CloseReason::Refused));
         }
-        self.discovery.replace_secret(password);
-        let far = Duration::from_secs(365 * 24 * 3600);
-        self.password_change = Some(PasswordChange::Overlaps(Instant::now() + overlap.min(far)));
-        tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the password changed");
-        self.registry.event(MeshEvent::PasswordChanged { overlap });
-    }
+    });
+}
 
-    /// The same password once more: the former one may be given up sooner than was said, and no later.
-    fn shorten_overlap(&mut self, overlap: Duration) {
-        let Some(PasswordChange::Overlaps(end)) = &mut self.password_change else { return };
-        if let Some(sooner) = Instant::now().checked_add(overlap).filter(|sooner| *sooner < *end) {
-            *end = sooner;
-            tracing::info!(mesh = %self.info.mesh_name, ?overlap, "the overlap of the previous password was shortened");
-            self.registry.event(MeshEvent::PasswordChanged { overlap });
+/// Spawns a task that has a peer prove the new password over an existing connection. Its links stay up meanwhile.
+fn check_password(cx: &Context, tasks: &mut Tasks, connection: Connection) {
+    let (node, entry, peer) = (cx.node.state().clone(), cx.entry.clone(), connection.peer());
+    tasks.spawn(Purpose::CheckPassword(peer), async move {
+        if knows_password(&node, &entry, connection).await {
+            Done::Nothing
+        } else {
+            Done::PasswordOutdated(peer)
         }
-    }
-
-    /// Goes on with a change of the password, if it is time to.
-    pub(super) fn pursue_password_change(&mut self) {
-        match self.password_change.filter(|change| change.due() <= Instant::now()) {
-            None => {}
-            Some(PasswordChange::Settles(_)) => self.password_change = None,
-            Some(PasswordChange::Overlaps(_)) => {
-                self.entry.admission.forget_former_password();
-                self.password_change = Some(PasswordChange::Settles(Instant::now() + ADMISSION_DEADLINE));
-                self.registry.event(MeshEvent::FormerPasswordEnded);
-                // Those that have the new password come back.
-                self.entry.relays.own.disconnect(|_| true);
-                for connection in self.links.connections() {
-                    self.ask_for_password(connection);
-                }
-            }
-        }
-    }
-
-    /// A link came up that may have been admitted by the former password.
-    pub(super) fn doubt_password(&mut self, connection: Connection) {
-        if matches!(self.password_change, Some(PasswordChange::Settles(_))) {
-            self.ask_for_password(connection);
-        }
-    }
-
-    /// Has a node prove the new password, over the connection there is. Its links go on meanwhile.
-    fn ask_for_password(&mut self, connection: Connection) {
-        let (node, entry, peer) = (self.node.state().clone(), self.entry.clone(), connection.peer());
-        self.spawn(Purpose::AskForPassword(peer), async move {
-            let proven = knows_password(&node, &entry, connection).await;
-            Done::AskedForPassword { node: peer, proven }
-        });
-    }
-
-    pub(super) fn asked_for_password(&mut self, node: NodeId, proven: bool) {
-        if !proven {
-            tracing::info!(node = %node.short(), "a neighbor does not have the new password");
-            self.feed(Input::PasswordOutdated { node });
-            self.end_connection(node);
-        }
-    }
-
-    /// A neighbor broke the protocol: to be let in again it is a stranger, and its network is slowed down.
-    pub(super) fn blame(&self, node: NodeId) {
-        let state = self.node.state();
-        if let Some((connection, _)) = state.pool.get(node) {
-            let ip = connection.remote_address().ip();
-            state.gate().misbehaved(state.now(), node, ip, *self.entry.admission.mesh());
-        }
-    }
-
-    /// Ends what is no link: the relay session and byte streams of a node that is not wanted any more. A connection that
-    /// serves other meshes too is left to them.
-    pub(super) fn end_connection(&self, node: NodeId) {
-        self.entry.relays.own.disconnect(|client| client == node);
-        let state = self.node.state().clone();
-        let connections = state.pool.all(node);
-        state.clone().spawn(async move {
-            sleep(GOODBYE).await;
-            if state.meshes().len() <= 1 {
-                connections.iter().for_each(|connection| connection.close(CloseReason::Refused));
-            }
-        });
-    }
+    });
 }
 
 async fn knows_password(node: &Arc<NodeState>, mesh: &MeshEntry, mut connection: Connection) -> bool {
-    for _ in 0..PROOFS_MAX {
-        // It may have come back by another one, perhaps with the new password.
+    for _ in 0..PROOF_ATTEMPTS_MAX {
+        // The peer may have reconnected, perhaps with the new password.
         if connection.is_closed() {
             let Some((latest, _)) = node.pool.get(connection.peer()) else { return true };
             connection = latest;
@@ -154,8 +197,38 @@ async fn knows_password(node: &Arc<NodeState>, mesh: &MeshEntry, mut connection:
         match prove(node, &mesh.admission, &connection).await {
             Proof::Given => return true,
             Proof::Refused => return false,
-            Proof::NotNow => sleep(PROOF_PAUSE).await,
+            Proof::NotNow => sleep(PROOF_RETRY_DELAY).await,
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OVERLAP: Duration = Duration::from_secs(60);
+
+    #[tokio::test(start_paused = true)]
+    async fn password_change_overlaps_then_settles() {
+        let mut change = PasswordChange::Idle;
+        change.start_overlap(OVERLAP);
+        assert!(!change.advance());
+        sleep(OVERLAP).await;
+        assert!(change.advance());
+        assert_eq!(change, PasswordChange::Settling(Instant::now() + ADMISSION_DEADLINE));
+        sleep(ADMISSION_DEADLINE).await;
+        assert!(!change.advance());
+        assert_eq!(change, PasswordChange::Idle);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overlap_can_be_shortened_but_not_extended() {
+        let mut change = PasswordChange::Idle;
+        assert!(!change.shorten_overlap(OVERLAP));
+        change.start_overlap(Duration::MAX);
+        assert!(change.shorten_overlap(OVERLAP));
+        assert!(!change.shorten_overlap(2 * OVERLAP) && !change.shorten_overlap(Duration::MAX));
+        assert_eq!(change.due(), Some(Instant::now() + OVERLAP));
+    }
 }

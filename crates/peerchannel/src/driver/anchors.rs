@@ -1,83 +1,81 @@
-//! When the anchors of a mesh are kept for the node's next run.
+//! Persists the anchors of a mesh for the node's next run.
 
 use std::time::Duration;
 
 use peerchannel_mesh::Candidate;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use super::Driver;
-use super::wake::{Done, Purpose};
+use super::context::Context;
+use super::tasks::{Done, Purpose, Tasks};
 
-/// When anchors are first kept: a node that crashes soon after has found its place by then.
-const FIRST: Duration = Duration::from_secs(30);
+/// Delay before the first write: long enough to find neighbors, and short in case the node crashes early.
+const FIRST_DELAY: Duration = Duration::from_secs(30);
 
-/// How often later: they are the oldest links and rarely change.
+/// Interval between later writes. Anchors are the oldest links and rarely change.
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long a leave waits for a file that is being written. A disk may take that long.
-const WRITE_MAX: Duration = Duration::from_secs(2);
-
-/// What is kept, and when it is looked at again.
+/// The anchors that were last persisted, and when to compare them with the core's again.
 pub(super) struct Anchors {
-    pub(super) due: Instant,
-    kept: Vec<Candidate>,
+    due: Instant,
+    stored: Vec<Candidate>,
 }
 
 impl Anchors {
-    pub(super) fn new(kept: Vec<Candidate>) -> Self {
-        Self { due: Instant::now() + FIRST, kept }
+    pub(super) fn new(stored: Vec<Candidate>) -> Self {
+        Self { due: Instant::now() + FIRST_DELAY, stored }
     }
 
-    /// What is new and worth keeping. A node without neighbors keeps those it had.
-    fn changed(&mut self, now: Vec<Candidate>) -> Option<Vec<Candidate>> {
-        if now.is_empty() || now == self.kept {
-            return None;
-        }
-        self.kept.clone_from(&now);
-        Some(now)
-    }
-}
-
-impl Driver {
-    /// Keeps the anchors if it is time.
-    pub(super) fn keep_anchors_if_due(&mut self) {
-        if let Some(anchors) = &mut self.anchors
-            && anchors.due <= Instant::now()
-        {
-            anchors.due = Instant::now() + INTERVAL;
-            self.keep_anchors();
+    /// Calls [`store`](Self::store) if the interval has elapsed.
+    pub(super) fn store_if_due(&mut self, cx: &Context, tasks: &mut Tasks) {
+        if self.due <= Instant::now() {
+            self.due = Instant::now() + INTERVAL;
+            self.store(cx, tasks);
         }
     }
 
-    /// Keeps the anchors if they changed, in a task.
-    pub(super) fn keep_anchors(&mut self) {
-        if let Some(changed) = self.changed_anchors() {
-            let (node, mesh) = (self.node.clone(), self.info.mesh);
-            self.spawn(Purpose::KeepAnchors, async move {
+    /// Spawns a task that persists the core's anchors, if they have changed.
+    pub(super) fn store(&mut self, cx: &Context, tasks: &mut Tasks) {
+        if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
+            let (node, mesh) = (cx.node.clone(), cx.info.mesh);
+            tasks.spawn(Purpose::StoreAnchors, async move {
                 node.keep_anchors(mesh, changed).await;
-                Done::AnchorsKept
+                Done::Nothing
             });
         }
     }
 
-    /// Waits for the file that is being written, if one is: no task can be stopped in that, and
-    /// until it is done the identity is in use.
-    pub(super) async fn anchors_kept(&mut self) {
-        let until = Instant::now() + WRITE_MAX;
-        while self
-            .purposes
-            .values()
-            .any(|purpose| matches!(purpose, Purpose::KeepAnchors | Purpose::StoreEpoch))
-        {
-            let Ok(Some(ended)) = timeout_at(until, self.tasks.join_next_with_id()).await else { return };
-            let id = ended.map_or_else(|error| error.id(), |(id, _)| id);
-            self.purposes.remove(&id);
+    /// Persists the core's anchors if they have changed, and waits for the write.
+    pub(super) async fn flush(&mut self, cx: &Context) {
+        if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
+            cx.node.keep_anchors(cx.info.mesh, changed).await;
         }
     }
 
-    /// The anchors, if they changed since they were kept.
-    pub(super) fn changed_anchors(&mut self) -> Option<Vec<Candidate>> {
-        let now = self.core.with(|core, _| core.anchors());
-        self.anchors.as_mut()?.changed(now)
+    pub(super) const fn due(&self) -> Instant {
+        self.due
+    }
+
+    /// Returns `current` if it needs to be written. A node without neighbors retains its previous anchors.
+    fn update(&mut self, current: Vec<Candidate>) -> Option<Vec<Candidate>> {
+        if current.is_empty() || current == self.stored {
+            return None;
+        }
+        self.stored.clone_from(&current);
+        Some(current)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_nonempty_anchors_are_written() {
+        let at = |port| vec![Candidate { node: None, addresses: vec![([192, 0, 2, 1], port).into()] }];
+        let mut anchors = Anchors::new(at(1));
+        assert_eq!(anchors.update(at(1)), None);
+        assert_eq!(anchors.update(at(2)), Some(at(2)));
+        assert_eq!(anchors.update(Vec::new()), None);
+        assert_eq!(anchors.update(at(2)), None);
     }
 }

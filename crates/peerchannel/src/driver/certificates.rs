@@ -1,219 +1,215 @@
-//! Judging the certificates of members: when they come, and again when that may end otherwise.
+//! Validates members' certificates on arrival, and again when one expires or the certificate files change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use peerchannel_mesh::{Input, JobId};
-use peerchannel_security::{
-    AdmissionRule, Applicant, CLOCK_SKEW, CertificateError, CertificateFault, verify,
-};
-use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord, MeshId, NodeId};
+use peerchannel_security::{Applicant, CLOCK_SKEW, CertificateError, CertificateFault};
+use peerchannel_wire::{Epoch, MemberCertificate, MemberRecord, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::Driver;
 use super::certificate_files::Reloader;
+use super::context::Context;
 use crate::platform::unix_time;
 use crate::types::{CertificateRefusal, MeshEvent};
 
-/// Members judged anew per wake, beside all other work: about 5 ms (a guess).
-const JUDGED_PER_WAKE: usize = 32;
+/// Maximum number of members revalidated per wakeup: about 5 ms on top of all other work (a guess).
+const RECHECKS_PER_WAKE: usize = 32;
 
-/// How late it may be noticed that a certificate ended, if the clock was set meanwhile.
-const LOOK_AT_LEAST: Duration = Duration::from_secs(60);
+/// Maximum interval between expiry checks. It bounds how late an expiry is noticed if the wall clock was set.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// A certificate that is still accepted when it should have ended is looked at again after this:
-/// certificates know no fractions of a second.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before rechecking a certificate that is still accepted at its expiry time. Certificate times have a
+/// resolution of one second.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Nodes whose ends are remembered beyond those with a record. A guess: some come and go.
-const ENDS_SPARE: usize = 1024;
+/// Number of expiry entries allowed beyond those of current members, to absorb churn (a guess).
+const EXPIRIES_SPARE: usize = 1024;
 
-/// When the certificates of members end for this node, in time since 1970.
+/// The times at which this node stops accepting members' certificates, since the Unix epoch.
 #[derive(Debug, Default)]
-struct Ends {
-    // Invariant: the two say the same.
-    of: BTreeMap<NodeId, Duration>,
-    order: BTreeSet<(Duration, NodeId)>,
+struct Expiries {
+    // Invariant: both collections hold the same pairs.
+    by_node: BTreeMap<NodeId, Duration>,
+    by_time: BTreeSet<(Duration, NodeId)>,
 }
 
-impl Ends {
-    fn set(&mut self, node: NodeId, end: Duration) {
-        if let Some(before) = self.of.insert(node, end) {
-            self.order.remove(&(before, node));
+impl Expiries {
+    fn set(&mut self, node: NodeId, expiry: Duration) {
+        if let Some(previous) = self.by_node.insert(node, expiry) {
+            self.by_time.remove(&(previous, node));
         }
-        self.order.insert((end, node));
+        self.by_time.insert((expiry, node));
     }
 
     fn first(&self) -> Option<Duration> {
-        self.order.first().map(|(end, _)| *end)
+        self.by_time.first().map(|(expiry, _)| *expiry)
     }
 
-    /// The next one that is to be judged again now.
+    /// Removes and returns a member whose certificate has expired by `now`.
     fn take_due(&mut self, now: Duration) -> Option<NodeId> {
         if self.first()? > now {
             return None;
         }
-        let (_, node) = self.order.pop_first()?;
-        self.of.remove(&node);
+        let (_, node) = self.by_time.pop_first()?;
+        self.by_node.remove(&node);
         Some(node)
+    }
+
+    fn len(&self) -> usize {
+        self.by_node.len()
     }
 }
 
-/// The certificates of one mesh.
+/// This node's certificate in one mesh, and the schedule for revalidating those of other members.
 pub(super) struct Certificates {
-    pub(super) reloader: Arc<Reloader>,
+    reloader: Arc<Reloader>,
     changes: watch::Receiver<u64>,
-    // Members to be judged anew: at most the member table, and those whose time came meanwhile.
-    again: VecDeque<MemberRecord>,
-    // What this node's record has.
+    /// Records to revalidate: at most the member table, plus those that expired in the meantime.
+    rechecks: VecDeque<MemberRecord>,
+    /// Number of records that may still be revalidated in this wakeup.
+    budget: usize,
+    /// The certificate in this node's member record.
     own: Arc<MemberCertificate>,
-    ends: Ends,
-    // More ends are not remembered: then all members are judged again.
-    ends_max: usize,
-    // Looks at the files; ends with this.
-    _watching: JoinSet<()>,
+    expiries: Expiries,
+    /// Size above which `expiries` is rebuilt by revalidating all members.
+    expiries_max: usize,
+    /// The task that polls the certificate files, which is aborted on drop.
+    _watcher: JoinSet<()>,
 }
 
 impl Certificates {
     pub(super) fn new(reloader: Arc<Reloader>) -> Self {
-        let mut watching = JoinSet::new();
-        watching.spawn(reloader.clone().watch());
-        let (changes, own) = (reloader.changes(), reloader.certification().own());
-        let (again, ends) = (VecDeque::new(), Ends::default());
-        Self { reloader, changes, again, own, ends, ends_max: ENDS_SPARE, _watching: watching }
+        let mut watcher = JoinSet::new();
+        watcher.spawn(reloader.clone().watch());
+        Self {
+            changes: reloader.changes(),
+            own: reloader.certification().own(),
+            reloader,
+            rechecks: VecDeque::new(),
+            budget: 0,
+            expiries: Expiries::default(),
+            expiries_max: EXPIRIES_SPARE,
+            _watcher: watcher,
+        }
     }
 
-    /// What this node's record is to have.
-    pub(super) fn own(&self) -> Arc<MemberCertificate> {
-        self.own.clone()
+    /// Validates the certificate in a correctly signed member record. Returns the result of `job` for the core.
+    pub(super) fn verify_member(&mut self, cx: &Context, job: JobId, record: &MemberRecord) -> Input {
+        let Err(fault) = self.validate(cx, record) else { return Input::Verified { job, valid: true } };
+        let node = record.facts().node;
+        tracing::debug!(node = %node.short(), %fault, "the record of a member is not accepted");
+        // The forwarder is at fault only if every node would have detected the problem.
+        if fault.is_plain() { Input::Verified { job, valid: false } } else { Input::Unwelcome { job } }
     }
 
-    /// When this node's own certificate expires.
-    pub(super) fn expiry(&self) -> Option<SystemTime> {
-        UNIX_EPOCH.checked_add(Duration::from_secs(self.own.delegation().expires))
+    /// Applies reloaded files: passes a renewed certificate of this node to the core, and queues all members
+    /// for revalidation.
+    pub(super) fn apply_reload(&mut self, cx: &Context) {
+        let own = self.reloader.certification().own();
+        if !Arc::ptr_eq(&own, &self.own) {
+            self.own = own.clone();
+            cx.core.with(|core, now| core.set_certificate(now, own));
+        }
+        self.queue_all(cx);
     }
 
-    /// Replaces it by one that is delegated for a higher epoch.
+    /// Queues the members whose certificates have expired, and renews the budget of
+    /// [`next_expelled`](Self::next_expelled). Called once per wakeup.
+    pub(super) fn start_rechecks(&mut self, cx: &Context) {
+        self.budget = RECHECKS_PER_WAKE;
+        if self.expiries.len() > self.expiries_max {
+            return self.queue_all(cx);
+        }
+        // Only the expired members: each member chooses its expiry, and must not be able to force a full pass.
+        let now = unix_time();
+        while let Some(node) = self.expiries.take_due(now) {
+            self.rechecks.extend(cx.core.with(|core, _| core.record_of(node).cloned()));
+        }
+    }
+
+    /// Revalidates queued members within the budget. Reports and returns the first whose certificate has
+    /// expired or was revoked.
+    pub(super) fn next_expelled(&mut self, cx: &Context) -> Option<NodeId> {
+        loop {
+            self.budget = self.budget.checked_sub(1)?;
+            let record = self.rechecks.pop_front()?;
+            let Err(fault) = self.validate(cx, &record) else { continue };
+            let (node, name) = (record.facts().node, record.facts().name.clone());
+            // The member may have presented a renewed certificate since it was queued.
+            if !cx.core.with(|core, _| core.record_of(node) == Some(&record)) {
+                continue;
+            }
+            if cx.core.with(|core, _| core.is_there(node)) {
+                tracing::info!(node = %node.short(), %fault, "a member is expelled");
+                let reason = CertificateRefusal::from(&fault);
+                cx.registry.event(MeshEvent::Expelled { node, name, reason });
+            }
+            return Some(node);
+        }
+    }
+
+    /// Replaces this node's certificate with one that is delegated for a higher epoch.
     pub(super) fn delegate_for(&mut self, epoch: Epoch) -> Result<Arc<MemberCertificate>, CertificateError> {
         self.reloader.delegate_for(epoch)?;
         self.own = self.reloader.certification().own();
         Ok(self.own())
     }
 
-    /// Changes with the files.
+    /// Returns the certificate for this node's member record.
+    pub(super) fn own(&self) -> Arc<MemberCertificate> {
+        self.own.clone()
+    }
+
+    /// Returns when this node's certificate expires.
+    pub(super) fn expiry(&self) -> Option<SystemTime> {
+        UNIX_EPOCH.checked_add(Duration::from_secs(self.own.delegation().expires))
+    }
+
+    pub(super) fn reloader(&self) -> Arc<Reloader> {
+        self.reloader.clone()
+    }
+
+    /// Returns a receiver that is notified when the certificate files change.
     pub(super) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
 
-    /// When to judge members again.
+    /// Returns when members need to be revalidated next.
     pub(super) fn due(&self) -> Instant {
         let now = Instant::now();
-        if self.again.is_empty() {
-            let end = self.ends.first().unwrap_or(Duration::MAX);
-            now + end.saturating_sub(unix_time()).min(LOOK_AT_LEAST)
+        if self.rechecks.is_empty() {
+            let expiry = self.expiries.first().unwrap_or(Duration::MAX);
+            now + expiry.saturating_sub(unix_time()).min(CHECK_INTERVAL_MAX)
         } else {
             now
         }
     }
 
-    fn judge(
-        &mut self,
-        record: &MemberRecord,
-        mesh: &MeshId,
-        rule: Option<&AdmissionRule>,
-    ) -> Result<(), CertificateFault> {
+    /// Queues all members for revalidation, neighbors first.
+    fn queue_all(&mut self, cx: &Context) {
+        self.expiries = Expiries::default();
+        self.rechecks = cx.core.with(|core, _| core.records().cloned().collect());
+        self.expiries_max = 2 * self.rechecks.len() + EXPIRIES_SPARE;
+        let neighbors: Vec<NodeId> =
+            cx.core.with(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect());
+        self.rechecks.make_contiguous().sort_by_key(|record| !neighbors.contains(&record.facts().node));
+    }
+
+    /// Checks a record against the authorities and the admission rule, and schedules its next check.
+    fn validate(&mut self, cx: &Context, record: &MemberRecord) -> Result<(), CertificateFault> {
         let authorities = self.reloader.certification().authorities();
         let (now, node) = (unix_time(), record.facts().node);
-        let certified = authorities.check_record(mesh, record, now)?;
-        self.ends.set(node, certified.expires.saturating_add(CLOCK_SKEW).max(now + LOOK_AGAIN));
+        let certified = authorities.check_record(&cx.info.mesh, record, now)?;
+        self.expiries.set(node, certified.expires.saturating_add(CLOCK_SKEW).max(now + RECHECK_DELAY));
         let applicant = Applicant::new(node, Some(certified.name));
-        if rule.is_some_and(|rule| !rule.admits(&applicant)) {
+        if cx.entry.admission.rule().is_some_and(|rule| !rule.admits(&applicant)) {
             return Err(CertificateFault::Declined);
         }
         Ok(())
-    }
-}
-
-impl Driver {
-    /// Answers an order to verify a member record.
-    pub(super) fn verify_member(&mut self, job: JobId, record: &MemberRecord) -> Input {
-        let (mesh, node) = (self.info.mesh, record.facts().node);
-        if !verify(&node, record.transcript(&mesh).as_bytes(), record.signature()) {
-            return Input::Verified { job, valid: false };
-        }
-        let rule = self.entry.admission.rule();
-        match self.certificates.as_mut().map(|certificates| certificates.judge(record, &mesh, rule)) {
-            None | Some(Ok(())) => Input::Verified { job, valid: true },
-            Some(Err(fault)) => {
-                tracing::debug!(node = %node.short(), %fault, "the record of a member is not accepted");
-                // Whoever passed it on should have noticed, or could not know.
-                if fault.is_plain() {
-                    Input::Verified { job, valid: false }
-                } else {
-                    Input::Unwelcome { job }
-                }
-            }
-        }
-    }
-
-    /// The files have changed: this node may have another certificate, and others none.
-    pub(super) fn certificates_changed(&mut self) {
-        let Some(certificates) = &mut self.certificates else { return };
-        let own = certificates.reloader.certification().own();
-        if !Arc::ptr_eq(&own, &certificates.own) {
-            certificates.own = own.clone();
-            self.core.with(|core, now| core.set_certificate(now, own));
-        }
-        self.judge_all_again();
-        self.drain();
-    }
-
-    fn judge_all_again(&mut self) {
-        let Some(certificates) = &mut self.certificates else { return };
-        certificates.ends = Ends::default();
-        certificates.again = self.core.with(|core, _| core.records().cloned().collect());
-        certificates.ends_max = 2 * certificates.again.len() + ENDS_SPARE;
-        // Those first to whom there is a link.
-        let neighbors: Vec<NodeId> =
-            self.core.with(|core, _| core.neighbors().map(|neighbor| neighbor.node).collect());
-        let linked = |record: &MemberRecord| neighbors.contains(&record.facts().node);
-        certificates.again.make_contiguous().sort_by_key(|record| !linked(record));
-    }
-
-    /// Expels members whose certificates ended or were revoked.
-    pub(super) fn judge_some_again(&mut self) {
-        let Some(certificates) = &mut self.certificates else { return };
-        if certificates.ends.of.len() > certificates.ends_max {
-            self.judge_all_again();
-        } else {
-            // These alone: a member decides when its delegations end.
-            let now = unix_time();
-            while let Some(node) = certificates.ends.take_due(now) {
-                certificates.again.extend(self.core.with(|core, _| core.record_of(node).cloned()));
-            }
-        }
-        let mesh = self.info.mesh;
-        for _ in 0..JUDGED_PER_WAKE {
-            let Some(certificates) = &mut self.certificates else { return };
-            let Some(record) = certificates.again.pop_front() else { return };
-            if let Err(fault) = certificates.judge(&record, &mesh, self.entry.admission.rule()) {
-                let (node, name) = (record.facts().node, record.facts().name.clone());
-                // It may have shown a renewed one since.
-                if !self.core.with(|core, _| core.record_of(node) == Some(&record)) {
-                    continue;
-                }
-                if self.core.with(|core, _| core.is_there(node)) {
-                    tracing::info!(node = %node.short(), %fault, "a member is expelled");
-                    let reason = CertificateRefusal::from(&fault);
-                    self.registry.event(MeshEvent::Expelled { node, name, reason });
-                }
-                self.feed(Input::Expelled { node });
-                self.end_connection(node);
-            }
-        }
     }
 }
 
@@ -222,19 +218,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_member_is_due_once_and_by_its_latest_end() {
+    fn member_is_due_once_at_its_latest_expiry() {
         let (ann, bob) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));
         let second = Duration::from_secs;
-        let mut ends = Ends::default();
-        ends.set(bob, second(5));
-        // It has a new delegation each time, and costs no more for it.
-        for end in 1..100 {
-            ends.set(ann, second(end));
+        let mut expiries = Expiries::default();
+        expiries.set(bob, second(5));
+        // Repeated delegations of one member use no additional memory.
+        for expiry in 1..100 {
+            expiries.set(ann, second(expiry));
         }
-        assert_eq!((ends.of.len(), ends.order.len()), (2, 2));
-        assert_eq!((ends.take_due(second(4)), ends.first()), (None, Some(second(5))));
-        assert_eq!([ends.take_due(second(50)), ends.take_due(second(50))], [Some(bob), None]);
-        assert_eq!([ends.take_due(second(99)), ends.take_due(second(99))], [Some(ann), None]);
-        assert!(ends.of.is_empty() && ends.order.is_empty());
+        assert_eq!((expiries.by_node.len(), expiries.by_time.len()), (2, 2));
+        assert_eq!((expiries.take_due(second(4)), expiries.first()), (None, Some(second(5))));
+        assert_eq!([expiries.take_due(second(50)), expiries.take_due(second(50))], [Some(bob), None]);
+        assert_eq!([expiries.take_due(second(99)), expiries.take_due(second(99))], [Some(ann), None]);
+        assert!(expiries.by_node.is_empty() && expiries.by_time.is_empty());
     }
 }

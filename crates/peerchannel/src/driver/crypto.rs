@@ -12,6 +12,9 @@ use peerchannel_wire::{MemberRecord, NodeId, Signature, Transcript};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
+use super::context::Context;
+use super::credentials::Credentials;
+
 /// Fewest verifications that are worth a task: about 0.4 ms of work.
 const PART_MIN: usize = 8;
 
@@ -33,6 +36,19 @@ pub(super) enum Job {
     },
 }
 
+impl Job {
+    /// Executes the job and returns its result for the core.
+    pub(super) fn execute(self, cx: &Context, credentials: &mut Credentials) -> Input {
+        match self {
+            Self::Sign { job, transcript } => {
+                Input::Signed { job, signature: cx.node.state().identity.sign(transcript.as_bytes()) }
+            }
+            Self::Verify { job, claim } => Input::Verified { job, valid: claim.is_valid() },
+            Self::VerifyMember { job, record } => credentials.verify_member(cx, job, &record),
+        }
+    }
+}
+
 /// That a node signed a transcript.
 #[derive(Debug)]
 pub(super) struct Claim {
@@ -42,7 +58,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn holds(&self) -> bool {
+    fn is_valid(&self) -> bool {
         verify(&self.signer, self.transcript.as_bytes(), &self.signature)
     }
 }
@@ -71,7 +87,7 @@ async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
     for start in (0..claims.len()).step_by(size) {
         let claims = claims.clone();
         tasks.spawn(async move {
-            (start, claims[start..].iter().take(size).map(Claim::holds).collect::<Vec<_>>())
+            (start, claims[start..].iter().take(size).map(Claim::is_valid).collect::<Vec<_>>())
         });
     }
     let mut results = vec![None; claims.len()];
@@ -83,7 +99,7 @@ async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
     results
         .into_iter()
         .zip(claims.iter())
-        .map(|(valid, claim)| valid.unwrap_or_else(|| claim.holds()))
+        .map(|(valid, claim)| valid.unwrap_or_else(|| claim.is_valid()))
         .collect()
 }
 

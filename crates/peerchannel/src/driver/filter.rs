@@ -6,17 +6,35 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use peerchannel_mesh::{Filter, FilterView, Verdict};
 
-/// A filter whose panics are counted and mean [`Verdict::None`]: a message that could not be
-/// judged goes nowhere.
-pub(crate) struct Guarded {
-    filter: Box<dyn Filter>,
-    panics: Arc<AtomicU64>,
+/// Counts the panics of all propagation filters of a mesh.
+#[derive(Default)]
+pub(super) struct FilterPanics {
+    count: Arc<AtomicU64>,
+    /// The count when it was last reported.
+    reported: u64,
 }
 
-impl Guarded {
-    pub(crate) fn boxed(filter: Box<dyn Filter>, panics: &Arc<AtomicU64>) -> Box<dyn Filter> {
-        Box::new(Self { filter, panics: panics.clone() })
+impl FilterPanics {
+    /// Wraps a filter so that its panics are caught and counted here.
+    pub(super) fn guard(&self, filter: Box<dyn Filter>) -> Box<dyn Filter> {
+        Box::new(Guarded { filter, panics: self.count.clone() })
     }
+
+    /// Returns the total count if it has grown since the last call.
+    pub(super) fn take_unreported(&mut self) -> Option<u64> {
+        let count = self.count();
+        (std::mem::replace(&mut self.reported, count) != count).then_some(count)
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+}
+
+/// A filter whose panics count as [`Verdict::None`], so the message is neither delivered nor forwarded.
+struct Guarded {
+    filter: Box<dyn Filter>,
+    panics: Arc<AtomicU64>,
 }
 
 impl Filter for Guarded {
@@ -40,12 +58,12 @@ mod tests {
 
     #[test]
     fn a_panic_counts_and_the_filter_is_asked_again() {
-        let panics = Arc::new(AtomicU64::new(0));
+        let mut panics = FilterPanics::default();
         let judge = |view: &FilterView<'_>| {
             assert_ne!(&view.payload[..], b"bad", "the filter's own bug");
             Verdict::Local
         };
-        let mut guarded = Guarded::boxed(Box::new(judge), &panics);
+        let mut guarded = panics.guard(Box::new(judge));
         let mut verdict = |text: &'static [u8]| {
             guarded.judge(&FilterView {
                 channel: &ChannelName::new("c").unwrap(),
@@ -58,6 +76,7 @@ mod tests {
         };
         assert_eq!(verdict(b"bad"), Verdict::None);
         assert_eq!(verdict(b"good"), Verdict::Local);
-        assert_eq!(panics.load(Ordering::Relaxed), 1);
+        assert_eq!([panics.take_unreported(), panics.take_unreported()], [Some(1), None]);
+        assert_eq!(panics.count(), 1);
     }
 }

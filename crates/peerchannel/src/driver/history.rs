@@ -1,5 +1,5 @@
-//! Starts what subscriptions need beside live delivery: a [`Replay`] of their history, and a [`Follower`] where
-//! there are archives. The core gathers a history only if a replay cannot; see [`Driver::replays`].
+//! Starts what subscriptions need in addition to live delivery: a [`Replay`] of their history, and a
+//! [`Follower`] if the mesh has archives. The core gathers a history only if a replay cannot; see [`can_replay`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
@@ -7,75 +7,65 @@ use std::sync::{Arc, OnceLock, Weak};
 use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
 use peerchannel_wire::Channels;
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
-use tokio::sync::oneshot;
 
-use super::Driver;
 use super::command::Begun;
+use super::context::Context;
 use super::replay::{Began, Follower, Replay, report};
+use super::tasks::Tasks;
 use crate::dispatch::{Beginning, Inlet, PreludeSender, Queued as _, prelude};
 use crate::types::{Gap, Incoming, Message};
 
-/// Those that wait, by the core's numbers. The application makes them more, nobody else.
+/// The parameters of a subscription with history.
+pub(super) struct Request {
+    pub(super) channels: Channels,
+    /// Size of the largest message that the subscription accepts, in bytes.
+    pub(super) largest: usize,
+    pub(super) lossless: bool,
+    pub(super) history: History,
+    /// Whether the cursor belongs to a subscription to latest values.
+    pub(super) resumes_latest: bool,
+}
+
+/// The subscriptions whose history the core is gathering, keyed by the core's token. Only the local application
+/// can add entries.
 #[derive(Debug, Default)]
-pub(super) struct Beginnings(HashMap<u64, Waiting>);
+pub(super) struct Histories(HashMap<u64, Pending>);
 
 #[derive(Debug)]
-struct Waiting {
+struct Pending {
     began: Began,
-    // Unused unless it becomes a replay.
+    /// Used only if the history is replayed.
     output: PreludeSender<Incoming>,
     beginning: Beginning<Incoming>,
     inlet: Weak<Inlet>,
     start: Arc<OnceLock<Reader>>,
     reports: Vec<Incoming>,
-    // Set while it waits for the member table.
+    /// The gathered history, while it is deferred until the member table arrives.
     past: Option<Past>,
 }
 
-impl Beginnings {
-    /// The history with this number will begin with a report that it is incomplete.
-    pub(super) fn incomplete(&mut self, token: u64, reason: IncompleteReason) {
-        if let Some(waiting) = self.0.get_mut(&token) {
-            waiting.reports.push(report(&waiting.began.channels, reason));
-        }
-    }
-}
-
-impl Driver {
-    /// The subscription hears what is delivered from here on, and the core gathers what was
-    /// before: in one step, so that nothing is between the two.
-    pub(super) fn begin_history(
-        &mut self,
-        channels: Channels,
-        largest: usize,
-        lossless: bool,
-        (history, resumes_latest): (History, bool),
-        reply: oneshot::Sender<Begun>,
-    ) {
+impl Histories {
+    /// Subscribes to live messages and requests the earlier ones in a single step, so that no message falls
+    /// between the two. Returns `None` for `Channels::All`, which has no history.
+    pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Begun> {
+        let Request { channels, largest, lossless, history, resumes_latest } = request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
             Channels::Matching(pattern) => pattern.as_name().clone(),
-            Channels::All => return,
+            Channels::All => return None,
         };
         let arrivals = Arc::default();
-        let (beginning, inlet, receiver) = self.registry.messages_after(&channels, largest, &arrivals);
+        let (beginning, inlet, receiver) = cx.registry.messages_after(&channels, largest, &arrivals);
         if lossless {
-            self.registry.make_lossless(&receiver);
+            cx.registry.make_lossless(&receiver);
         }
         if history != History::Last(0) {
             beginning.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         }
         let ((output, prelude), start) = (prelude(largest), Arc::default());
-        let began = Began {
-            channels,
-            name,
-            history,
-            resumes_latest,
-            wall_ms: self.registry.clock().now_ms(),
-            arrivals,
-        };
-        let waiting = Waiting {
-            began,
+        let wall_ms = cx.registry.clock().now_ms();
+        let pending = Pending {
+            began: Began { channels, name, history, resumes_latest, wall_ms, arrivals },
             output,
             beginning,
             inlet,
@@ -83,135 +73,143 @@ impl Driver {
             reports: Vec::new(),
             past: None,
         };
-        if !self.replays(&waiting.began) {
-            let (Began { name, history, .. }, most) = (&waiting.began, self.registry.history_bytes());
-            let token = self.core.with(|core, now| core.history(now, name, history.clone(), most));
-            self.beginnings.0.insert(token, waiting);
+        if can_replay(cx, &pending.began) {
+            pending.replay(cx, tasks);
         } else {
-            self.replay(waiting);
+            let (Began { name, history, .. }, bytes_max) = (&pending.began, cx.registry.history_bytes());
+            let token = cx.core.with(|core, now| core.history(now, name, history.clone(), bytes_max));
+            self.0.insert(token, pending);
         }
-        // A caller that no longer waits does not want it: its end of the queue is gone then.
-        let _ = reply.send(Begun { prelude, receiver, start });
+        Some(Begun { prelude, receiver, start })
     }
 
-    /// Whether a history is replayed. Otherwise the core gathers it from the neighbors, which also works with
-    /// release 0.1.0, and asks nobody for a history without messages.
-    fn replays(&self, Began { channels, history, .. }: &Began) -> bool {
-        let host = self.durable.host();
-        let needs_replay = matches!(history, History::From(cursor)
-            if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
-        if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
-            return true;
-        }
-        *history != History::Last(0)
-            && host.knows_members()
-            && !self.core.with(|core, _| core.has_legacy_member())
-    }
-
-    /// Gives every subscription a follower, once the mesh has an archive.
-    pub(super) fn follow_archives(&mut self) {
-        let (host, turns) = (self.durable.host().clone(), self.durable.replay_turns().clone());
-        if host.knows_archive(&Channels::All) {
-            for inlet in self.registry.take_unfollowed() {
-                self.spawn_background(Follower::from_now(host.clone(), turns.clone(), inlet).run());
-            }
+    /// Makes the history with this token begin with a report that it is incomplete.
+    pub(super) fn mark_incomplete(&mut self, token: u64, reason: IncompleteReason) {
+        if let Some(pending) = self.0.get_mut(&token) {
+            pending.reports.push(report(&pending.began.channels, reason));
         }
     }
 
-    /// Takes from the core the histories that can be replayed by now.
-    pub(super) fn replay_waiting_histories(&mut self) {
-        for (token, waiting) in std::mem::take(&mut self.beginnings.0) {
-            if !self.replays(&waiting.began) {
-                self.beginnings.0.insert(token, waiting);
-                continue;
-            }
-            self.core.with(|core, _| core.cancel_history(token));
-            self.replay(waiting);
+    /// Starts the replays and followers that have become possible because the known archives changed.
+    pub(super) fn archives_changed(&mut self, cx: &Context, tasks: &mut Tasks) {
+        self.switch_to_replay(cx, tasks);
+        follow_archives(cx, tasks);
+    }
+
+    /// Starts the replays and followers that waited for the member table, and delivers the deferred histories.
+    pub(super) fn members_known(&mut self, cx: &Context, tasks: &mut Tasks) {
+        self.archives_changed(cx, tasks);
+        let deferred: Vec<_> =
+            self.0.iter_mut().filter_map(|(token, pending)| Some((*token, pending.past.take()?))).collect();
+        for (token, past) in deferred {
+            self.gathered(cx, tasks, token, past);
         }
     }
 
-    fn replay(&mut self, waiting: Waiting) {
-        let replay = Replay::new(
-            self.durable.host().clone(),
-            self.durable.replay_turns().clone(),
-            waiting.began,
-            waiting.output,
-            waiting.beginning,
-        );
-        self.spawn_background(replay.run());
-    }
-
-    /// Whether somebody is known to publish under another spelling of the name.
-    fn is_spelled_otherwise(&self, Began { channels, name, .. }: &Began) -> bool {
-        self.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
-    }
-
-    /// The members are known: tells the histories that waited for that.
-    pub(super) fn tell_held_histories(&mut self) {
-        let waiting = self.beginnings.0.iter_mut();
-        let held: Vec<_> =
-            waiting.filter_map(|(token, waiting)| Some((*token, waiting.past.take()?))).collect();
-        for (token, past) in held {
-            self.tell_history(token, past);
+    /// Handles a history that the core has gathered: delivers it, defers it, or replaces it with a replay.
+    pub(super) fn gathered(&mut self, cx: &Context, tasks: &mut Tasks, token: u64, past: Past) {
+        if cx.durable.host().knows_archive(&Channels::All) {
+            self.switch_to_replay(cx, tasks);
         }
-    }
-
-    pub(super) fn tell_history(&mut self, token: u64, past: Past) {
-        if self.durable.host().knows_archive(&Channels::All) {
-            self.replay_waiting_histories();
-        }
-        let Some(mut waiting) = self.beginnings.0.remove(&token) else { return };
-        // The answer may overtake the member table, which has the publishers' names and the archives. The core awaits
-        // it for a bounded time.
-        let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if self.core.name_of(delivery.stream.origin).is_none());
-        let may_replay = waiting.began.history != History::Last(0)
-            && !self.core.with(|core, _| core.has_legacy_neighbor());
-        if !self.readiness.borrow().members_known && (may_replay || past.items.iter().any(is_nameless)) {
-            self.beginnings.0.insert(token, Waiting { past: Some(past), ..waiting });
+        let Some(mut pending) = self.0.remove(&token) else { return };
+        // The history may arrive before the member table, which has the publishers' names and the archives. The
+        // core waits for that table for a bounded time.
+        let is_nameless = |item: &PastItem| matches!(item, PastItem::Message(delivery) if cx.core.name_of(delivery.stream.origin).is_none());
+        let wants_messages = pending.began.history != History::Last(0);
+        let may_replay = wants_messages && !cx.core.with(|core, _| core.has_legacy_neighbor());
+        if !cx.durable.host().knows_members() && (may_replay || past.items.iter().any(is_nameless)) {
+            self.0.insert(token, Pending { past: Some(past), ..pending });
             return;
         }
-        // The core has gathered one spelling of the name. Only a replay has the others.
-        if matches!(waiting.began.channels, Channels::Matching(_)) {
-            if !self.core.with(|core, _| core.has_legacy_neighbor()) {
-                return self.replay(waiting);
+        // The core has gathered one spelling of the name. Only a replay covers the others.
+        if matches!(pending.began.channels, Channels::Matching(_)) {
+            if !cx.core.with(|core, _| core.has_legacy_neighbor()) {
+                return pending.replay(cx, tasks);
             }
-            if self.is_spelled_otherwise(&waiting.began) && waiting.began.history != History::Last(0) {
-                waiting.reports.push(report(&waiting.began.channels, IncompleteReason::HistoryUnanswered));
+            if has_other_spelling(cx, &pending.began) && wants_messages {
+                pending.reports.push(report(&pending.began.channels, IncompleteReason::HistoryUnanswered));
             }
         }
-        let Waiting { began, beginning, inlet, start, reports, .. } = waiting;
-        let items: Vec<Incoming> = past
-            .items
-            .into_iter()
-            .map(|item| match item {
-                PastItem::Message(delivery) => {
-                    let name = self.name_of(delivery.stream.origin);
-                    Incoming::Message(Message { history: true, ..Message::new(delivery, name) })
-                }
-                PastItem::Gap { stream, first, last, reason, hearsay } => {
-                    let name = self.name_of(stream.origin);
-                    Incoming::Gap(Gap {
-                        history: true,
-                        hearsay,
-                        ..Gap::new(stream, name, first, last, reason)
-                    })
-                }
-            })
-            .collect();
+        pending.deliver(cx, tasks, past);
+    }
+
+    /// Cancels the core's gathering of each history that can now be replayed, and starts the replay.
+    fn switch_to_replay(&mut self, cx: &Context, tasks: &mut Tasks) {
+        for (token, pending) in std::mem::take(&mut self.0) {
+            if can_replay(cx, &pending.began) {
+                cx.core.with(|core, _| core.cancel_history(token));
+                pending.replay(cx, tasks);
+            } else {
+                self.0.insert(token, pending);
+            }
+        }
+    }
+}
+
+impl Pending {
+    fn replay(self, cx: &Context, tasks: &mut Tasks) {
+        let (host, turns) = (cx.durable.host().clone(), cx.durable.replay_turns().clone());
+        tasks.spawn_background(Replay::new(host, turns, self.began, self.output, self.beginning).run());
+    }
+
+    /// Starts the subscription with the history that the core gathered.
+    fn deliver(self, cx: &Context, tasks: &mut Tasks, past: Past) {
+        let Self { began, beginning, inlet, start, reports, .. } = self;
+        let items: Vec<Incoming> = past.items.into_iter().map(|item| to_incoming(cx, item)).collect();
         // A wide cursor can only be resumed by a replay, which release 0.1.0 does not serve.
-        let is_narrow = self.core.with(|core, _| core.has_legacy_member());
+        let is_narrow = cx.core.with(|core, _| core.has_legacy_member());
         let mut reader =
             if is_narrow { Reader::new(past.read) } else { Reader::wide(past.read, &BTreeMap::new()) };
-        // Before the first item is there to be read.
+        // The start position must be set before the first item can be read.
         let _ = start.set(reader.clone());
         let has_cursor = !is_narrow && began.history != History::Latest && !began.resumes_latest;
-        if let Some(inlet) = inlet.upgrade().filter(|inlet| has_cursor && self.registry.claim(inlet)) {
+        if let Some(inlet) = inlet.upgrade().filter(|inlet| has_cursor && cx.registry.claim(inlet)) {
             items.iter().for_each(|item| _ = item.read(&mut reader));
-            let (host, turns) = (self.durable.host().clone(), self.durable.replay_turns().clone());
-            self.spawn_background(
+            let (host, turns) = (cx.durable.host().clone(), cx.durable.replay_turns().clone());
+            tasks.spawn_background(
                 Follower::after_gathered(host, turns, inlet, reader.cursor().clone()).run(),
             );
         }
         beginning.begin_with(reports.into_iter().chain(items));
+    }
+}
+
+/// Starts a follower for every subscription that has none, if the mesh has an archive.
+pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
+    let (host, turns) = (cx.durable.host(), cx.durable.replay_turns());
+    if host.knows_archive(&Channels::All) {
+        for inlet in cx.registry.take_unfollowed() {
+            tasks.spawn_background(Follower::from_now(host.clone(), turns.clone(), inlet).run());
+        }
+    }
+}
+
+/// Returns whether a history is served by a replay. Otherwise the core gathers it from the neighbors, which also
+/// works with release 0.1.0, and sends no request for a history of zero messages.
+fn can_replay(cx: &Context, Began { channels, history, .. }: &Began) -> bool {
+    let host = cx.durable.host();
+    let needs_replay = matches!(history, History::From(cursor)
+        if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
+    if needs_replay || channels.name().is_none() || host.knows_archive(&Channels::All) {
+        return true;
+    }
+    *history != History::Last(0) && host.knows_members() && !cx.core.with(|core, _| core.has_legacy_member())
+}
+
+/// Returns whether a known stream uses another spelling of the channel name.
+fn has_other_spelling(cx: &Context, Began { channels, name, .. }: &Began) -> bool {
+    cx.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
+}
+
+fn to_incoming(cx: &Context, item: PastItem) -> Incoming {
+    match item {
+        PastItem::Message(delivery) => {
+            let name = cx.name_of(delivery.stream.origin);
+            Incoming::Message(Message { history: true, ..Message::new(delivery, name) })
+        }
+        PastItem::Gap { stream, first, last, reason, hearsay } => {
+            let name = cx.name_of(stream.origin);
+            Incoming::Gap(Gap { history: true, hearsay, ..Gap::new(stream, name, first, last, reason) })
+        }
     }
 }

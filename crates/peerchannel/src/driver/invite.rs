@@ -28,7 +28,7 @@ pub(crate) enum Invitation {
 }
 
 /// Where a mesh can be found.
-pub(crate) struct Places<'a> {
+pub(crate) struct Contacts<'a> {
     pub(crate) status: &'a Status,
     pub(crate) members: &'a [MemberInfo],
     /// The URIs of its directory services.
@@ -40,7 +40,7 @@ pub(crate) struct Places<'a> {
 pub(crate) fn ticket(
     info: &MeshInfo,
     (identity, admission): (&Identity, &Admission),
-    Places { status, members, directories }: Places<'_>,
+    Contacts { status, members, directories }: Contacts<'_>,
     invitation: Invitation,
 ) -> Result<String, InviteError> {
     let now_ms = wall_ms();

@@ -1,71 +1,142 @@
-//! Leaving a mesh, and ending its driver.
+//! The progress of a graceful leave, and the deadlines that bound it.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Driver, GOODBYE_MAX, LEAVE_CLOSING};
+use crate::net::LocalNode;
 use crate::platform::addresses;
-use crate::types::MeshEvent;
 
-impl Driver {
-    pub(super) fn leave(&mut self, timeout: Option<Duration>) {
-        if self.leaving.is_none() {
-            tracing::debug!(event = "leaving", "leaving");
-            self.leaving = Some(Instant::now());
-            // As long as there are neighbors.
-            self.keep_anchors();
-            self.anchors = None;
-            // Ends the registrations, while the core says goodbye.
-            self.discovery.unregister();
-            self.leave_timeout = timeout.unwrap_or(self.leave_timeout);
-            self.core.with(|core, now| match timeout {
-                Some(timeout) => core.leave_within(now, timeout),
-                None => core.leave(now),
-            });
-        }
+/// Maximum duration of a leave beyond the wait for a custodian. With the default `leave_timeout`, a process
+/// exits within 2 s of being asked to.
+const LEAVE_GRACE: Duration = Duration::from_millis(800);
+
+/// The part of [`LEAVE_GRACE`] that is reserved for closing the node's connections.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Maximum time that a leave waits for registrations to be withdrawn. An unavailable directory must not delay
+/// it; a registration that remains expires with its lease.
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Decides when a driver stops, and closes its node if no other mesh can use it.
+pub(super) struct Shutdown {
+    /// Whether the node was created for this mesh alone and closes with it.
+    owns_node: bool,
+    /// Maximum wait for a custodian.
+    leave_timeout: Duration,
+    /// When the application asked to leave.
+    started: Option<Instant>,
+    /// Whether the core has finished leaving.
+    core_left: bool,
+}
+
+impl Shutdown {
+    pub(super) const fn new(leave_timeout: Duration, owns_node: bool) -> Self {
+        Self { owns_node, leave_timeout, started: None, core_left: false }
     }
 
-    /// Ends what the driver owns. The commands end last: who waits for them may join again,
-    /// with the same identity and the same port.
-    pub(super) async fn end(mut self, writer: Option<JoinHandle<()>>) {
-        if let Some(anchors) = self.changed_anchors() {
-            self.node.keep_anchors(self.info.mesh, anchors).await;
+    /// Starts a leave, with `timeout` in place of the configured one. Returns `false` if one was already started.
+    pub(super) fn start(&mut self, timeout: Option<Duration>) -> bool {
+        if self.is_leaving() {
+            return false;
         }
-        self.anchors_kept().await;
-        self.recording.end(&self.stats());
-        let Self { mut tasks, links, node, entry, reservation, leaving, .. } = self;
-        tasks.shutdown().await;
-        self.durable.close();
-        self.discovery.shut_down().await;
-        self.reachability.shut_down().await;
-        drop((links, entry));
-        // A neighbor that does not hear the goodbye must not keep the owner from hearing it.
-        if self.left || leaving.is_some() {
-            self.registry.event(MeshEvent::Left);
-        }
-        self.listeners.close();
-        self.registry.close();
-        drop(reservation);
-        self.readiness.send_modify(|readiness| readiness.online = false);
-        let until = leaving
-            .map_or_else(|| Instant::now() + LEAVE_CLOSING, |since| since + self.leave_timeout + GOODBYE_MAX);
-        if self.private {
-            let _ = timeout_at(until, node.close()).await;
+        tracing::debug!(event = "leaving", "leaving");
+        self.started = Some(Instant::now());
+        self.leave_timeout = timeout.unwrap_or(self.leave_timeout);
+        true
+    }
+
+    /// Records that the core has finished leaving.
+    pub(super) const fn note_core_left(&mut self) {
+        self.core_left = true;
+    }
+
+    /// Returns whether the application has asked to leave.
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.started.is_some()
+    }
+
+    /// Returns whether the driver ends by a leave, rather than because its handles were dropped.
+    pub(super) const fn is_graceful(&self) -> bool {
+        self.core_left || self.is_leaving()
+    }
+
+    /// Returns whether the event loop should end. `is_abandoned` means that the last handle was dropped, and
+    /// `is_registered` that a resolver registration is still to be withdrawn.
+    pub(super) fn is_complete(&self, is_abandoned: bool, is_registered: bool) -> bool {
+        let Some(started) = self.started else { return is_abandoned || self.core_left };
+        let awaits_resolvers = is_registered && started.elapsed() < UNREGISTER_TIMEOUT;
+        (self.core_left && !awaits_resolvers) || started.elapsed() >= self.core_timeout()
+    }
+
+    /// Returns when a leave in progress times out.
+    pub(super) fn due(&self) -> Option<Instant> {
+        Some(self.started? + if self.core_left { UNREGISTER_TIMEOUT } else { self.core_timeout() })
+    }
+
+    /// Drops the driver's reference to the node. If the mesh owns the node, closes it first and, after a leave,
+    /// waits until its port at `address` can be bound again.
+    pub(super) async fn release_node(&self, node: LocalNode, address: SocketAddr) {
+        let deadline = self.started.map_or_else(
+            || Instant::now() + CLOSE_TIMEOUT,
+            |started| started + self.leave_timeout + LEAVE_GRACE,
+        );
+        if self.owns_node {
+            let _ = timeout_at(deadline, node.close()).await;
         }
         let owns_port = node.state().owns_port;
         drop(node);
-        if self.private && owns_port && leaving.is_some() {
-            let _ = timeout_at(until, addresses::is_free(self.info.local_address)).await;
+        if self.owns_node && owns_port && self.is_leaving() {
+            let _ = timeout_at(deadline, addresses::is_free(address)).await;
         }
-        if let Some(writer) = writer {
-            // It fails only with the runtime.
-            let _ = writer.await;
-        }
-        drop(self.readiness);
-        // What was retained, and the way to publish.
-        drop(self.core);
-        drop(self.commands);
+    }
+
+    /// Returns how long after the start of a leave the driver stops waiting for the core.
+    fn core_timeout(&self) -> Duration {
+        self.leave_timeout + LEAVE_GRACE - CLOSE_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep_until;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    #[tokio::test(start_paused = true)]
+    async fn dropped_handles_stop_driver_unless_leaving() {
+        let mut shutdown = Shutdown::new(TIMEOUT, true);
+        assert!(!shutdown.is_complete(false, false));
+        assert!(shutdown.is_complete(true, true) && !shutdown.is_graceful());
+        assert!(shutdown.start(None));
+        assert!(!shutdown.is_complete(true, false) && shutdown.is_graceful());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_leave_ends_after_first_requested_timeout() {
+        let (mut shutdown, start) = (Shutdown::new(TIMEOUT, true), Instant::now());
+        assert_eq!(shutdown.due(), None);
+        assert!(shutdown.start(Some(2 * TIMEOUT)));
+        assert!(!shutdown.start(Some(Duration::ZERO)));
+        let due = start + 2 * TIMEOUT + LEAVE_GRACE - CLOSE_TIMEOUT;
+        assert_eq!(shutdown.due(), Some(due));
+        sleep_until(due - Duration::from_millis(1)).await;
+        assert!(!shutdown.is_complete(false, false));
+        sleep_until(due).await;
+        assert!(shutdown.is_complete(false, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn finished_leave_awaits_resolvers_up_to_timeout() {
+        let (mut shutdown, start) = (Shutdown::new(TIMEOUT, true), Instant::now());
+        shutdown.start(None);
+        shutdown.note_core_left();
+        assert!(shutdown.is_complete(false, false) && !shutdown.is_complete(false, true));
+        assert_eq!(shutdown.due(), Some(start + UNREGISTER_TIMEOUT));
+        sleep_until(start + UNREGISTER_TIMEOUT).await;
+        assert!(shutdown.is_complete(false, true));
     }
 }

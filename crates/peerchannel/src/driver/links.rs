@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkId, LinkLoss};
+use peerchannel_mesh::{CloseCause, Farewell, Input, Lane as CoreLane, LinkId, LinkLoss, LinkOpened};
 use peerchannel_transport::{
     CloseReason, Connection, ConnectionLost, DatagramError, Lane, Link, LinkEvent as TransportEvent,
     LinkLost, LinkReader, Path, PushError, QueueLevel,
@@ -16,8 +16,9 @@ use peerchannel_wire::{
 };
 use tokio::sync::mpsc;
 
-use super::wake::{Done, core_lane};
-use crate::net::{Arrival, LinkEvent, Use};
+use super::context::Context;
+use super::tasks::{Done, Purpose, Tasks};
+use crate::net::{Arrival, LinkEvent, Opened, Use};
 
 /// What the definition of a stream adds to a frame.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;
@@ -35,7 +36,11 @@ pub(super) struct Links {
     // What closed links carried.
     bytes_in: u64,
     bytes_out: u64,
-    pub(super) datagrams_dropped: u64,
+    datagrams_dropped: u64,
+    /// Number of links opened so far, which is also the latest id.
+    opened: u64,
+    /// Queue levels and address changes that the core has not received yet.
+    inputs: VecDeque<Input>,
 }
 
 struct Entry {
@@ -53,9 +58,18 @@ struct Entry {
 }
 
 impl Links {
-    pub(super) fn add(&mut self, id: LinkId, link: Link, usage: Use) {
+    /// Adds a link and spawns its reader. Returns the input that announces the link to the core.
+    pub(super) fn open(&mut self, cx: &Context, tasks: &mut Tasks, opened: Opened) -> Input {
+        let Opened { dial, link, reader, peer, address, rtt, features, usage } = opened;
+        self.opened += 1;
+        let (id, number) = (LinkId(self.opened), link.number());
+        tracing::debug!(
+            target: super::LOG_TARGET,
+            event = "link_opened", node = %peer.short(), %address, dialed = dial.is_some(), "a link"
+        );
+        let read = read(id, link.clone(), reader, cx.entry.inbox.clone());
         let entry = Entry {
-            number: link.number(),
+            number,
             address: link.connection().remote_address(),
             link,
             interactive: LaneEncoder::new(),
@@ -65,6 +79,8 @@ impl Links {
             _usage: usage,
         };
         self.entries.insert(id, entry);
+        tasks.spawn(Purpose::Read(id), read);
+        Input::LinkOpened(LinkOpened { link: id, peer, dial, address, number, rtt, features })
     }
 
     /// The link's reader has ended.
@@ -88,14 +104,14 @@ impl Links {
 
     /// Queues a control frame. Acknowledgements are coalesced until [`flush_acks`](Self::flush_acks), or
     /// until another frame follows on their link.
-    pub(super) fn control(&mut self, id: LinkId, frame: ControlFrame, inputs: &mut VecDeque<Input>) {
+    pub(super) fn send_control(&mut self, id: LinkId, frame: ControlFrame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let ControlFrame::Ack(positions) = frame else {
-            entry.flush_acks(id, inputs);
-            return entry.push(id, Lane::Control, frame.encode().into(), inputs);
+            entry.flush_acks(id, &mut self.inputs);
+            return entry.push(id, Lane::Control, frame.encode().into(), &mut self.inputs);
         };
         if entry.acks.len() + positions.len() > POSITIONS_MAX {
-            entry.flush_acks(id, inputs);
+            entry.flush_acks(id, &mut self.inputs);
         }
         if entry.acks.is_empty() {
             self.acknowledging.push(id);
@@ -104,15 +120,15 @@ impl Links {
     }
 
     /// Sends one acknowledgement frame on each link that is owed any.
-    pub(super) fn flush_acks(&mut self, inputs: &mut VecDeque<Input>) {
+    pub(super) fn flush_acks(&mut self) {
         for id in self.acknowledging.drain(..) {
             if let Some(entry) = self.entries.get_mut(&id) {
-                entry.flush_acks(id, inputs);
+                entry.flush_acks(id, &mut self.inputs);
             }
         }
     }
 
-    pub(super) fn data(&mut self, id: LinkId, frame: &DataFrame, inputs: &mut VecDeque<Input>) {
+    pub(super) fn send_data(&mut self, id: LinkId, frame: &DataFrame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         if let DataFrame::Volatile(volatile) = frame {
             match entry.link.send_datagram(encode_datagram(entry.number, volatile)) {
@@ -123,18 +139,18 @@ impl Links {
         }
         let lane = Lane::from(frame.lane());
         // Encoded only if it will be sent: the receiver's dictionary follows.
-        if !entry.has_room(id, lane, frame.encoded_len() + HEAD_MAX, inputs) {
+        if !entry.has_room(id, lane, frame.encoded_len() + HEAD_MAX, &mut self.inputs) {
             return;
         }
         let encoder = if lane == Lane::Bulk { &mut entry.bulk } else { &mut entry.interactive };
         if let Some(encoded) = encoder.encode(frame) {
-            entry.push(id, lane, encoded, inputs);
+            entry.push(id, lane, encoded, &mut self.inputs);
         }
     }
 
-    pub(super) fn finish(&mut self, id: LinkId, farewell: Farewell, inputs: &mut VecDeque<Input>) {
+    pub(super) fn finish(&mut self, id: LinkId, farewell: Farewell) {
         if let Some(entry) = self.entries.get_mut(&id) {
-            entry.flush_acks(id, inputs);
+            entry.flush_acks(id, &mut self.inputs);
             // A link that is over already needs no farewell.
             let _ = entry.link.finish(ControlFrame::from(farewell).encode().into());
         }
@@ -147,11 +163,11 @@ impl Links {
     }
 
     /// Tells the core of peers that QUIC found at another address than before.
-    pub(super) fn find_moved(&mut self, inputs: &mut VecDeque<Input>) {
+    pub(super) fn detect_migrations(&mut self) {
         for (link, entry) in &mut self.entries {
             let address = entry.link.connection().remote_address();
             if std::mem::replace(&mut entry.address, address) != address {
-                inputs.push_back(Input::Moved { link: *link, address });
+                self.inputs.push_back(Input::Moved { link: *link, address });
             }
         }
     }
@@ -169,14 +185,27 @@ impl Links {
     }
 
     /// A lane's queue fell below a quarter.
-    pub(super) fn drained(&mut self, id: LinkId, lane: Lane, inputs: &mut VecDeque<Input>) {
+    pub(super) fn drained(&mut self, id: LinkId, lane: Lane) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let lane_of_core = core_lane(lane);
         let was_high = entry.is_high(lane_of_core);
         entry.high[lane as usize] = false;
         if was_high && !entry.is_high(lane_of_core) {
-            inputs.push_back(Input::QueueDrained { link: id, lane: lane_of_core });
+            self.inputs.push_back(Input::QueueDrained { link: id, lane: lane_of_core });
         }
+    }
+
+    /// Removes the oldest input that the links have for the core.
+    pub(super) fn pop_input(&mut self) -> Option<Input> {
+        self.inputs.pop_front()
+    }
+
+    pub(super) fn has_inputs(&self) -> bool {
+        !self.inputs.is_empty()
+    }
+
+    pub(super) const fn datagrams_dropped(&self) -> u64 {
+        self.datagrams_dropped
     }
 
     /// The longest datagram that every link carries now.
@@ -301,7 +330,7 @@ impl Entry {
 /// Reads a link to its end: decodes what arrives and puts it into the driver's inbox, which is
 /// where it waits while the driver is busy. The end comes the same way, so that it does not
 /// overtake the goodbye.
-pub(super) fn read(
+fn read(
     id: LinkId,
     link: Link,
     mut reader: LinkReader,
@@ -336,9 +365,28 @@ pub(super) fn read(
             let over = matches!(event, LinkEvent::Closed(_));
             // Without a driver this task has ended too.
             if inbox.send(Arrival::Link { link: id, event }).await.is_err() || over {
-                return Done::Read;
+                return Done::Nothing;
             }
         }
+    }
+}
+
+/// Returns the core's equivalent of a transport lane.
+const fn core_lane(lane: Lane) -> CoreLane {
+    match lane {
+        Lane::Control => CoreLane::Control,
+        Lane::Interactive => CoreLane::Data,
+        Lane::Bulk => CoreLane::Bulk,
+    }
+}
+
+/// Returns the reason that the peer receives when the core closes a link.
+pub(super) const fn close_reason(cause: CloseCause) -> CloseReason {
+    match cause {
+        CloseCause::Done => CloseReason::Unused,
+        CloseCause::Unwanted => CloseReason::Busy,
+        CloseCause::Violation => CloseReason::ProtocolViolation,
+        CloseCause::TooLate => CloseReason::DeadlinePassed,
     }
 }
 

@@ -29,6 +29,8 @@ pub(super) struct Publishing {
     normal: Waiting,
     /// Those of channels in the background: nobody waits behind them.
     background: Waiting,
+    /// Whether the core has reported free capacity since the queues were last retried.
+    is_ready: bool,
 }
 
 // At most twice as many as a mesh has permits for publishers: half of them may have given up.
@@ -65,7 +67,7 @@ impl Publishing {
     }
 
     /// A channel has another priority: those who wait to publish in it wait among others now.
-    pub(super) fn sort(&mut self, core: &SharedCore) {
+    pub(super) fn requeue(&mut self, core: &SharedCore) {
         let waiting: Vec<_> = self.normal.0.drain(..).chain(self.background.0.drain(..)).collect();
         for order in waiting {
             self.among(core, &order.channel).add(order);
@@ -78,8 +80,21 @@ impl Publishing {
         if priority == Priority::Background { &mut self.background } else { &mut self.normal }
     }
 
-    /// The core takes messages again.
-    pub(super) fn resume(&mut self, core: &SharedCore) {
+    /// Records that the core accepts messages again.
+    pub(super) const fn set_ready(&mut self) {
+        self.is_ready = true;
+    }
+
+    /// Retries the blocked publishes if [`set_ready`](Self::set_ready) was called. Returns whether it was.
+    pub(super) fn resume_if_ready(&mut self, core: &SharedCore) -> bool {
+        let is_ready = std::mem::take(&mut self.is_ready);
+        if is_ready {
+            self.resume(core);
+        }
+        is_ready
+    }
+
+    fn resume(&mut self, core: &SharedCore) {
         self.normal.resume(core);
         self.background.resume(core);
     }

@@ -1,39 +1,39 @@
-//! Stores a higher epoch when the core asks for one, and continues in it.
+//! Persists a higher epoch when the core finds its own stale, and rejoins in that epoch.
 
 use peerchannel_wire::Epoch;
 
-use super::Driver;
-use super::certificates::Certificates;
-use super::wake::{Done, Purpose};
+use super::context::Context;
+use super::credentials::Credentials;
+use super::tasks::{Done, Purpose, Tasks};
 use crate::types::MeshEvent;
 
-impl Driver {
-    /// Starts to store an epoch above `known`, unless that is under way.
-    pub(super) fn raise_epoch(&mut self, known: Epoch) {
-        let storing = self.purposes.values().any(|purpose| matches!(purpose, Purpose::StoreEpoch));
-        let Some(least) = Epoch::new(known.get() + 1).filter(|_| !storing) else { return };
-        let (node, mesh) = (self.node.clone(), self.info.mesh);
-        self.spawn(Purpose::StoreEpoch, async move {
-            Done::EpochStored(node.next_epoch(mesh, least.get()).await.unwrap_or_else(|error| {
-                // The mesh will tell the next run as it told this one.
-                tracing::warn!(%error, "the new epoch is not stored");
-                least
-            }))
-        });
-    }
+/// Spawns a task that persists an epoch above `known`, unless one is already running.
+pub(super) fn raise_epoch(cx: &Context, tasks: &mut Tasks, known: Epoch) {
+    let is_storing = tasks.contains(Purpose::StoreEpoch);
+    let Some(epoch_min) = Epoch::new(known.get() + 1).filter(|_| !is_storing) else { return };
+    let (node, mesh) = (cx.node.clone(), cx.info.mesh);
+    tasks.spawn(Purpose::StoreEpoch, async move {
+        Done::EpochStored(node.next_epoch(mesh, epoch_min.get()).await.unwrap_or_else(|error| {
+            // The next run will learn from the mesh that its epoch is stale, as this run did.
+            tracing::warn!(%error, "the new epoch is not stored");
+            epoch_min
+        }))
+    });
+}
 
-    pub(super) fn rejoin(&mut self, epoch: Epoch) {
-        let delegate = |certificates: &mut Certificates| certificates.delegate_for(epoch);
-        let certificate = match self.certificates.as_mut().map(delegate).transpose() {
-            Ok(certificate) => certificate,
-            Err(error) => {
-                return self.registry.event(MeshEvent::CertificatesUnusable { error: error.to_string() });
-            }
-        };
-        if self.core.rejoin(epoch, certificate) {
-            let previous = self.info.epoch.send_replace(epoch);
-            self.registry.event(MeshEvent::Rejoined { previous, epoch });
-            self.drain();
+/// Moves this node to `epoch`. Returns whether the core rejoined, in which case it has outputs.
+pub(super) fn rejoin(cx: &Context, credentials: &mut Credentials, epoch: Epoch) -> bool {
+    let certificate = match credentials.delegate_for(epoch) {
+        Ok(certificate) => certificate,
+        Err(error) => {
+            cx.registry.event(MeshEvent::CertificatesUnusable { error: error.to_string() });
+            return false;
         }
+    };
+    let rejoined = cx.core.rejoin(epoch, certificate);
+    if rejoined {
+        let previous = cx.info.epoch.send_replace(epoch);
+        cx.registry.event(MeshEvent::Rejoined { previous, epoch });
     }
+    rejoined
 }

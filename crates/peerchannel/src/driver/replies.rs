@@ -9,12 +9,13 @@ use peerchannel_mesh::{DirectError as DirectFailure, TooManyCounts};
 use peerchannel_wire::NodeId;
 use tokio::sync::oneshot;
 
+use super::context::Context;
 use crate::net::PeerRoute;
 use crate::types::{DeliveryError, DirectError, Reached};
 
 type DirectReply = oneshot::Sender<Result<(), DirectError>>;
 type CountReply = oneshot::Sender<Result<Reached, DeliveryError>>;
-pub(super) type RouteReply = oneshot::Sender<Result<PeerRoute, DirectFailure>>;
+type RouteReply = oneshot::Sender<Result<PeerRoute, DirectFailure>>;
 
 /// The reply channels of operations in progress.
 #[derive(Default)]
@@ -34,9 +35,18 @@ impl PendingReplies {
         }
     }
 
-    /// Holds a reply until hole punching to `member` ends.
-    pub(super) fn await_route(&mut self, token: u64, member: NodeId, reply: RouteReply) {
-        self.routes.insert(token, (member, reply));
+    /// Replies with the route to `member`: at once if one is known, or else when hole punching ends. `silent`
+    /// means that the member did not answer on the known route, which forces hole punching.
+    pub(super) fn find_route(&mut self, cx: &Context, member: NodeId, silent: bool, reply: RouteReply) {
+        let token = cx.core.with(|core, now| match core.way_for_stream(now, member) {
+            Ok(_) if !silent => Ok(None),
+            _ => core.approach(now, member),
+        });
+        match token {
+            Ok(None) => _ = reply.send(cx.route_to(member)),
+            Ok(Some(token)) => _ = self.routes.insert(token, (member, reply)),
+            Err(error) => _ = reply.send(Err(error)),
+        }
     }
 
     /// Replies when a delivery count completes, or at once if the core rejected it.
@@ -47,23 +57,13 @@ impl PendingReplies {
         }
     }
 
-    /// Completes a direct message or hole punching. If the latter succeeded, returns the member and the
-    /// reply channel, because the route must be read from the core.
-    #[must_use]
-    pub(super) fn direct_done(
-        &mut self,
-        token: u64,
-        result: Result<(), DirectFailure>,
-    ) -> Option<(NodeId, RouteReply)> {
+    /// Completes a direct message or hole punching.
+    pub(super) fn direct_done(&mut self, cx: &Context, token: u64, result: Result<(), DirectFailure>) {
         if let Some((member, reply)) = self.routes.remove(&token) {
-            match result {
-                Ok(()) => return Some((member, reply)),
-                Err(error) => _ = reply.send(Err(error)),
-            }
+            let _ = reply.send(result.and_then(|()| cx.route_to(member)));
         } else if let Some(reply) = self.directs.remove(&token) {
             let _ = reply.send(result.map_err(Into::into));
         }
-        None
     }
 
     /// Completes a delivery count.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::reachability::Changes;
+use super::tasks::{Done, Purpose, Tasks};
 use crate::dispatch::Registry;
 
 /// What happened.
@@ -28,14 +29,28 @@ pub(super) enum Signal {
 
 /// The sources of signals. Each remembers a signal that comes while nobody waits.
 pub(super) struct Signals {
-    pub(super) network: watch::Receiver<u64>,
-    pub(super) reachability: Changes,
-    pub(super) certificates: Option<watch::Receiver<u64>>,
-    pub(super) registry: Arc<Registry>,
+    network: watch::Receiver<u64>,
+    reachability: Changes,
+    certificates: Option<watch::Receiver<u64>>,
+    registry: Arc<Registry>,
 }
 
 impl Signals {
-    pub(super) async fn next(&mut self) -> Signal {
+    pub(super) const fn new(
+        network: watch::Receiver<u64>,
+        reachability: Changes,
+        certificates: Option<watch::Receiver<u64>>,
+        registry: Arc<Registry>,
+    ) -> Self {
+        Self { network, reachability, certificates, registry }
+    }
+
+    /// Spawns a task that waits for the next signal, and returns it together with `self`.
+    pub(super) fn spawn(mut self: Box<Self>, tasks: &mut Tasks) {
+        tasks.spawn(Purpose::Signals, async move { Done::Signaled(self.next().await, self) });
+    }
+
+    async fn next(&mut self) -> Signal {
         let certificates = async {
             match &mut self.certificates {
                 Some(changes) => changes.changed().await,

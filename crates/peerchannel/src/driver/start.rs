@@ -1,36 +1,40 @@
 //! Starting a driver: everything that can fail about a join, before its task runs.
 
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use peerchannel_mesh::{Filter, Me, Role};
 use peerchannel_security::{Admission, AdmissionRule, Password, StretchError, StretchedPassword, mesh_id};
 use peerchannel_wire::{ArchiveScope, CredentialKind, GrantTerms, MemberName, MeshName};
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::sync::watch;
 use tracing::Instrument as _;
 use zeroize::Zeroizing;
 
+use super::Driver;
 use super::anchors::Anchors;
 use super::certificate_files::{CertificateFiles, Delegate, Loaded};
 use super::certificates::Certificates;
 use super::command::{Command, ask};
+use super::context::Context;
+use super::credentials::Credentials;
 use super::discovery::{CheckedChoice, Discovery, Local};
 use super::durable::{self, Durable};
-use super::filter::Guarded;
 use super::handle::{DriverHandle, Shared};
 use super::host::Host;
-use super::info::{MeshInfo, Readiness};
+use super::inbox::Inbox;
+use super::info::MeshInfo;
+use super::leave::Shutdown;
 use super::links::Links;
 use super::metrics::Recording;
+use super::network::Network;
+use super::notifier::Notifier;
 use super::publish::Publishing;
+use super::queues::Queues;
 use super::reachability::Reachability;
 use super::replay;
 use super::replies::PendingReplies;
 use super::shared::SharedCore;
-use super::unanswered::Unanswered;
-use super::{COMMANDS_MAX, Driver, INBOX_MAX};
+use super::subscriptions::Subscriptions;
+use super::tasks::Tasks;
 use crate::dispatch::{QueueLimits, Registry};
 use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, diagnostics};
 use crate::platform::{Clock, addresses, blocking, wall_ms};
@@ -183,10 +187,10 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     } else {
         None
     };
-    let filter_panics = Arc::new(AtomicU64::new(0));
+    let notifier = Notifier::default();
     core.resolve_in_parts(discovery.answers_in_parts());
     core.allow_referrals(discovery.can_share_referrals());
-    core.set_filter(plan.filter.map(|filter| Guarded::boxed(filter, &filter_panics)));
+    core.set_filter(plan.filter.map(|filter| notifier.guard_filter(filter)));
 
     // At the gravest level, so that whatever is logged says of which mesh it is.
     let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id.short());
@@ -201,19 +205,17 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         epoch: watch::Sender::new(epoch),
         local_address: state.local_address,
     });
-    let (commands_in, commands) = mpsc::channel(COMMANDS_MAX);
-    let (inbox_in, inbox) = mpsc::channel(INBOX_MAX);
-    let (readiness, readiness_receiver) = watch::channel(Readiness::default());
+    let (inbox, commands, arrivals) = Inbox::new();
     let (relays, suggested) = Relays::new(rendezvous.mesh, !rendezvous.services.is_empty());
     let entry = Arc::new(MeshEntry {
         admission,
-        inbox: inbox_in,
+        inbox: arrivals,
         registry: registry.clone(),
         listeners: listeners.clone(),
         relays,
     });
     let sessions = listeners.accept_builtin(Builtin::Replay);
-    let report = plan.config.diagnostics.then(|| commands_in.downgrade()).map(|driver| {
+    let report = plan.config.diagnostics.then(|| commands.downgrade()).map(|driver| {
         move || {
             let driver = driver.clone();
             async move { ask(&driver, Command::Diagnostics).await }
@@ -226,15 +228,14 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     }
     let reachability = Reachability::start((&state, &entry), rendezvous, suggested, &span);
     let core = Arc::new(SharedCore::new(core, clock, store.as_ref().map(|store| store.outbox().clone())));
-    let (peers, disruptions) = (watch::Sender::new(()), watch::Sender::default());
     let host = Host {
         info: info.clone(),
         core: Arc::downgrade(&core),
-        commands: commands_in.downgrade(),
+        commands: commands.downgrade(),
         registry: registry.clone(),
-        readiness: readiness_receiver.clone(),
-        peers: peers.subscribe(),
-        disruptions: disruptions.subscribe(),
+        readiness: notifier.watch_readiness(),
+        peers: notifier.watch_peers(),
+        disruptions: notifier.watch_disruptions(),
         config: plan.config.mesh,
         certification,
         history_trust,
@@ -245,66 +246,38 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     let durable = Arc::new(Durable::new(host, store));
     let handle = DriverHandle::new(Shared {
         info: info.clone(),
-        commands: commands_in,
+        commands,
         core: Arc::downgrade(&core),
         registry: registry.clone(),
         listeners: listeners.clone(),
-        readiness: readiness_receiver,
+        readiness: notifier.watch_readiness(),
         durable: durable.clone(),
     });
-    let network = state.network.subscribe();
+    let network_changes = state.network.subscribe();
     let mut driver = Driver {
-        core,
-        node,
-        private: plan.private,
-        reservation,
-        entry,
-        info: info.clone(),
-        registry,
-        listeners,
-        commands,
-        abandoned: false,
+        recording: Recording::new(&info),
+        cx: Context { core, node, reservation, entry, info, registry, listeners, durable: durable.clone() },
         inbox,
-        links_first: false,
-        tasks: JoinSet::new(),
-        purposes: HashMap::new(),
+        tasks: Tasks::default(),
         links: Links::default(),
-        next_link: 1,
-        orders: VecDeque::new(),
-        pending: VecDeque::new(),
-        jobs: VecDeque::new(),
+        queues: Queues::default(),
         publishing: Publishing::default(),
-        beginnings: super::Beginnings::default(),
-        publish_ready: false,
-        unanswered: Unanswered::default(),
+        subscriptions: Subscriptions::new(plan.role),
         replies: PendingReplies::default(),
-        readiness,
-        advertised: addresses.clone(),
-        addresses,
-        reachability,
+        notifier,
+        network: Network::new(addresses, reachability),
         discovery,
         anchors,
-        certificates,
-        password_change: None,
-        filter_panics,
-        filter_panics_told: 0,
-        recording: Recording::new(&info),
-        role: plan.role,
-        consumers: super::Consumers::default(),
-        durable: durable.clone(),
-        peers,
-        disruptions,
-        leave_timeout,
-        leaving: None,
-        left: false,
+        credentials: Credentials::new(certificates),
+        shutdown: Shutdown::new(leave_timeout, plan.private),
     };
     span.in_scope(|| {
-        driver.spawn_background(replay::serve(durable, sessions));
-        driver.spawn_background(diagnostics);
+        driver.tasks.spawn_background(replay::serve(durable, sessions));
+        driver.tasks.spawn_background(diagnostics);
     });
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
     // Ends with the last handle or by leaving; ends everything it owns before.
-    tokio::spawn(driver.run(network).instrument(span));
+    tokio::spawn(driver.run(network_changes).instrument(span));
     Ok(handle)
 }
 

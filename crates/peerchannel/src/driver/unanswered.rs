@@ -16,13 +16,13 @@ type DialTarget = (Option<NodeId>, Option<SocketAddr>);
 
 /// What was told of dials in vain.
 #[derive(Debug, Default)]
-pub(super) struct Unanswered {
+pub(super) struct UnreachableFilter {
     told: BTreeMap<DialTarget, String>,
 }
 
-impl Unanswered {
+impl UnreachableFilter {
     /// Whether an event says something that was not said before.
-    pub(super) fn is_news(&mut self, event: &MeshEvent) -> bool {
+    pub(super) fn should_report(&mut self, event: &MeshEvent) -> bool {
         match event {
             MeshEvent::Unreachable { node, address, detail } => {
                 let target = (*node, *address);
@@ -65,25 +65,25 @@ mod tests {
 
     #[test]
     fn a_dead_address_is_told_once_and_then_when_something_changes() {
-        let mut told = Unanswered::default();
-        assert!(told.is_news(&silent(1, "no answer")));
-        assert!(!told.is_news(&silent(1, "no answer")));
-        assert!(told.is_news(&silent(2, "no answer")), "another");
-        assert!(told.is_news(&silent(1, "no route")), "another reason");
-        assert!(!told.is_news(&silent(2, "no answer")));
+        let mut told = UnreachableFilter::default();
+        assert!(told.should_report(&silent(1, "no answer")));
+        assert!(!told.should_report(&silent(1, "no answer")));
+        assert!(told.should_report(&silent(2, "no answer")), "another");
+        assert!(told.should_report(&silent(1, "no route")), "another reason");
+        assert!(!told.should_report(&silent(2, "no answer")));
         let refused = MeshEvent::Refused { node: None, address: at(2), reason: Refusal::Busy };
-        assert!(told.is_news(&refused) && told.is_news(&refused), "only silence is told once");
-        assert!(told.is_news(&silent(2, "no answer")), "somebody was there");
-        assert!(!told.is_news(&silent(1, "no route")));
-        told.is_news(&MeshEvent::Offline);
-        assert!(told.is_news(&silent(1, "no route")), "the mesh was lost");
+        assert!(told.should_report(&refused) && told.should_report(&refused), "only silence is told once");
+        assert!(told.should_report(&silent(2, "no answer")), "somebody was there");
+        assert!(!told.should_report(&silent(1, "no route")));
+        told.should_report(&MeshEvent::Offline);
+        assert!(told.should_report(&silent(1, "no route")), "the mesh was lost");
     }
 
     #[test]
     fn what_is_remembered_is_bounded() {
-        let mut told = Unanswered::default();
+        let mut told = UnreachableFilter::default();
         for port in 0..2 * TOLD_MAX {
-            assert!(told.is_news(&silent(u16::try_from(port).unwrap(), "no answer")));
+            assert!(told.should_report(&silent(u16::try_from(port).unwrap(), "no answer")));
             assert!(told.told.len() <= TOLD_MAX);
         }
     }

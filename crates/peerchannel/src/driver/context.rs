@@ -1,0 +1,38 @@
+//! The handles that all parts of a driver share.
+
+use std::sync::Arc;
+
+use peerchannel_mesh::DirectError;
+use peerchannel_wire::{MemberName, NodeId};
+
+use super::durable::Durable;
+use super::info::MeshInfo;
+use super::shared::SharedCore;
+use crate::dispatch::Registry;
+use crate::net::{Listeners, LocalNode, MeshEntry, PeerRoute, Reservation};
+
+/// Handles to the core, the node and the application's queues. None is replaced while the driver runs.
+pub(super) struct Context {
+    pub(super) core: Arc<SharedCore>,
+    pub(super) node: LocalNode,
+    /// Prevents the node from joining this mesh a second time.
+    pub(super) reservation: Reservation,
+    pub(super) entry: Arc<MeshEntry>,
+    pub(super) info: Arc<MeshInfo>,
+    pub(super) registry: Arc<Registry>,
+    pub(super) listeners: Arc<Listeners>,
+    pub(super) durable: Arc<Durable>,
+}
+
+impl Context {
+    /// Returns a member's name, or an empty name if it is not known yet.
+    pub(super) fn name_of(&self, node: NodeId) -> MemberName {
+        self.core.name_of(node).unwrap_or_default()
+    }
+
+    /// Returns the route over which the application can open a byte stream to a member.
+    pub(super) fn route_to(&self, member: NodeId) -> Result<PeerRoute, DirectError> {
+        let candidate = self.core.with(|core, now| core.way_for_stream(now, member))?;
+        Ok(PeerRoute { node: self.node.state().clone(), mesh: self.entry.clone(), candidate })
+    }
+}

@@ -1,0 +1,47 @@
+//! Passes the messages that the core delivers to the application's subscriptions.
+
+use peerchannel_mesh::{Deliveries, Delivery, DeliveryLane};
+
+use super::context::Context;
+use super::outputs::LOG_TARGET;
+use super::queues::Queues;
+use crate::dispatch::Messages;
+use crate::types::{Incoming, Message};
+
+/// Delivers a message together with the messages of its stream that are next in `queues`, so that their
+/// subscribers are woken only once.
+pub(super) fn deliver(cx: &Context, first: Delivery, queues: &mut Queues) {
+    let stream = first.stream.clone();
+    if first.sequence.get() == 1 && first.lane == DeliveryLane::Reliable {
+        let follows =
+            cx.core.with(|core, _| core.retention().at_or_before(&stream, first.sequence)?.follows());
+        cx.registry.order_after(&stream, follows.as_ref());
+    }
+    let name = cx.name_of(stream.origin);
+    let mut messages = Vec::new();
+    let mut next = Some(first);
+    while let Some(delivery) = next {
+        trace(&delivery);
+        messages.push(Incoming::Message(Message::new(delivery, name.clone())));
+        next = queues.pop_delivery(&stream);
+    }
+    cx.registry.deliver(&stream.channel, &messages);
+}
+
+/// Delivers the messages of a batch.
+pub(super) fn deliver_batch(cx: &Context, deliveries: Deliveries) {
+    if tracing::enabled!(target: LOG_TARGET, tracing::Level::TRACE) {
+        deliveries.clone().for_each(|delivery| trace(&delivery));
+    }
+    let name = cx.name_of(deliveries.stream().origin);
+    cx.registry.order_after(deliveries.stream(), deliveries.batch().follows().as_ref());
+    cx.registry.deliver_batch(&Messages::new(deliveries, name));
+}
+
+fn trace(Delivery { stream, sequence, hops, payload, .. }: &Delivery) {
+    tracing::trace!(
+        target: LOG_TARGET,
+        event = "message_delivered", channel = %stream.channel, node = %stream.origin.short(),
+        sequence = sequence.get(), hops, bytes = payload.len(), "delivered"
+    );
+}

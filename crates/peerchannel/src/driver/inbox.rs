@@ -1,0 +1,130 @@
+//! The channels that feed a driver: commands from handles, and arrivals from links.
+//!
+//! When both have a backlog they are served alternately, so that neither can starve the other.
+
+use tokio::sync::mpsc;
+
+use super::command::Command;
+use super::tasks::Joined;
+use crate::net::Arrival;
+
+/// Capacity of the command channel; further callers wait (a guess: what one wakeup handles).
+const COMMANDS_MAX: usize = 256;
+
+/// Capacity of the arrival channel; further link readers wait. The queued bytes are bounded by the
+/// transport's permits, which travel with the events.
+const ARRIVALS_MAX: usize = 1024;
+
+/// The reason for a wakeup of the driver.
+pub(super) enum Wake {
+    /// A handle sent a command.
+    Command(Command),
+    /// The last handle was dropped.
+    Abandoned,
+    /// A peer was admitted, or a link reported an event.
+    Arrival(Arrival),
+    /// A handle published directly into the core, which now has outputs.
+    Published,
+    /// A helper task ended.
+    Task(Joined),
+    /// A resolver's registration task ended.
+    RegistrarDone,
+    /// Signature jobs are queued.
+    Jobs,
+    /// The earliest deadline of the core or of a driver part has passed.
+    Deadline,
+}
+
+/// The receiving ends of the command and arrival channels. Dropping it closes both.
+pub(super) struct Inbox {
+    commands: mpsc::Receiver<Command>,
+    arrivals: mpsc::Receiver<Arrival>,
+    /// Whether the last handle has been dropped.
+    is_abandoned: bool,
+    /// Whether the latest `try_recv` preferred arrivals.
+    arrivals_first: bool,
+}
+
+impl Inbox {
+    /// Creates an inbox, and the senders for its commands and arrivals.
+    pub(super) fn new() -> (Self, mpsc::Sender<Command>, mpsc::Sender<Arrival>) {
+        let (command_sender, commands) = mpsc::channel(COMMANDS_MAX);
+        let (arrival_sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        let inbox = Self { commands, arrivals, is_abandoned: false, arrivals_first: false };
+        (inbox, command_sender, arrival_sender)
+    }
+
+    /// Returns futures for the next command and the next arrival, to be polled as separate `select!`
+    /// branches. Both are cancel safe.
+    ///
+    /// The first yields [`Wake::Abandoned`] once when the last handle is dropped, and `None` afterwards.
+    pub(super) fn recv(
+        &mut self,
+    ) -> (impl Future<Output = Option<Wake>>, impl Future<Output = Option<Arrival>>) {
+        let Self { commands, arrivals, is_abandoned, .. } = self;
+        let command = async move {
+            if *is_abandoned {
+                return None;
+            }
+            let command = commands.recv().await;
+            *is_abandoned = command.is_none();
+            Some(command.map_or(Wake::Abandoned, Wake::Command))
+        };
+        (command, arrivals.recv())
+    }
+
+    /// Returns a queued command or arrival without waiting, preferring each kind on every other call.
+    pub(super) fn try_recv(&mut self) -> Option<Wake> {
+        self.arrivals_first = !self.arrivals_first;
+        let mut command = || self.commands.try_recv().ok().map(Wake::Command);
+        let mut arrival = || self.arrivals.try_recv().ok().map(Wake::Arrival);
+        if self.arrivals_first { arrival().or_else(command) } else { command().or_else(arrival) }
+    }
+
+    /// Returns whether the last handle has been dropped and all its commands were received.
+    pub(super) const fn is_abandoned(&self) -> bool {
+        self.is_abandoned
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_mesh::LinkId;
+
+    use super::*;
+    use crate::net::LinkEvent;
+
+    /// Queues commands and arrivals, and checks the order of their receipt (`c` and `a`).
+    fn check(commands: usize, arrivals: usize, expected: &str) {
+        let (mut inbox, command_sender, arrival_sender) = Inbox::new();
+        for _ in 0..commands {
+            command_sender.try_send(Command::Refresh).unwrap();
+        }
+        for _ in 0..arrivals {
+            let arrival = Arrival::Link { link: LinkId(1), event: LinkEvent::LaneFinished };
+            arrival_sender.try_send(arrival).unwrap();
+        }
+        let letter = |wake| if matches!(wake, Wake::Command(_)) { 'c' } else { 'a' };
+        assert_eq!(std::iter::from_fn(|| inbox.try_recv()).map(letter).collect::<String>(), expected);
+    }
+
+    #[test]
+    fn commands_and_arrivals_alternate() {
+        check(0, 0, "");
+        check(2, 2, "acac");
+        check(4, 1, "acccc");
+        check(1, 4, "acaaa");
+    }
+
+    #[tokio::test]
+    async fn abandonment_is_reported_once_after_last_command() {
+        let (mut inbox, commands, _arrivals) = Inbox::new();
+        commands.try_send(Command::Refresh).unwrap();
+        drop(commands);
+        assert!(matches!(inbox.recv().0.await, Some(Wake::Command(Command::Refresh))));
+        assert!(!inbox.is_abandoned());
+        assert!(matches!(inbox.recv().0.await, Some(Wake::Abandoned)));
+        assert!(inbox.is_abandoned());
+        assert!(inbox.recv().0.await.is_none());
+    }
+}

@@ -1,0 +1,205 @@
+//! Reports the core's events: to the application as [`MeshEvent`]s, and to handles and background tasks through
+//! watch channels.
+
+use std::time::Duration;
+
+use peerchannel_mesh::{Event, Filter};
+use peerchannel_wire::{MemberRecord, RelayAddress, StreamId};
+use tokio::sync::watch;
+
+use super::context::Context;
+use super::filter::FilterPanics;
+use super::host::Disruptions;
+use super::info::Readiness;
+use super::outputs;
+use super::unanswered::UnreachableFilter;
+use crate::types::{Direct, Gap, Incoming, IncomingDirect, Incomplete, MeshEvent, MeshSize, Refusal};
+
+/// The sending ends of a driver's watch channels, and the state that suppresses repeated events.
+#[derive(Default)]
+pub(super) struct Notifier {
+    readiness: watch::Sender<Readiness>,
+    /// Notified when a neighbor connects, or an archive appears, changes or disappears.
+    peers: watch::Sender<()>,
+    disruptions: watch::Sender<Disruptions>,
+    unreachable: UnreachableFilter,
+    filter_panics: FilterPanics,
+}
+
+impl Notifier {
+    /// Updates the watch channels and the store for an event. Returns whether the event concerns an archive.
+    pub(super) fn observe(&self, cx: &Context, event: &Event) -> bool {
+        match event {
+            Event::NeighborUp { node, .. }
+            | Event::MemberUp { node, .. }
+            | Event::MemberChanged { node, .. }
+            | Event::MemberDown { node, .. }
+                if cx.core.with(|core, _| core.record_of(*node).is_some_and(MemberRecord::is_archive)) =>
+            {
+                self.peers.send_replace(());
+                if !matches!(event, Event::MemberDown { .. }) {
+                    self.disruptions.send_modify(|count| count.others += 1);
+                }
+                return true;
+            }
+            Event::NeighborUp { .. } => self.peers.send_replace(()),
+            Event::Online => {
+                self.disruptions.send_modify(|count| count.connects += 1);
+                cx.durable.note_missed();
+            }
+            Event::Incomplete { .. } => {
+                self.disruptions.send_modify(|count| count.others += 1);
+                cx.durable.note_missed();
+            }
+            Event::Gap { .. } => cx.durable.note_missed(),
+            Event::PublishReady => cx.durable.note_publish_ready(),
+            Event::GrantRevoked(revocation) => cx.durable.keep_revocation(*revocation),
+            _ => {}
+        }
+        self.update_readiness(event);
+        false
+    }
+
+    /// Passes an event of the core to the application's event stream or subscriptions.
+    pub(super) fn emit(&mut self, cx: &Context, event: Event) {
+        match event {
+            Event::Gap { stream, first, last, reason } => {
+                let (name, channel) = (cx.name_of(stream.origin), stream.channel.clone());
+                let gap = Gap::new(stream, name, first, last, reason);
+                cx.registry.deliver(&channel, &[Incoming::Gap(gap)]);
+            }
+            Event::Incomplete { channel, reason } => cx.registry.incomplete(Incomplete::new(channel, reason)),
+            Event::Direct { from, payload } => {
+                cx.registry.direct(IncomingDirect::Direct(Direct { from, name: cx.name_of(from), payload }));
+            }
+            event => match to_mesh_event(cx, event) {
+                Some(event) if self.unreachable.should_report(&event) => cx.registry.event(event),
+                Some(repeated) => repeated.log(),
+                None => {}
+            },
+        }
+    }
+
+    /// Reports that the process did not run for the duration `lasted`.
+    pub(super) fn report_pause(&self, cx: &Context, lasted: Duration) {
+        self.disruptions.send_modify(|count| count.others += 1);
+        cx.registry.event(MeshEvent::Paused { lasted });
+    }
+
+    /// Wraps a propagation filter so that its panics are caught and counted.
+    pub(super) fn guard_filter(&self, filter: Box<dyn Filter>) -> Box<dyn Filter> {
+        self.filter_panics.guard(filter)
+    }
+
+    /// Emits an event if a propagation filter has panicked since the last call.
+    pub(super) fn report_filter_panics(&mut self, cx: &Context) {
+        if let Some(panics) = self.filter_panics.take_unreported() {
+            tracing::error!(target: super::LOG_TARGET, panics, "the propagation filter panicked");
+            cx.registry.event(MeshEvent::FilterPanicked);
+        }
+    }
+
+    pub(super) fn set_offline(&self) {
+        self.readiness.send_modify(|readiness| readiness.online = false);
+    }
+
+    pub(super) fn is_online(&self) -> bool {
+        self.readiness.borrow().online
+    }
+
+    pub(super) fn filter_panics(&self) -> u64 {
+        self.filter_panics.count()
+    }
+
+    pub(super) fn watch_readiness(&self) -> watch::Receiver<Readiness> {
+        self.readiness.subscribe()
+    }
+
+    pub(super) fn watch_peers(&self) -> watch::Receiver<()> {
+        self.peers.subscribe()
+    }
+
+    pub(super) fn watch_disruptions(&self) -> watch::Receiver<Disruptions> {
+        self.disruptions.subscribe()
+    }
+
+    fn update_readiness(&self, event: &Event) {
+        let readiness = &self.readiness;
+        match event {
+            Event::Online => readiness.send_modify(|readiness| readiness.online = true),
+            Event::Offline => self.set_offline(),
+            Event::MembersKnown { .. } => readiness.send_modify(|readiness| readiness.members_known = true),
+            Event::Uncommitted { first, last, .. } => {
+                readiness.send_modify(|readiness| readiness.left_behind.add_uncommitted(*first, *last));
+            }
+            Event::HandoffFailed(range) => {
+                readiness
+                    .send_modify(|readiness| readiness.left_behind.add_unplaced(range.first(), range.last()));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Converts an event of the core to its public form, if it has one.
+fn to_mesh_event(cx: &Context, event: Event) -> Option<MeshEvent> {
+    Some(match event {
+        Event::Online => MeshEvent::Online,
+        Event::Offline => MeshEvent::Offline,
+        Event::NeighborUp { node, address } => MeshEvent::NeighborUp { node, address },
+        Event::NeighborDown { node, loss } => MeshEvent::NeighborDown { node, reason: loss },
+        Event::MemberUp { node, name, epoch } => {
+            let member = cx.core.with(|core, _| core.member(node));
+            MeshEvent::MemberUp {
+                node,
+                name,
+                epoch,
+                suspended: member.as_ref().is_some_and(|member| member.suspended),
+                metadata: member.map(|member| member.metadata).unwrap_or_default(),
+            }
+        }
+        Event::MemberChanged { node, name } => {
+            let member = cx.core.with(|core, _| core.member(node))?;
+            MeshEvent::MemberChanged { node, name, suspended: member.suspended, metadata: member.metadata }
+        }
+        Event::MembersKnown { members, complete } => {
+            MeshEvent::MembersKnown { size: MeshSize { members, complete } }
+        }
+        Event::MemberDown { node, name, loss } => MeshEvent::MemberDown { node, name, reason: loss },
+        Event::DialFailed { node, address, failure } => MeshEvent::from_dial_failure(node, address, failure),
+        Event::ConnectRefused { node, address, reason } => {
+            MeshEvent::Refused { node: Some(node), address: Some(address), reason: Refusal::from(reason) }
+        }
+        Event::Uncommitted { channel, first, last } => MeshEvent::Uncommitted { channel, first, last },
+        Event::HandoffFailed(range) => {
+            let StreamId { origin: from, epoch, channel } = range.stream().clone();
+            MeshEvent::HandoffFailed { channel, from, epoch, first: range.first(), last: range.last() }
+        }
+        Event::IdentityConflict { addresses, displaced, .. } => {
+            MeshEvent::IdentityConflict { addresses: RelayAddress::split(&addresses).0, displaced }
+        }
+        Event::Overloaded(what) => MeshEvent::Overloaded(what),
+        other => {
+            tracing::debug!(target: outputs::LOG_TARGET, ?other, "an event this release does not tell");
+            return None;
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_stay_known_after_going_offline() {
+        let notifier = Notifier::default();
+        let readiness = notifier.watch_readiness();
+        let after = |event: Event| {
+            notifier.update_readiness(&event);
+            (notifier.is_online(), readiness.borrow().members_known)
+        };
+        assert_eq!(after(Event::Online), (true, false));
+        assert_eq!(after(Event::MembersKnown { members: 2, complete: true }), (true, true));
+        assert_eq!(after(Event::Offline), (false, true));
+    }
+}

@@ -1,0 +1,59 @@
+//! Keeps the core in step with the application's subscriptions: its interest, its role and its slowest consumer.
+
+use peerchannel_mesh::{Interest, Role};
+use peerchannel_wire::Channels;
+
+use super::catch_up::Consumers;
+use super::context::Context;
+use super::history::{self, Histories};
+use super::tasks::Tasks;
+
+/// The driver's state for the subscriptions of one mesh.
+pub(super) struct Subscriptions {
+    /// The configured role. `Role::Auto` acts as a custodian while the application subscribes or listens.
+    role: Role,
+    consumers: Consumers,
+    histories: Histories,
+}
+
+impl Subscriptions {
+    pub(super) fn new(role: Role) -> Self {
+        Self { role, consumers: Consumers::default(), histories: Histories::default() }
+    }
+
+    /// Updates the core's interest and role if the subscriptions have changed. Must precede each input, so that
+    /// the core knows of a subscription before anything that happened after it.
+    pub(super) fn sync_interest(&self, cx: &Context, tasks: &mut Tasks) {
+        if !cx.registry.take_interest_change() {
+            return;
+        }
+        history::follow_archives(cx, tasks);
+        let (mut interest, mut patterns) = (cx.registry.interest(), cx.registry.patterns());
+        for archived in cx.durable.archived() {
+            match archived {
+                Channels::Matching(pattern) => patterns.push(pattern.clone()),
+                _ => interest = Interest::Everything,
+            }
+        }
+        let subscribes =
+            self.role == Role::Auto && (cx.listeners.any_open() || cx.registry.has_subscribers());
+        cx.core.with(|core, now| {
+            core.set_interest_matching(now, interest, patterns);
+            core.set_role(now, if subscribes { Role::Custodian } else { self.role });
+        });
+    }
+
+    /// Refills lagging lossless subscriptions from retention, and reports their positions to the core.
+    pub(super) fn catch_up(&mut self, cx: &Context) {
+        cx.core.with(|core, now| self.consumers.catch_up(&cx.registry, cx.durable.behind(), core, now));
+    }
+
+    /// Returns whether a lagging subscription waits for local messages that are not signed yet.
+    pub(super) const fn awaits_own(&self) -> bool {
+        self.consumers.awaits_own()
+    }
+
+    pub(super) const fn histories(&mut self) -> &mut Histories {
+        &mut self.histories
+    }
+}

@@ -1,0 +1,152 @@
+//! Read-only reports on a running mesh: members, status, statistics, diagnostics and tickets.
+
+use peerchannel_mesh::{MemberView, NeighborView, Node, Time};
+use peerchannel_transport::Path;
+use peerchannel_wire::{Diagnostics, RelayAddress};
+
+use super::certificates::Certificates;
+use super::context::Context;
+use super::credentials::Credentials;
+use super::discovery::Discovery;
+use super::invite::{self, Invitation};
+use super::links::Links;
+use super::network::Network;
+use super::notifier::Notifier;
+use super::reachability::{NetworkProbe, first_addresses};
+use super::store_report;
+use crate::types::{InviteError, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status, StoreId};
+
+/// The parts of a driver that reports are built from.
+pub(super) struct View<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) links: &'a Links,
+    pub(super) network: &'a Network,
+    pub(super) discovery: &'a Discovery,
+    pub(super) credentials: &'a Credentials,
+    pub(super) notifier: &'a Notifier,
+}
+
+impl View<'_> {
+    pub(super) fn members(&self) -> Vec<MemberInfo> {
+        let archives: Vec<_> = self.cx.core.with(|core, _| core.archives().map(|(node, _)| node).collect());
+        let info = |core: &Node, member: MemberView| {
+            let own = member.node == self.cx.info.node;
+            let (addresses, relays) = RelayAddress::split(&member.addresses);
+            let record = if own { core.own_record() } else { core.record_of(member.node) };
+            MemberInfo {
+                own,
+                archive: if own {
+                    self.cx.durable.host().archive.is_some()
+                } else {
+                    archives.contains(&member.node)
+                },
+                store: record.and_then(|record| record.archive_scope()).map(|scope| StoreId(scope.store)),
+                node: member.node,
+                name: member.name,
+                status: member.status,
+                epoch: member.epoch,
+                addresses,
+                relays,
+                suspended: member.suspended,
+                metadata: member.metadata,
+            }
+        };
+        self.cx.core.with(|core, _| core.members().map(|member| info(core, member)).collect())
+    }
+
+    pub(super) fn size(&self) -> MeshSize {
+        self.cx
+            .core
+            .with(|core, _| MeshSize { members: core.size_estimate(), complete: core.members_complete() })
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let info = |neighbor: NeighborView| NeighborInfo {
+            node: neighbor.node,
+            address: neighbor.address,
+            path: self.links.path_to(neighbor.node).unwrap_or(Path::Direct),
+            rtt: neighbor.rtt,
+            far: neighbor.far,
+            useful: neighbor.useful,
+            duplicates: neighbor.duplicates,
+        };
+        Status {
+            mesh: self.cx.info.mesh_name.clone(),
+            node: self.cx.info.node,
+            name: self.cx.info.name.clone(),
+            epoch: *self.cx.info.epoch.borrow(),
+            online: self.notifier.is_online(),
+            suspended: self.cx.core.with(|core, _| core.is_suspended()),
+            size: self.size(),
+            local_address: self.cx.info.local_address,
+            advertised: RelayAddress::split(self.network.advertised()).0,
+            neighbors: self.cx.core.with(|core, _| core.neighbors().map(info).collect()),
+            resolvers: self.discovery.status(),
+            resolved: self
+                .discovery
+                .found()
+                .iter()
+                .filter_map(|found| found.node)
+                .filter(|node| *node != self.cx.info.node)
+                .collect(),
+            relays: self.network.reachability().relays(),
+            mapped: self.network.reachability().mapped(),
+        }
+    }
+
+    pub(super) fn diagnostics(&self) -> Diagnostics {
+        let (stats, load) = (self.stats(), self.cx.registry.load());
+        let neighbors: Vec<_> = self.cx.core.with(|core, _| core.neighbors().collect());
+        let mut report = Diagnostics::default();
+        env!("CARGO_PKG_VERSION").clone_into(&mut report.version);
+        report.uptime = self.cx.core.clock().now().since(Time::ZERO);
+        report.published = stats.mesh.published;
+        report.delivered = stats.mesh.delivered;
+        report.gaps = stats.mesh.gaps;
+        report.dropped = load.dropped;
+        report.backlog_bytes = load.bytes as u64;
+        report.backlogged = load.half_full;
+        report.retained_bytes = stats.mesh.retained_bytes;
+        report.bytes_in = stats.bytes_in;
+        report.bytes_out = stats.bytes_out;
+        report.links =
+            neighbors.iter().map(|neighbor| self.links.diagnostics(neighbor.node, neighbor.rtt)).collect();
+        report.archive = self.cx.durable.status().as_ref().and_then(store_report::diagnostics).map(Box::new);
+        report
+    }
+
+    pub(super) fn stats(&self) -> MeshStats {
+        let (bytes_in, bytes_out) = self.links.traffic();
+        let store = self.cx.durable.status().zip(self.cx.durable.outbox());
+        MeshStats {
+            mesh: self.cx.core.with(|core, _| core.stats()),
+            bytes_in,
+            bytes_out,
+            queue_bytes: self.links.queue_bytes(),
+            datagrams_dropped: self.links.datagrams_dropped(),
+            filter_panics: self.notifier.filter_panics(),
+            recovered: self.cx.registry.recovered(),
+            requests_refused: self.cx.listeners.requests_refused(),
+            admissions_refused: self.cx.registry.admissions_refused(),
+            certificate_expiry: self.credentials.certificates().and_then(Certificates::expiry),
+            store: store.map(|(status, outbox)| store_report::stats(&status, outbox.limit())),
+        }
+    }
+
+    /// Prepares a test of UDP connectivity to the directories, relays, direct neighbors and resolved peers.
+    pub(super) fn network_probe(&self) -> NetworkProbe {
+        let neighbors = self.status().neighbors.into_iter();
+        let direct = neighbors.filter(|neighbor| !matches!(neighbor.path, Path::Relayed { .. }));
+        let peers = direct.map(|neighbor| neighbor.address).chain(first_addresses(self.discovery.found()));
+        self.network.reachability().probe(self.network.local(), peers.collect())
+    }
+
+    /// Creates a ticket that names this node, other members and the directories.
+    pub(super) fn ticket(&self, invitation: Invitation) -> Result<String, InviteError> {
+        let keys = (&self.cx.node.state().identity, &self.cx.entry.admission);
+        let (status, members) = (self.status(), self.members());
+        let directories = self.network.reachability().directories();
+        let contacts = invite::Contacts { status: &status, members: &members, directories };
+        invite::ticket(&self.cx.info, keys, contacts, invitation)
+    }
+}
