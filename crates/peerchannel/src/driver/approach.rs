@@ -1,4 +1,4 @@
-//! Reaching a member for a stream: where it says that it is, or with the help of others.
+//! Opens a control stream to a member, at its advertised address or through hole punching.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use super::command::{Command, ask};
 use crate::net::{AdmittedStream, PeerRoute};
 use crate::types::StreamError;
 
-/// A member that does not answer so soon may be behind a router: as for direct messages.
+/// Head start of the direct dial over hole punching, as for direct messages. A member that has not answered
+/// by then may be behind a NAT.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-/// A control stream to a member, over the connection there is or a new one.
+/// Opens a control stream to a member, over an existing connection or a new one.
 pub(crate) async fn approach(
     driver: &WeakSender<Command>,
     member: NodeId,

@@ -1,4 +1,4 @@
-//! The other archives in the member table, and which of them may keep some channels. No I/O.
+//! The other archives in the member table, and which of them may store given channels. No I/O.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -6,14 +6,15 @@ use std::num::NonZeroU64;
 use peerchannel_mesh::Node;
 use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
 
-/// So many archives are read whatever they keep now: they may hold messages from before a change of rules.
+/// Maximum number of archives at which all are read regardless of their current rules. They may hold messages
+/// from before a rule change.
 pub(super) const FEW_ARCHIVES: usize = 16;
 
 /// A snapshot of the archives that are alive, or were until recently.
 #[derive(Debug, Default)]
 pub(super) struct Archives {
     live: Vec<Archive>,
-    /// Those that failed, left or suspended, and whose store has not returned under another identity.
+    /// Archives that failed, left or suspended, and whose store has not returned under another identity.
     absent: Vec<Archive>,
 }
 
@@ -65,7 +66,7 @@ impl Archive {
         self.stated().is_none_or(|kept| kept.iter().any(|kept| kept.may_overlap(channels)))
     }
 
-    /// The channels that it keeps, if its record says so.
+    /// Returns the channels that the archive stores, if its record lists them.
     pub(super) fn stated(&self) -> Option<&[Channels]> {
         self.0.archive_scope().map(|scope| &scope.channels[..]).filter(|channels| !channels.is_empty())
     }

@@ -1,4 +1,4 @@
-//! Refilling lossless subscriptions from retention, and telling the core how far behind they are.
+//! Refills lossless subscriptions from retention, and reports to the core how far behind they are.
 
 use std::collections::HashMap;
 
@@ -7,16 +7,17 @@ use peerchannel_wire::{Sequence, StreamId};
 
 use crate::dispatch::Registry;
 
-/// The position of the slowest subscription in each stream, as the core knows it.
+/// The position of the slowest subscription in each stream, as last reported to the core.
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
     behind: HashMap<StreamId, Sequence>,
-    /// A backlog holds own messages, which reach retention only once they are signed.
+    /// Whether a backlog includes local messages, which reach retention only once they are signed.
     awaits_own: bool,
 }
 
 impl Consumers {
-    /// `store` has the positions of the message store, which is one more consumer.
+    /// Refills lagging subscriptions and updates the core's consumer positions. `store` has the positions of
+    /// the message store, which counts as another consumer.
     pub(super) fn catch_up(
         &mut self,
         registry: &Registry,

@@ -1,4 +1,4 @@
-//! Certificates in files: what this node shows, whom it trusts, and noticing when they change.
+//! Loads this node's certificate and the trusted authorities from files, and reloads them when they change.
 
 use std::collections::BTreeSet;
 use std::fs::Metadata;
@@ -19,15 +19,15 @@ use crate::dispatch::Registry;
 use crate::platform::blocking;
 use crate::types::{CertificateFileError, MeshEvent, log_target};
 
-/// How often the files are looked at: what was revoked is to have no effect within seconds, and
-/// looking costs next to nothing.
+/// Interval between checks of the files. A revocation should take effect within seconds, and a check is
+/// cheap.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The files of a member of a mesh that asks for certificates: see
+/// The files of a member of a mesh that requires certificates: see
 /// [`Join::certificate`](crate::Join::certificate).
 ///
-/// They are looked at every 2 s while the mesh is joined. What changed counts at once: a renewed
-/// certificate is shown, and members whose certificate was revoked are expelled.
+/// They are checked every 2 s while the mesh is joined. Changes take effect at once: a renewed certificate is
+/// presented to peers, and members whose certificate was revoked are expelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
     authorities: PathBuf,
@@ -38,7 +38,7 @@ pub struct CertificateFiles {
     history: Vec<PathBuf>,
 }
 
-/// What was read of the files, to join.
+/// The contents of the files, as loaded for a join.
 pub(crate) struct Loaded {
     pub(crate) holder: CertificateHolder,
     pub(crate) history: HistoryTrust,
@@ -59,9 +59,9 @@ struct Contents {
 }
 
 impl CertificateFiles {
-    /// The certificates of the mesh's authorities (one or more), this member's certificate with any of its
-    /// issuers in any order, and its private key: all in PEM, DER or, with the `key-formats` feature,
-    /// PKCS#12. If one file holds both certificate and key, name it twice.
+    /// Takes the paths of the certificates of the mesh's authorities (one or more), of this member's
+    /// certificate with any of its issuers in any order, and of its private key. All are in PEM, DER or, with
+    /// the `key-formats` feature, PKCS#12. If one file holds both certificate and key, name it twice.
     pub fn new(
         authorities: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,
@@ -78,15 +78,16 @@ impl CertificateFiles {
         }
     }
 
-    /// A file whose first line is the passphrase of an encrypted PKCS#8 key and of PKCS#12 files. It is
-    /// reloaded with the others. Decryption needs the `key-formats` feature. Default: none.
+    /// Sets a file whose first line is the passphrase of an encrypted PKCS#8 key and of PKCS#12 files. It is
+    /// reloaded with the other files. Decryption needs the `key-formats` feature. Default: none.
     #[must_use]
     pub fn key_password_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_password_file = Some(path.into());
         self
     }
 
-    /// Revocation lists of the authorities, in PEM or DER. May be given repeatedly. Default: none.
+    /// Adds a file with revocation lists (CRLs) of the authorities, in PEM or DER. May be given repeatedly.
+    /// Default: none.
     ///
     /// Joining fails if a CRL is damaged, unverifiable or out of scope. Once loaded, a CRL stays in force
     /// until a newer one of the same issuer replaces it.
@@ -126,11 +127,11 @@ impl CertificateFiles {
         read_chain(certificate, key, key_password_file.map(bytes_of).transpose()?.as_ref())
     }
 
-    /// Reads them all, to join. Any problem is an error.
+    /// Reads all files for a join. Any problem is an error.
     pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
         let files = self.clone();
         blocking(move || {
-            // Before they are read: what is written meanwhile is read again.
+            // The stamps are taken first, so that a write during the read triggers a reload.
             let stamps = files.stamps();
             let passphrase = files.read_passphrase()?;
             let configured = files.read_authorities(passphrase.as_ref())?;
@@ -195,7 +196,7 @@ impl CertificateFiles {
         chain.check_usage().and_then(|()| CertificateHolder::new(chain)).map_err(unusable(&self.certificate))
     }
 
-    /// What tells that a file was written, or can be read only now: times and length of each.
+    /// Returns the timestamps and length of each file, which change when it is written or becomes readable.
     fn stamps(&self) -> Stamps {
         let paths = [&self.authorities, &self.certificate, &self.key];
         let stamp = |path: &PathBuf| {
@@ -211,7 +212,7 @@ type Secret = Zeroizing<Vec<u8>>;
 
 type Stamps = Vec<Option<(SystemTime, (i64, i64), u64)>>;
 
-/// When a file got its present owner, mode or place: a copy may keep the time of its content.
+/// Returns a file's ctime, which changes with its owner, mode or location. A copy may preserve the mtime.
 #[cfg(unix)]
 fn changed(metadata: &Metadata) -> (i64, i64) {
     use std::os::unix::fs::MetadataExt as _;
@@ -264,7 +265,7 @@ fn tell_of_foreign(registry: &Registry, foreign: Vec<PathBuf>) {
     }
 }
 
-/// As whom a node takes part: what its certificate is delegated for.
+/// The mesh, node, epoch and name for which a certificate is delegated.
 #[derive(Debug)]
 pub(crate) struct Delegate {
     pub(crate) mesh: MeshId,
@@ -273,23 +274,23 @@ pub(crate) struct Delegate {
     pub(crate) name: MemberName,
 }
 
-/// Keeps a mesh's certificates as they are in the files.
+/// Reloads a mesh's certificates when their files change.
 pub(crate) struct Reloader {
     files: CertificateFiles,
-    // With the holder of the certificate that is shown.
+    // The delegation target, and the holder of the certificate that this node presents.
     delegate: Mutex<(Delegate, CertificateHolder)>,
     certification: Certification,
     registry: Arc<Registry>,
-    // Counts what was replaced.
+    // Number of reloads so far.
     changes: watch::Sender<u64>,
-    // Of the files as they were looked at last.
+    // The stamps of the files at the last check.
     stamps: Mutex<Stamps>,
     // Held throughout a reload, so that an earlier one cannot overwrite the result of a later one.
     store: Mutex<TrustStore>,
 }
 
 impl Loaded {
-    /// Lets a node speak for the certificate, and keeps both as they are in the files from now on.
+    /// Delegates the certificate to a node, and returns the reloader that keeps it up to date with the files.
     pub(crate) fn delegate(
         self,
         files: CertificateFiles,
@@ -315,9 +316,9 @@ impl Reloader {
         &self.certification
     }
 
-    /// Reads the files whenever they change, for as long as it is polled.
+    /// Reloads the files whenever they change. Never completes.
     pub(crate) async fn watch(self: Arc<Self>) {
-        // A failure to read may pass without a change of the file.
+        // Unreadable files are retried, because a read error can clear without a change to the file.
         let mut unread: Vec<PathBuf> = Vec::new();
         loop {
             sleep(LOOK_INTERVAL).await;
@@ -347,7 +348,7 @@ impl Reloader {
         self.reload_all().await.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Returns the first problem of each file.
+    /// Reloads the files, and returns the first problem of each.
     async fn reload_all(self: &Arc<Self>) -> Vec<CertificateFileError> {
         let (reloader, path) = (self.clone(), self.files.certificate.clone());
         let errors = blocking(move || reloader.reload_blocking()).await;
@@ -381,7 +382,7 @@ impl Reloader {
         self.stamps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows a renewed certificate from now on.
+    /// Presents a renewed certificate from now on.
     fn show(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
         let path = || self.files.certificate.clone();
         let (Delegate { mesh, node, epoch, name }, shown) =
@@ -393,7 +394,7 @@ impl Reloader {
         let own = holder
             .delegate(mesh, node, *epoch)
             .map_err(|error| CertificateFileError::Unusable { path: path(), error })?;
-        // A signature may differ each time: only other certificates are news.
+        // The delegation's signature may differ each time, so only the certificates are compared.
         let before = self.certification.own();
         if (own.own(), own.intermediates()) != (before.own(), before.intermediates()) {
             self.certification.replace_own(own);

@@ -1,4 +1,4 @@
-//! What handles ask of the driver.
+//! The commands that handles send to the driver, and their replies.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -22,83 +22,84 @@ use crate::types::{
     PublishError, Reached, Status,
 };
 
-/// An order or a question of a handle.
+/// A request from a handle to the driver.
 pub(crate) enum Command {
-    /// Publish a message.
+    /// Publishes a message.
     Publish(PublishOrder),
-    /// Begin a subscription with history.
+    /// Starts a subscription with history.
     History {
         channels: Channels,
-        /// Bytes of the largest message it takes.
+        /// Size of the largest message that the subscription accepts, in bytes.
         largest: usize,
         lossless: bool,
         history: History,
-        /// The cursor is that of a subscription to latest values.
+        /// Whether the cursor belongs to a subscription to latest values.
         resumes_latest: bool,
         reply: oneshot::Sender<Begun>,
     },
-    /// How many have a message of this node?
+    /// Counts the members that have a message published by this node.
     CountMembersWith {
         channel: ChannelName,
         sequence: Sequence,
         within: Duration,
         reply: oneshot::Sender<Result<Reached, DeliveryError>>,
     },
-    /// Send a direct message.
+    /// Sends a direct message.
     Direct { to: NodeId, payload: Bytes, reply: oneshot::Sender<Result<(), DirectError>> },
-    /// How can a member be reached? One that did not answer there has to be brought together with this node.
+    /// Returns a route to a member. `silent` means that the member did not answer on the known route, which
+    /// forces hole punching.
     Reach {
         member: NodeId,
         silent: bool,
         reply: oneshot::Sender<Result<PeerRoute, peerchannel_mesh::DirectError>>,
     },
-    /// Replace the propagation filter of the mesh or of one channel, and say when that is done.
+    /// Replaces the propagation filter of the mesh or of one channel, and replies once it is in effect.
     SetFilter { channel: Option<ChannelName>, filter: Option<Box<dyn Filter>>, reply: oneshot::Sender<()> },
-    /// Set how a channel's messages stand to others, and say when that is done.
+    /// Sets a channel's priority, and replies once it is in effect.
     SetPriority { channel: ChannelName, priority: Priority, reply: oneshot::Sender<()> },
-    /// Be a custodian of a channel.
+    /// Makes this node a custodian of a channel.
     TakeCustody(ChannelName),
-    /// Ask the resolvers and try one more link.
+    /// Queries the resolvers and tries to open one more link.
     Refresh,
-    /// Take a break.
+    /// Suspends this node: it closes its links but remains a member.
     Suspend,
-    /// End it.
+    /// Ends a suspension.
     Resume,
-    /// Say something of this node to all members.
+    /// Sets the metadata that all members see for this node.
     SetMetadata { metadata: Bytes, reply: oneshot::Sender<Result<(), MetadataTooLong>> },
-    /// Say goodbye; the driver ends when that is done. With a timeout, look for a custodian that long.
+    /// Leaves the mesh, after which the driver ends. The duration overrides the maximum wait for a custodian.
     Leave(Option<Duration>),
-    /// Who is there?
+    /// Lists the members.
     Members(oneshot::Sender<Vec<MemberInfo>>),
-    /// How many are there?
+    /// Returns the size of the mesh.
     Size(oneshot::Sender<MeshSize>),
-    /// How is this node?
+    /// Returns this node's status.
     Status(oneshot::Sender<Status>),
-    /// Prepare a test of UDP to the hosts that this node knows.
+    /// Prepares a test of UDP connectivity to the hosts that this node knows.
     ProbeNetwork(oneshot::Sender<NetworkProbe>),
-    /// A ticket, please.
+    /// Creates a ticket.
     Invite { invitation: Invitation, reply: oneshot::Sender<Result<String, InviteError>> },
-    /// Have nothing to do with a node for a while.
+    /// Bans a node for a period.
     Ban { node: NodeId, lasts: Duration, reply: oneshot::Sender<Result<(), BanError>> },
-    /// End that; was there a ban?
+    /// Lifts a ban, and replies whether there was one.
     Unban { node: NodeId, reply: oneshot::Sender<bool> },
-    /// Who is banned?
+    /// Lists the bans in effect.
     Bans(oneshot::Sender<Vec<Ban>>),
-    /// Prove another password, and accept the former one for a while.
+    /// Switches to a new password, and also accepts the previous one for `overlap`.
     ChangePassword { password: StretchedPassword, overlap: Duration, reply: oneshot::Sender<()> },
-    /// Admit nobody by a ticket any more, and tell the others.
+    /// Revokes a ticket's grant, and notifies the other members.
     Revoke { revocation: Revocation, reply: oneshot::Sender<()> },
-    /// Who reads the files with certificates, if the mesh has any?
+    /// Returns the reloader of the certificate files, if the mesh uses certificates.
     Reloader(oneshot::Sender<Option<Arc<Reloader>>>),
-    /// What was counted?
+    /// Returns the statistics.
     Stats(oneshot::Sender<MeshStats>),
-    /// Report links and counters.
+    /// Returns a report of links and counters.
     Diagnostics(oneshot::Sender<Diagnostics>),
-    /// Where the streams of some channels stand.
+    /// Returns the positions of the streams in the given channels.
     Positions { channels: Channels, reply: oneshot::Sender<HashMap<StreamId, Sequence>> },
 }
 
-/// Asks the driver without keeping the mesh joined while the answer is awaited.
+/// Sends a command and waits for its reply, without keeping the mesh joined in the meantime.
 pub(crate) async fn ask<T>(
     driver: &mpsc::WeakSender<Command>,
     question: impl FnOnce(oneshot::Sender<T>) -> Command,
@@ -110,10 +111,10 @@ pub(crate) async fn ask<T>(
 
 /// A subscription that waits for its history.
 pub(crate) struct Begun {
-    /// What comes first, if the history is replayed from other members.
+    /// The items that precede live delivery, if the history is replayed from other members.
     pub(crate) prelude: Prelude<Incoming>,
     pub(crate) receiver: QueueReceiver<Incoming>,
-    /// Where it stands before its first item, once that is there.
+    /// The read position before the first item. It is set by the time that item is available.
     pub(crate) start: Arc<OnceLock<Reader>>,
 }
 
@@ -127,10 +128,10 @@ pub(crate) struct PublishOrder {
     pub(crate) reply: oneshot::Sender<Result<Accepted, PublishError>>,
 }
 
-/// By which way to publish.
+/// The delivery mode of a message.
 #[derive(Debug, Clone)]
 pub(crate) enum PublishLane {
-    /// An empty key is none.
+    /// An empty key means that the message has no key.
     Reliable {
         key: Bytes,
     },
@@ -143,36 +144,36 @@ pub(crate) enum PublishLane {
     },
 }
 
-/// What to do while the mesh is busy.
+/// The behavior of a publish under backpressure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenBusy {
-    /// Wait, in order.
+    /// Waits, in call order.
     Wait,
-    /// Fail at once.
+    /// Fails at once.
     Fail,
 }
 
-/// The driver's answer to a publish.
+/// A message that was accepted for publishing.
 #[derive(Debug, Clone)]
 pub(crate) struct Accepted {
     pub(crate) published: peerchannel_mesh::Published,
-    /// Its number in the channel, counted across rejoins. Commitments and counts use this.
+    /// The message's number in its channel, counted across rejoins. Commitments and delivery counts use it.
     pub(crate) position: Sequence,
-    /// How far the channel's own messages are committed; `None` outside the reliable lane.
+    /// The commit progress of this node's messages in the channel; `None` outside the reliable lane.
     pub(crate) commitment: Option<watch::Receiver<Commitment>>,
-    /// The write of the message to this node's outbox.
+    /// The receipt for the write of the message to this node's outbox.
     pub(crate) synced: Option<Receipt>,
-    /// If the message waits in the outbox: its real number and commitment, once it has them.
+    /// For a message queued in the outbox, yields its final number and commitment once the core accepts it.
     pub(crate) queued: Option<watch::Receiver<Option<Accepted>>>,
 }
 
 impl Accepted {
-    /// A message that nobody commits.
+    /// Creates the result for a message whose commitment is not tracked.
     pub(crate) const fn untracked(published: peerchannel_mesh::Published) -> Self {
         Self { position: published.sequence, published, commitment: None, synced: None, queued: None }
     }
 
-    /// The message as the core has accepted it, which may have to wait for the outbox. Cancel safe.
+    /// Returns the message as the core accepted it, waiting while it is queued in the outbox. Cancel safe.
     pub(crate) async fn sent(&self) -> Result<Cow<'_, Self>, Left> {
         let Some(mut queued) = self.queued.clone() else { return Ok(Cow::Borrowed(self)) };
         let sent = queued.wait_for(Option::is_some).await.map_err(|_| Left)?.clone();
@@ -180,7 +181,7 @@ impl Accepted {
     }
 }
 
-/// How far the own messages of a channel are committed.
+/// The position up to which this node's messages in a channel are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Commitment {
     pub(crate) through: Sequence,

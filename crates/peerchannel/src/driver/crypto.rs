@@ -1,7 +1,8 @@
-//! Signature work that the core ordered.
+//! Signing and verification jobs that the core requests.
 //!
-//! The driver does it between two waits, so what is published meanwhile shares the next signature. A
-//! backlog of verifications is spread over the runtime's workers, and answered in its original order.
+//! The driver executes them between two waits, so messages published in the meantime share the next
+//! signature. A backlog of verifications is spread over the runtime's workers, and answered in its original
+//! order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,10 +16,10 @@ use tokio::task::JoinSet;
 use super::context::Context;
 use super::credentials::Credentials;
 
-/// Fewest verifications that are worth a task: about 0.4 ms of work.
+/// Minimum number of verifications that justify a task: about 0.4 ms of work.
 const PART_MIN: usize = 8;
 
-/// One order.
+/// A signature operation that the core has requested.
 #[derive(Debug)]
 pub(super) enum Job {
     Sign {
@@ -29,7 +30,7 @@ pub(super) enum Job {
         job: JobId,
         claim: Claim,
     },
-    /// It needs the authorities of the mesh.
+    /// Verifies a member record, which may require the mesh's certificate authorities.
     VerifyMember {
         job: JobId,
         record: MemberRecord,
@@ -49,7 +50,7 @@ impl Job {
     }
 }
 
-/// That a node signed a transcript.
+/// An unverified signature of a node over a transcript.
 #[derive(Debug)]
 pub(super) struct Claim {
     pub(super) signer: NodeId,
@@ -63,8 +64,8 @@ impl Claim {
     }
 }
 
-/// Carries out up to `most` verifications at the front of the queue in parallel, and returns their
-/// answers. Takes none unless they keep two workers busy.
+/// Executes up to `count_max` verifications from the front of the queue in parallel, and returns their
+/// results. Takes none unless there are enough for two workers.
 pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, most: usize) -> Vec<Input> {
     let count = jobs.iter().take(most).take_while(|job| matches!(job, Job::Verify { .. })).count();
     let parts = match count / PART_MIN {
@@ -80,7 +81,7 @@ pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, most: usize) -> Vec
     ids.into_iter().zip(results).map(|(job, valid)| Input::Verified { job, valid }).collect()
 }
 
-/// Whether each claim holds, with one task per part.
+/// Returns whether each claim is valid, using one task per part.
 async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
     let size = claims.len().div_ceil(parts);
     let mut tasks = JoinSet::new();

@@ -39,7 +39,7 @@ struct Guarded {
 
 impl Filter for Guarded {
     fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
-        // The filter may be left in an odd state of its own; ours is not touched by it.
+        // A panic may leave the filter's own state inconsistent, but cannot affect the core's.
         let judged = catch_unwind(AssertUnwindSafe(|| self.filter.judge(message)));
         judged.unwrap_or_else(|_panic| {
             self.panics.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The way into a running driver, shared by all public handles of a mesh.
+//! The entry point to a running driver, shared by all public handles of a mesh.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -40,7 +40,7 @@ impl WeakHandle {
     }
 }
 
-/// What a driver shares with its handles.
+/// The state that a driver shares with its handles.
 pub(super) struct Shared {
     pub(super) info: Arc<MeshInfo>,
     pub(super) commands: mpsc::Sender<Command>,
@@ -175,12 +175,12 @@ impl DriverHandle {
         self.shared().commands.closed().await;
     }
 
-    /// A command sender that does not keep the mesh joined.
+    /// Returns a command sender that does not keep the mesh joined.
     pub(crate) fn weak_commands(&self) -> mpsc::WeakSender<Command> {
         self.shared().commands.downgrade()
     }
 
-    /// The name of a member: `None` while it may still arrive, empty if it will not.
+    /// Returns a member's name: `None` while it may still arrive, or an empty name if it will not.
     pub(crate) fn name_of(&self, node: NodeId) -> Option<MemberName> {
         let Some(core) = self.shared().core.upgrade() else { return Some(MemberName::default()) };
         core.name_of(node).or_else(|| (!core.members_complete()).then(MemberName::default))

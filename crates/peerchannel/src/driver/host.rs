@@ -1,4 +1,4 @@
-//! What the background tasks of a mesh may use. None of it keeps the mesh joined.
+//! The access that background tasks have to their mesh. It does not keep the mesh joined.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -19,9 +19,9 @@ use crate::types::Left;
 /// Counts the events after which an archive may have messages that live delivery will not bring.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Disruptions {
-    /// This node came online.
+    /// Number of times this node came online.
     pub(super) connects: u64,
-    /// An archive appeared or changed, or this node was paused or has lost track of a stream.
+    /// Number of times an archive appeared or changed, or this node was paused or lost track of a stream.
     pub(super) others: u64,
 }
 
@@ -32,17 +32,17 @@ pub(crate) struct Host {
     pub(super) commands: mpsc::WeakSender<Command>,
     pub(super) registry: Arc<Registry>,
     pub(super) readiness: watch::Receiver<Readiness>,
-    /// Changes when a neighbor or an archive comes or goes.
+    /// Notified when a neighbor connects, or an archive appears, changes or disappears.
     pub(super) peers: watch::Receiver<()>,
     pub(super) disruptions: watch::Receiver<Disruptions>,
     pub(super) config: peerchannel_mesh::Config,
-    /// Only where the mesh asks for certificates.
+    /// `None` unless the mesh requires certificates.
     pub(super) certification: Option<Certification>,
     pub(super) history_trust: HistoryTrust,
     pub(super) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
     pub(super) archive: Option<Arc<Store>>,
-    /// How far it has copied the other archives, in the channels of each rule.
+    /// How far this node's archive has copied the other archives, for the channels of each rule.
     pub(super) copied: watch::Sender<Vec<(Channels, Watermark)>>,
 }
 
@@ -51,12 +51,12 @@ impl Host {
         self.core.upgrade().ok_or(Left)
     }
 
-    /// A call of the core that produces no output.
+    /// Calls the core. The call must not produce outputs, because the driver is not woken.
     pub(super) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> Result<T, Left> {
         Ok(self.core()?.with(call))
     }
 
-    /// The wall clock, in ms since 1970.
+    /// Returns the wall-clock time, in milliseconds since the Unix epoch.
     pub(super) fn now_ms(&self) -> u64 {
         self.registry.clock().now_ms()
     }
@@ -69,17 +69,17 @@ impl Host {
         self.with(|core, _| Archives::of(core)).unwrap_or_default()
     }
 
-    /// The other live archives that may keep a channel.
+    /// Returns the other live archives that may store a channel.
     pub(super) fn archives_of(&self, channel: &ChannelName) -> Vec<NodeId> {
         self.archives().live(&Channels::One(channel.clone())).map(Archive::node).collect()
     }
 
-    /// Whether an archive may keep some channels: this node, a live one, or one that may come back.
+    /// Returns whether any archive may store `channels`: this node, a live archive, or one that may return.
     pub(super) fn knows_archive(&self, channels: &Channels) -> bool {
         self.keeps(channels) || self.archives().all(channels).next().is_some()
     }
 
-    /// Whether this node or one of some archives says that it keeps all of some channels.
+    /// Returns whether this node or one of `archives` declares that it stores all of `channels`.
     pub(super) fn is_covered<'a>(
         &self,
         mut archives: impl Iterator<Item = &'a Archive>,
@@ -91,12 +91,13 @@ impl Host {
                 .any(|archive| archive.stated().into_iter().flatten().any(|kept| kept.covers(channels)))
     }
 
-    /// Whether this node archives any of some channels.
+    /// Returns whether this node archives any of `channels`.
     pub(super) fn keeps(&self, channels: &Channels) -> bool {
         self.archive.iter().flat_map(|store| store.rules().channels()).any(|kept| kept.may_overlap(channels))
     }
 
-    /// Where the core's streams stand, once everything before was passed to the subscriptions.
+    /// Returns the core's stream positions, once all messages up to them have been passed to the
+    /// subscriptions.
     pub(super) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
         ask(&self.commands, |reply| Command::Positions { channels: channels.clone(), reply }).await
     }
@@ -114,9 +115,9 @@ impl Host {
         self.readiness.borrow().members_known
     }
 
-    /// Waits until this node knows the members and where the streams stand. Cancel safe.
+    /// Waits until this node knows the members and the baseline of the streams. Cancel safe.
     pub(super) async fn settled(&self) -> Result<(), Left> {
-        // The core has no event for the second, which follows the first neighbor within moments.
+        // The core has no event for the baseline, which arrives shortly after the first neighbor connects.
         const POLL: std::time::Duration = std::time::Duration::from_millis(10);
         // A neighbor of release 0.1.0 may never complete the table of members.
         const POLLS_FOR_MEMBERS: u32 = 200;

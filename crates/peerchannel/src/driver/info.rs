@@ -1,4 +1,4 @@
-//! What handles can read about a mesh without asking the driver.
+//! The state of a mesh that handles can read without a command to the driver.
 
 use std::net::SocketAddr;
 
@@ -7,17 +7,17 @@ use tokio::sync::watch;
 
 use crate::types::LeaveError;
 
-/// What does not change while a mesh is joined.
+/// The properties of a joined mesh. All but the epoch are constant.
 #[derive(Debug)]
 pub(crate) struct MeshInfo {
     pub(crate) mesh_name: MeshName,
     pub(crate) mesh: MeshId,
     pub(crate) kind: CredentialKind,
-    /// Passwords that are easy to guess are accepted.
+    /// Whether passwords that are easy to guess are accepted.
     pub(crate) weak_password: bool,
     pub(crate) node: NodeId,
     pub(crate) name: MemberName,
-    /// The exception: a rejoin raises it.
+    /// The current epoch, which a rejoin raises.
     pub(crate) epoch: watch::Sender<Epoch>,
     pub(crate) local_address: SocketAddr,
 }
@@ -25,10 +25,10 @@ pub(crate) struct MeshInfo {
 /// The conditions that handles can wait for. The driver publishes it on a watch channel.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Readiness {
-    /// There is a neighbor.
+    /// Whether this node has a neighbor.
     pub(crate) online: bool,
-    /// The first neighbor told of the members it knows.
+    /// Whether the first neighbor has sent its member table.
     pub(crate) members_known: bool,
-    /// What no custodian had taken when the mesh was left.
+    /// The messages that no custodian had taken when this node left.
     pub(crate) left_behind: LeaveError,
 }

@@ -1,5 +1,5 @@
-//! Making tickets: where a mesh can be found, signed by the node that invites, and for newcomers
-//! without the password what lets them in.
+//! Creates tickets: contact addresses of a mesh, signed by the inviter, with an optional grant that replaces
+//! the password.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -13,30 +13,31 @@ use super::info::MeshInfo;
 use crate::platform::{millis, wall_ms};
 use crate::types::{InviteError, MemberInfo, Status};
 
-/// Most nodes a ticket of ours names: a few are enough, and the text stays short.
+/// Maximum number of nodes in a ticket created here. A few are enough, and keep the text short.
 const NODES_MAX: usize = 4;
 
 const _: () = assert!(NODES_MAX <= TICKET_NODES_MAX);
 
-/// What a ticket is to be good for.
+/// The kind of ticket to create.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Invitation {
-    /// To find the mesh; `None`: for ever.
+    /// A ticket that only locates the mesh, with its lifetime. `None` never expires.
     Find(Option<Duration>),
-    /// To be admitted without the password; `uses`: so often, by this node alone.
+    /// A ticket that admits without the password. With `uses`, it admits that many times, and only at this
+    /// node.
     Join { lifetime: Duration, uses: Option<NonZeroU32> },
 }
 
-/// Where a mesh can be found.
+/// The nodes and services through which a mesh can be found.
 pub(crate) struct Contacts<'a> {
     pub(crate) status: &'a Status,
     pub(crate) members: &'a [MemberInfo],
-    /// The URIs of its directory services.
+    /// The URIs of the mesh's directory services.
     pub(crate) directories: Vec<String>,
 }
 
-/// A ticket of some neighbors, other members that are here, and this node; or of this node alone, if
-/// nobody else may admit by it.
+/// Creates a ticket that names some neighbors, other live members and this node. A ticket with limited uses
+/// names only this node, because no other admits by it.
 pub(crate) fn ticket(
     info: &MeshInfo,
     (identity, admission): (&Identity, &Admission),
@@ -73,7 +74,7 @@ fn nodes(info: &MeshInfo, status: &Status, members: &[MemberInfo]) -> Vec<NodeAd
         .into_iter()
         .chain(rest)
         .filter_map(|member| address(member.node, &member.addresses, member.relays.iter().copied()));
-    // Others first: the node that makes a ticket may be gone in a moment.
+    // Other members come first, because the inviter may exit right after creating the ticket.
     let others = NODES_MAX - usize::from(own.is_some());
     known.take(others).chain(own).collect()
 }

@@ -1,4 +1,4 @@
-//! The links of one mesh as the driver holds them: encoding, queues, and what readers report.
+//! The links of one mesh: frame encoding, send queue levels, and the tasks that read them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -20,20 +20,20 @@ use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};
 use crate::net::{Arrival, LinkEvent, Opened, Use};
 
-/// What the definition of a stream adds to a frame.
+/// Maximum number of bytes that a stream definition adds to a frame.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;
 
-/// A datagram that every path carries from the start: what QUIC's 1200-byte packets leave
-/// (measured: 1162).
+/// Datagram size that every path supports from the start: the payload of a 1200-byte QUIC packet (measured:
+/// 1162).
 pub(super) const DATAGRAM_MIN: usize = 1162;
 
 /// The links of one mesh.
 #[derive(Default)]
 pub(super) struct Links {
     entries: BTreeMap<LinkId, Entry>,
-    // The links with acknowledgements to send.
+    // The links with pending acknowledgements.
     acknowledging: Vec<LinkId>,
-    // What closed links carried.
+    // Bytes received and sent on links that have closed.
     bytes_in: u64,
     bytes_out: u64,
     datagrams_dropped: u64,
@@ -46,13 +46,13 @@ pub(super) struct Links {
 struct Entry {
     link: Link,
     number: LinkNumber,
-    // As the core knows it.
+    // The peer's address as last reported to the core.
     address: SocketAddr,
     interactive: LaneEncoder,
     bulk: LaneEncoder,
-    // Lanes that the core was told of as high or full, by `Lane as usize`.
+    // Whether each lane was reported to the core as high or full, indexed by `Lane as usize`.
     high: [bool; Lane::ALL.len()],
-    // Acknowledgements of this wake: the latest position of each stream.
+    // Pending acknowledgements of this wakeup: the latest position of each stream.
     acks: Vec<Position>,
     _usage: Use,
 }
@@ -83,7 +83,7 @@ impl Links {
         Input::LinkOpened(LinkOpened { link: id, peer, dial, address, number, rtt, features })
     }
 
-    /// The link's reader has ended.
+    /// Removes a link whose reader has ended.
     pub(super) fn remove(&mut self, id: LinkId) {
         if let Some(entry) = self.entries.remove(&id) {
             let traffic = entry.link.stats();
@@ -92,7 +92,7 @@ impl Links {
         }
     }
 
-    /// Opens the data lanes. A link that cannot have any is closed, which its reader reports.
+    /// Opens the data lanes. If that fails, closes the link, which its reader then reports.
     pub(super) fn establish(&mut self, id: LinkId, number: LinkNumber) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.number = number;
@@ -119,7 +119,7 @@ impl Links {
         coalesce(&mut entry.acks, positions);
     }
 
-    /// Sends one acknowledgement frame on each link that is owed any.
+    /// Sends one acknowledgement frame on each link with pending acknowledgements.
     pub(super) fn flush_acks(&mut self) {
         for id in self.acknowledging.drain(..) {
             if let Some(entry) = self.entries.get_mut(&id) {
@@ -138,7 +138,8 @@ impl Links {
             return;
         }
         let lane = Lane::from(frame.lane());
-        // Encoded only if it will be sent: the receiver's dictionary follows.
+        // A frame is encoded only if it will be sent, because the receiver's dictionary must match the
+        // encoder's.
         if !entry.has_room(id, lane, frame.encoded_len() + HEAD_MAX, &mut self.inputs) {
             return;
         }
@@ -151,7 +152,7 @@ impl Links {
     pub(super) fn finish(&mut self, id: LinkId, farewell: Farewell) {
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.flush_acks(id, &mut self.inputs);
-            // A link that is over already needs no farewell.
+            // A link that has already closed needs no farewell.
             let _ = entry.link.finish(ControlFrame::from(farewell).encode().into());
         }
     }
@@ -162,7 +163,7 @@ impl Links {
         }
     }
 
-    /// Tells the core of peers that QUIC found at another address than before.
+    /// Queues an input for each peer that QUIC has migrated to another address.
     pub(super) fn detect_migrations(&mut self) {
         for (link, entry) in &mut self.entries {
             let address = entry.link.connection().remote_address();
@@ -172,8 +173,8 @@ impl Links {
         }
     }
 
-    /// Closes the connections that send from an address the machine no longer has. Where the
-    /// addresses cannot be read, none.
+    /// Closes the connections whose source address the machine no longer has. Closes none if `present` is
+    /// empty, which means that the addresses could not be read.
     pub(super) fn close_stranded(&self, present: &[IpAddr]) {
         for entry in self.entries.values() {
             let connection = entry.link.connection();
@@ -184,7 +185,7 @@ impl Links {
         }
     }
 
-    /// A lane's queue fell below a quarter.
+    /// Records that a lane's send queue has fallen below a quarter of its capacity.
     pub(super) fn drained(&mut self, id: LinkId, lane: Lane) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let lane_of_core = core_lane(lane);
@@ -208,12 +209,12 @@ impl Links {
         self.datagrams_dropped
     }
 
-    /// The longest datagram that every link carries now.
+    /// Returns the size of the largest datagram that every link currently supports.
     pub(super) fn datagram_limit(&self) -> usize {
         self.entries.values().filter_map(|entry| entry.link.datagram_limit()).min().unwrap_or(DATAGRAM_MIN)
     }
 
-    /// Bytes received and sent so far.
+    /// Returns the total bytes received and sent.
     pub(super) fn traffic(&self) -> (u64, u64) {
         self.entries.values().fold((self.bytes_in, self.bytes_out), |(received, sent), entry| {
             let traffic = entry.link.stats();
@@ -221,14 +222,14 @@ impl Links {
         })
     }
 
-    /// The connections in use, each once.
+    /// Returns the connections in use, one per peer.
     pub(super) fn connections(&self) -> Vec<Connection> {
         let connections = self.entries.values().map(|entry| entry.link.connection());
         let by_peer: BTreeMap<_, _> = connections.map(|connection| (connection.peer(), connection)).collect();
         by_peer.into_values().cloned().collect()
     }
 
-    /// The path of the newest link to a node.
+    /// Returns the path of the newest link to a node.
     pub(super) fn path_to(&self, node: NodeId) -> Option<Path> {
         let mut connections = self.entries.values().rev().map(|entry| entry.link.connection());
         connections.find(|connection| connection.peer() == node).map(Connection::path)
@@ -238,7 +239,8 @@ impl Links {
         self.entries.values().map(Entry::queue_bytes).sum()
     }
 
-    /// All links to a neighbor as one: there may be a second for direct messages.
+    /// Returns the combined diagnostics of all links to a neighbor. There may be a second one for direct
+    /// messages.
     pub(super) fn diagnostics(&self, neighbor: NodeId, rtt: Duration) -> LinkDiagnostics {
         let path = match self.path_to(neighbor) {
             Some(Path::Punched) => PathKind::Punched,
@@ -257,7 +259,7 @@ impl Links {
     }
 }
 
-/// Adds positions to those of a pending acknowledgement, one per stream.
+/// Merges positions into a pending acknowledgement, which holds the latest one of each stream.
 fn coalesce(pending: &mut Vec<Position>, positions: Vec<Position>) {
     if pending.is_empty() {
         *pending = positions;
@@ -287,14 +289,15 @@ impl Entry {
         Lane::ALL.iter().any(|other| core_lane(*other) == lane && self.high[*other as usize])
     }
 
-    /// Whether a frame of this size can be queued; if not, the core is told.
+    /// Returns whether a frame of this size can be queued. If not, reports the full queue to the core.
     ///
-    /// A drain notice is due then: no room for a frame means that the queue is above half.
+    /// A drain notice is certain to follow, because a queue without capacity for a frame is more than half
+    /// full.
     fn has_room(&mut self, id: LinkId, lane: Lane, size: usize, inputs: &mut VecDeque<Input>) -> bool {
         if self.link.room(lane) >= size {
             return true;
         }
-        // Of a link that is over the reader tells.
+        // A closed link is reported by its reader instead.
         if !self.link.is_over() {
             self.high[lane as usize] = true;
             inputs.push_back(Input::QueueFull { link: id, lane: core_lane(lane) });
@@ -316,7 +319,7 @@ impl Entry {
                 self.high[lane as usize] = true;
                 inputs.push_back(Input::QueueFull { link: id, lane: core_lane(lane) });
             }
-            // The reader reports the end.
+            // The reader reports that the link closed.
             Err(PushError::Closed) => {}
             Err(error) => {
                 // The core and the transport disagree about a limit or a state.
@@ -327,9 +330,8 @@ impl Entry {
     }
 }
 
-/// Reads a link to its end: decodes what arrives and puts it into the driver's inbox, which is
-/// where it waits while the driver is busy. The end comes the same way, so that it does not
-/// overtake the goodbye.
+/// Reads a link until it closes, and sends the decoded frames to the driver's inbox, where they wait while
+/// the driver is busy. The close event takes the same path, so that it cannot overtake the peer's farewell.
 fn read(
     id: LinkId,
     link: Link,
@@ -363,7 +365,7 @@ fn read(
                 LinkEvent::Closed(LinkLoss::BadFrame(error.to_string()))
             });
             let over = matches!(event, LinkEvent::Closed(_));
-            // Without a driver this task has ended too.
+            // A failed send means that the driver has ended.
             if inbox.send(Arrival::Link { link: id, event }).await.is_err() || over {
                 return Done::Nothing;
             }

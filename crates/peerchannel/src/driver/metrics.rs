@@ -1,8 +1,8 @@
-//! A node's numbers for the recorder that the program installed: the facade of the crate `metrics`.
+//! Exports a node's statistics to the recorder that the application installed for the `metrics` crate.
 //!
-//! One table says what there is; docs/observability.md shows it. Counters have the labels `mesh` and
-//! `node`, so that several meshes of a process, and several nodes of a mesh in it, stay apart.
-//! Without a recorder nothing is kept.
+//! One table defines all metrics; docs/observability.md lists them. They have the labels `mesh` and `node`,
+//! which distinguish several meshes in a process, and several nodes of one mesh. Without a recorder, nothing
+//! is stored.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::info::MeshInfo;
 use crate::types::{MeshStats, log_target};
 
-/// How old the numbers may be: a third of what Prometheus asks at by default.
+/// Maximum age of the recorded values: a third of Prometheus's default scrape interval.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// A number: its name, what it means, where it is.
+/// The definition of a metric: its name, its description and the source of its value.
 struct Metric {
     name: &'static str,
     kind: Kind,
@@ -28,7 +28,7 @@ struct Metric {
 enum Kind {
     /// Only grows while a mesh is joined.
     Counter,
-    /// What is now; 0 once the mesh was left, or NaN if it is optional.
+    /// A current value. After the mesh is left it is 0, or NaN if the metric is optional.
     Gauge,
 }
 
@@ -66,7 +66,7 @@ const fn optional_gauge(name: &'static str, unit: Unit, read: ReadOptional, abou
     Metric { name, kind: Kind::Gauge, unit, about, read: Source::Optional(read) }
 }
 
-/// All there are. A name is never given to something else: others have dashboards.
+/// All metrics. A name is never reused with another meaning, because dashboards depend on it.
 #[rustfmt::skip] // A table.
 const METRICS: &[Metric] = &[
     now("peerchannel_neighbors", |s| s.mesh.neighbors, "Current neighbors; 0 means offline"),
@@ -183,17 +183,18 @@ impl Metric {
     }
 }
 
-/// The numbers of one mesh at the recorder.
+/// The metrics of one mesh, as registered with the recorder.
 pub(crate) struct Recording {
     labels: Labels,
-    // With what was told last: a mesh that is joined anew counts from zero, a counter only goes up.
+    // Each metric with its last recorded value. Counters are incremented by the difference, because the
+    // statistics restart at zero on a new join and a counter must not decrease.
     handles: Vec<(&'static Metric, Option<Handle>, u64)>,
-    // Something happened since the numbers were recorded: they are to be at this time.
+    // When to record next. Set by the first activity after a recording.
     due: Option<Instant>,
 }
 
 impl Recording {
-    /// Registers them at the recorder there is.
+    /// Registers the metrics with the installed recorder.
     pub(crate) fn new(info: &MeshInfo) -> Self {
         let labels = [("mesh", info.mesh_name.to_string()), ("node", info.node.short())];
         let handle =
@@ -201,12 +202,12 @@ impl Recording {
         Self { handles: METRICS.iter().map(handle).collect(), labels, due: None }
     }
 
-    /// When to record next; without a store, never while nothing happens.
+    /// Returns when to record next. Without a store, returns `None` while the mesh is idle.
     pub(crate) const fn due(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Notes that something happened, or that it is time to record.
+    /// Returns whether it is time to record. Schedules a recording if none is scheduled.
     pub(crate) fn is_due(&mut self) -> bool {
         let now = Instant::now();
         let is_due = *self.due.get_or_insert(now + INTERVAL) <= now;
@@ -216,7 +217,7 @@ impl Recording {
         is_due
     }
 
-    /// Records the numbers.
+    /// Records the current values.
     pub(crate) fn record(&mut self, stats: &MeshStats) {
         if stats.store.is_some() {
             // A store changes without waking the driver.
@@ -232,7 +233,7 @@ impl Recording {
         }
     }
 
-    /// The last numbers: nothing is there any more.
+    /// Records the final values, and resets the gauges.
     pub(crate) fn end(&mut self, stats: &MeshStats) {
         self.record(stats);
         for (metric, handle, _) in &self.handles {
@@ -243,7 +244,7 @@ impl Recording {
     }
 }
 
-/// Exact up to 2^53; a mesh has neither so many neighbors nor so many bytes in memory.
+/// Converts a gauge value. Exact up to 2^53, which no count of neighbors or of bytes in memory reaches.
 #[allow(clippy::cast_precision_loss)]
 const fn as_float(value: u64) -> f64 {
     value as f64
@@ -255,7 +256,7 @@ mod tests {
 
     use super::*;
 
-    /// A number that the library counts is a metric, and each metric is another number.
+    /// Every counter of `MeshStats` is exported, and no two metrics share a name.
     #[test]
     fn every_number_has_a_name_of_its_own() {
         let names: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();

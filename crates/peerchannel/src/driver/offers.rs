@@ -1,4 +1,4 @@
-//! What an outbox offers to archives beside retention, which may be too full to take it. No I/O.
+//! The batches that an outbox offers to archives. They are held here because retention may be full. No I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,15 +7,16 @@ use peerchannel_wire::{
     Batch, Listed, LoggedBatch, NodeId, PublisherRecord, Sequence, StreamId, StreamRange,
 };
 
-/// Most publishers of offered batches whose records are kept.
+/// Maximum number of publisher records retained for offered batches.
 const RECORDS_MAX: usize = 4096;
 
-/// The outbox bounds the batches: it offers a quarter of retention, and withdraws what an archive has.
+/// The offered batches and their publishers' records. The outbox bounds the batches: it offers up to a
+/// quarter of the retention limit, and withdraws those that an archive has stored.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
-    /// By their last message.
+    /// The batches of each stream, keyed by their last sequence number.
     batches: BTreeMap<StreamId, BTreeMap<Sequence, Arc<Batch>>>,
-    /// The latest last.
+    /// The publishers' records, oldest first.
     records: VecDeque<PublisherRecord>,
 }
 
@@ -58,7 +59,7 @@ impl Offers {
             .for_each(|batch| listed.add(batch));
     }
 
-    /// The batch that holds a message, or else the next one.
+    /// Returns the batch that contains a message, or else the next batch.
     pub(super) fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Option<&Arc<Batch>> {
         self.batches.get(stream)?.range(sequence..).next().map(|(_, batch)| batch)
     }

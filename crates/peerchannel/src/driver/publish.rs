@@ -1,4 +1,4 @@
-//! Publishers of one mesh: who waits for the core, and who waits to be committed.
+//! Handles publish commands, and queues those that are blocked by backpressure.
 
 use std::collections::VecDeque;
 
@@ -15,30 +15,30 @@ use super::info::MeshInfo;
 use super::shared::SharedCore;
 use crate::types::PublishError;
 
-/// Most publishers that wait for the mesh at a time; further ones wait for a permit. Each holds one
+/// Maximum number of publishes that wait in the driver; further ones wait for a permit. Each holds one
 /// payload, which is the caller's own memory (a guess).
 pub(super) const PUBLISHERS_MAX: usize = 1024;
 
-/// What a volatile message has beside key and payload at most, generously: below, its size
-/// need not be computed.
+/// Generous upper bound on the bytes that a volatile message adds to its key and payload. A message that fits
+/// with this overhead needs no exact size calculation.
 const VOLATILE_OVERHEAD: usize = 384;
 
-/// Publishers that wait, in the order of their calls.
+/// The blocked publishes, in call order.
 #[derive(Default)]
 pub(super) struct Publishing {
     normal: Waiting,
-    /// Those of channels in the background: nobody waits behind them.
+    /// Publishes in background channels, queued separately so that they never block others.
     background: Waiting,
     /// Whether the core has reported free capacity since the queues were last retried.
     is_ready: bool,
 }
 
-// At most twice as many as a mesh has permits for publishers: half of them may have given up.
+// Holds at most twice `PUBLISHERS_MAX` requests, of which half may have been cancelled.
 #[derive(Default)]
 struct Waiting(VecDeque<PublishOrder>);
 
 impl Publishing {
-    /// A handle publishes.
+    /// Publishes a message, or queues or rejects it if the core is busy.
     pub(super) fn publish(
         &mut self,
         core: &SharedCore,
@@ -49,7 +49,7 @@ impl Publishing {
         let reliable = matches!(order.lane, PublishLane::Reliable { .. });
         if !reliable {
             let result = core.with(|core, now| publish_best_effort(core, now, info, datagram_limit, &order));
-            // A caller that no longer waits does not want to know.
+            // A send error only means that the caller stopped waiting.
             let _ = order.reply.send(result);
             return;
         }
@@ -61,12 +61,12 @@ impl Publishing {
         } else if order.when_busy == WhenBusy::Wait {
             waiting.add(order);
         } else {
-            // Others wait: it would have to wait behind them.
+            // The request would have to wait behind earlier ones.
             let _ = order.reply.send(Err(Rejection::Busy.into()));
         }
     }
 
-    /// A channel has another priority: those who wait to publish in it wait among others now.
+    /// Moves the blocked publishes to the right queues after a channel's priority changed, and retries them.
     pub(super) fn requeue(&mut self, core: &SharedCore) {
         let waiting: Vec<_> = self.normal.0.drain(..).chain(self.background.0.drain(..)).collect();
         for order in waiting {
@@ -101,7 +101,8 @@ impl Publishing {
 }
 
 impl Waiting {
-    /// A caller that gives up releases its permit, but not its order: those must not pile up.
+    /// Queues a request. A cancelled caller releases its permit but leaves its request here, so those are
+    /// purged at the limit.
     fn add(&mut self, order: PublishOrder) {
         if self.0.len() >= 2 * PUBLISHERS_MAX {
             self.0.retain(|order| !order.reply.is_closed());
@@ -119,9 +120,9 @@ impl Waiting {
     }
 }
 
-/// Publishes, or gives the order back if it has to wait.
+/// Publishes a message, or returns the request if it has to wait.
 fn attempt(core: &SharedCore, order: PublishOrder) -> Option<PublishOrder> {
-    // The caller gave up before the message was accepted: it is not published.
+    // A message whose caller cancelled before it was accepted is not published.
     if order.reply.is_closed() {
         return None;
     }
@@ -135,7 +136,7 @@ fn attempt(core: &SharedCore, order: PublishOrder) -> Option<PublishOrder> {
     None
 }
 
-/// Publishes outside the reliable sequence, where nothing waits.
+/// Publishes a local or volatile message, which is never blocked by backpressure.
 fn publish_best_effort(
     core: &mut Node,
     now: Time,
@@ -155,7 +156,7 @@ fn publish_best_effort(
     Ok(Accepted::untracked(published))
 }
 
-/// "Larger than a datagram = an error at the call" (docs/protocol.md section 4).
+/// Rejects a volatile message that does not fit in a datagram (docs/protocol.md section 4).
 fn check_datagram(
     info: &MeshInfo,
     limit: usize,

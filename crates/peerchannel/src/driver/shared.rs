@@ -1,9 +1,8 @@
 //! The core of one mesh, shared by its driver and the handles that publish.
 //!
-//! A publish that need not wait is a call of the core, not a question to the driver: the handle
-//! takes the lock the driver takes for each input, and leaves the orders that follow to the
-//! driver. A message then costs no task switch, and what is published while the driver is busy
-//! travels together.
+//! A publish that need not wait calls the core directly instead of sending a command: the handle takes the
+//! lock that the driver takes for each input, and leaves the resulting outputs to the driver. A message then
+//! costs no task switch, and messages published while the driver is busy are batched.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,28 +21,28 @@ use super::durable::Outbox;
 use super::offers::Offers;
 use crate::platform::Clock;
 
-/// The core, and what a publisher needs beside it.
+/// The core and the publishing state that shares its lock.
 pub(super) struct SharedCore {
     state: Mutex<State>,
     clock: Clock,
-    // A handle published: the driver has orders to carry out.
+    // Notified when a handle has published, so that the driver executes the resulting outputs.
     published: Notify,
 }
 
 struct State {
     core: Node,
-    // Of the latest input: time never goes back for the core, whoever calls it.
+    // The time of the latest input. It never decreases, whichever task calls the core.
     now: Time,
-    // One per channel published in, which the core limits.
+    // One entry per channel that this node has published in. The core limits their number.
     channels: BTreeMap<ChannelName, OwnChannel>,
-    // Told of each message under the core's lock, so that it sees them in order.
+    // Notified of each message under the core's lock, so that it sees messages in order.
     outbox: Option<Arc<Outbox>>,
     offers: Offers,
 }
 
 struct OwnChannel {
     commitment: watch::Sender<Commitment>,
-    /// Messages committed in earlier epochs.
+    /// Number of messages committed in earlier epochs.
     offset: u64,
 }
 
@@ -61,18 +60,19 @@ impl SharedCore {
         &self.clock
     }
 
-    /// Reads the clock: what the driver does from here on has that date.
+    /// Advances the core's time to the clock, and returns it. Later calls of the core use this time.
     pub(super) fn wake(&self) -> Time {
         self.lock_now().now
     }
 
-    /// A call of the core, dated.
+    /// Calls the core under its lock, with the core's current time.
     pub(super) fn with<T>(&self, call: impl FnOnce(&mut Node, Time) -> T) -> T {
         let state = &mut *self.lock();
         call(&mut state.core, state.now)
     }
 
-    /// Gives the core an input, has the outbox seal what is signed, and lets `take` collect the orders.
+    /// Passes an input to the core, has the outbox seal newly signed batches, and calls `take` to collect the
+    /// outputs.
     pub(super) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node, Time)) {
         let state = &mut *self.lock();
         if let Some(input) = input {
@@ -82,22 +82,22 @@ impl SharedCore {
         take(&mut state.core, state.now);
     }
 
-    /// The name a node shows, if it is known.
+    /// Returns a member's name, if it is known.
     pub(super) fn name_of(&self, node: NodeId) -> Option<MemberName> {
         self.with(|core, _| core.name_of(node).cloned())
     }
 
-    /// Whether what is published in a channel waits for all else.
+    /// Returns whether a channel has background priority.
     pub(super) fn is_background(&self, channel: &ChannelName) -> bool {
         self.with(|core, _| core.priority(channel)) == Priority::Background
     }
 
-    /// Whether every member becomes known here, rather than a sample of them.
+    /// Returns whether this node tracks all members, rather than a sample.
     pub(super) fn members_complete(&self) -> bool {
         self.with(|core, _| core.members_complete())
     }
 
-    /// Publishes for a handle, which must not be kept waiting by the driver.
+    /// Publishes from a handle's task without waiting for the driver, and wakes the driver.
     pub(super) fn publish_now(
         &self,
         channel: &ChannelName,
@@ -111,7 +111,7 @@ impl SharedCore {
         Ok(accepted)
     }
 
-    /// Publishes at the driver's time. Its orders are the caller's to carry out.
+    /// Publishes from the driver's task, at the core's current time. The caller must execute the outputs.
     pub(super) fn publish(
         &self,
         channel: &ChannelName,
@@ -159,19 +159,20 @@ impl SharedCore {
         state.core.retain(logged);
         state.offers.add(logged);
         let origin = logged.stream.origin;
-        // This node's present record also covers its earlier epochs.
+        // This node's current record also covers its earlier epochs.
         if state.core.own_record().is_none_or(|own| own.facts().node != origin) {
             state.offers.set_record(origin, publisher);
         }
     }
 
-    /// A call with the core and what is [offered](Self::offer).
+    /// Calls a function with the core and the [offered](Self::offer) batches.
     pub(super) fn with_offers<T>(&self, call: impl FnOnce(&Node, &mut Offers) -> T) -> T {
         let state = &mut *self.lock();
         call(&state.core, &mut state.offers)
     }
 
-    /// The stream and number under which an own message travels now: a rejoin renumbers uncommitted ones.
+    /// Returns the current stream and sequence number of a local message. A rejoin renumbers uncommitted
+    /// messages.
     pub(super) fn locate(&self, published: &Published, position: Sequence) -> Published {
         let epoch = self.with(|core, _| core.epoch());
         if epoch == published.stream.epoch {
@@ -183,7 +184,7 @@ impl SharedCore {
         }
     }
 
-    /// Messages of a channel up to this one are committed.
+    /// Records that this node's messages in a channel are committed up to `through`.
     pub(super) fn committed(&self, channel: &ChannelName, through: Sequence) {
         let state = self.lock();
         let own = state.channels.get(channel).map(|own| (own.commitment.clone(), own.position(through)));
@@ -191,7 +192,7 @@ impl SharedCore {
             outbox.note_committed(channel, *through);
         }
         drop(state);
-        // Not under the lock: whoever is woken may publish at once.
+        // Notify outside the lock, because a woken task may publish at once.
         if let Some((commitment, through)) = own {
             commitment.send_replace(Commitment { through });
         }
@@ -210,7 +211,8 @@ impl SharedCore {
         rejoined
     }
 
-    /// The sequence of a position in the current epoch; zero if it belongs to an earlier one.
+    /// Returns the sequence number of a position in the current epoch, or zero if it belongs to an earlier
+    /// one.
     pub(super) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
         let offset = self.lock().channels.get(channel).map_or(0, |own| own.offset);
         Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()
@@ -227,13 +229,14 @@ impl SharedCore {
         state
     }
 
-    /// The core's own invariants hold again with its next input, should a filter have panicked.
+    /// Locks the state, ignoring poisoning: after a filter's panic, the core's invariants hold again with its
+    /// next input.
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Not under the lock: a log may take its time.
+/// Logs a publish. Must be called outside the lock, because a log subscriber may be slow.
 fn tell_published(accepted: &Accepted, bytes: usize) {
     let Published { stream, sequence } = &accepted.published;
     let (channel, sequence) = (stream.channel.as_str(), sequence.get());
@@ -243,7 +246,7 @@ fn tell_published(accepted: &Accepted, bytes: usize) {
 impl State {
     fn seal_signed(&mut self) {
         let Some(outbox) = &self.outbox else { return };
-        // Sending a batch can have the next one signed.
+        // Sending a batch can cause the next one to be signed.
         while let Some(signed) = Some(self.core.take_signed()).filter(|signed| !signed.is_empty()) {
             for logged in signed {
                 let first = logged.batch.first();
@@ -292,7 +295,7 @@ impl State {
 }
 
 impl OwnChannel {
-    /// A message's number over all epochs.
+    /// Returns a message's number counted across all epochs.
     fn position(&self, sequence: Sequence) -> Sequence {
         if sequence == Sequence::ZERO { sequence } else { sequence.plus(self.offset) }
     }

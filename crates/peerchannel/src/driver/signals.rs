@@ -1,7 +1,7 @@
-//! Rare reasons to wake a driver.
+//! Infrequent reasons to wake a driver.
 //!
-//! A task of their own waits for them, so that the driver need not register with each of them between
-//! any two messages.
+//! A separate task waits for them, so that the driver need not register a waker with each source between any
+//! two messages.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -12,22 +12,22 @@ use super::reachability::Changes;
 use super::tasks::{Done, Purpose, Tasks};
 use crate::dispatch::Registry;
 
-/// What happened.
+/// An infrequent change that the driver must handle.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Signal {
     /// The machine's network changed.
     NetworkChanged,
-    /// A relay or a public address came or went.
+    /// This node's relays or public addresses changed.
     ReachabilityChanged,
-    /// The files with certificates changed.
+    /// The certificate files changed.
     CertificatesChanged,
-    /// Somebody subscribed.
+    /// The application's subscriptions changed.
     InterestChanged,
-    /// A lossless subscription fell behind or has room again.
+    /// A lossless subscription fell behind or has capacity again.
     CatchUp,
 }
 
-/// The sources of signals. Each remembers a signal that comes while nobody waits.
+/// The sources of signals. Each retains a signal that occurs while no task is waiting.
 pub(super) struct Signals {
     network: watch::Receiver<u64>,
     reachability: Changes,

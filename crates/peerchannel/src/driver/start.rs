@@ -1,4 +1,4 @@
-//! Starting a driver: everything that can fail about a join, before its task runs.
+//! Starts a driver. Every step of a join that can fail happens here, before the driver's task runs.
 
 use std::sync::Arc;
 
@@ -40,26 +40,27 @@ use crate::net::{Builtin, Listeners, LocalNode, MeshEntry, Relays, Reservation, 
 use crate::platform::{Clock, addresses, blocking, wall_ms};
 use crate::types::{Config, JoinError, StartError, StoreOptions};
 
-/// A join with its options checked.
+/// The validated options of a join.
 pub(crate) struct Plan {
     pub(crate) mesh: MeshName,
     pub(crate) name: MemberName,
-    /// What this node knows of the mesh's password, if it has one.
+    /// The password or admitting ticket, if the mesh has a password.
     pub(crate) password: Option<Secret>,
-    /// A later one may be easy to guess.
+    /// Whether passwords that are easy to guess are accepted in a later password change.
     pub(crate) weak_password: bool,
-    /// Where the mesh asks for certificates: this member's. Without either it is open.
+    /// This member's certificate files, if the mesh requires certificates. A mesh with neither these nor a
+    /// password is open.
     pub(crate) certificate: Option<CertificateFiles>,
-    /// Whom the application admits of those who have the credential.
+    /// The application's rule for admitting peers that have a valid credential.
     pub(crate) rule: Option<AdmissionRule>,
     pub(crate) resolvers: Vec<CheckedChoice>,
     pub(crate) filter: Option<Box<dyn Filter>>,
     pub(crate) config: Config,
     pub(crate) role: Role,
     pub(crate) store: Option<StoreOptions>,
-    /// It registers with no resolver, and admits nobody who dials it.
+    /// Whether the node only dials: it registers with no resolver and admits no incoming peer.
     pub(crate) dials_only: bool,
-    /// The node closes with the mesh.
+    /// Whether the node closes with the mesh.
     pub(crate) private: bool,
 }
 
@@ -74,17 +75,17 @@ impl Plan {
     }
 }
 
-/// What lets a node into a mesh with a password.
+/// The credential for a mesh with a password.
 #[derive(Clone)]
 pub(crate) enum Secret {
     Password(Password),
-    /// A ticket that admits it.
+    /// The grant of a ticket, which replaces the password.
     Ticket(GrantTerms, Zeroizing<[u8; 32]>),
 }
 
-/// Joins: from here on the node is in the mesh and looks for others.
+/// Joins a mesh and spawns its driver, which starts to search for peers.
 ///
-/// Dropping the future joins nothing; an epoch may be used up.
+/// Dropping the future cancels the join, but may consume an epoch.
 pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandle, JoinError> {
     let kind = plan.credential_kind();
     let mesh = mesh_id(&plan.mesh, kind);
@@ -100,7 +101,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         None => (None, None),
     };
     plan.resolvers.iter().try_for_each(|choice| choice.check_names(plan.certificate.is_some()))?;
-    // Everything that may be wrong with it comes before an epoch is used up.
+    // The certificate files are validated before an epoch is consumed.
     let mut loaded = match &plan.certificate {
         Some(files) => Some(files.load().await?),
         None => None,
@@ -176,7 +177,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         core.set_archive_with(now, Some(scope));
     }
     for revocation in revocations.into_iter().flatten() {
-        // Before anybody can be admitted.
+        // Stored revocations must apply before any peer can be admitted.
         admission.revoke_grant(&revocation, wall_ms());
         core.revoke(now, revocation);
     }
@@ -192,7 +193,7 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
     core.allow_referrals(discovery.can_share_referrals());
     core.set_filter(plan.filter.map(|filter| notifier.guard_filter(filter)));
 
-    // At the gravest level, so that whatever is logged says of which mesh it is.
+    // The span has the highest level, so that every log line names its mesh under any filter.
     let span = tracing::error_span!("mesh", mesh = %plan.mesh, node = %state.id.short());
 
     let info = Arc::new(MeshInfo {
@@ -276,12 +277,12 @@ pub(crate) async fn start(node: LocalNode, mut plan: Plan) -> Result<DriverHandl
         driver.tasks.spawn_background(diagnostics);
     });
     tracing::info!(parent: &span, event = "joined", epoch = epoch.get(), "joined");
-    // Ends with the last handle or by leaving; ends everything it owns before.
+    // The task ends after a leave or when the last handle is dropped, and first stops everything it owns.
     tokio::spawn(driver.run(network_changes).instrument(span));
     Ok(handle)
 }
 
-/// Takes about 0.2 s and 64 MiB, off the executor.
+/// Stretches a password on a blocking thread. Takes about 0.2 s and 64 MiB.
 pub(crate) async fn stretch(
     password: Password,
     name: MeshName,

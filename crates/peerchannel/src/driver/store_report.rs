@@ -27,7 +27,7 @@ pub(super) fn stats(status: &StoreStatus, outbox_bytes_max: u64) -> StoreStats {
     }
 }
 
-/// `None` unless the store is an archive.
+/// Returns the diagnostics of an archive, or `None` if the store is not one.
 pub(super) fn diagnostics(status: &StoreStatus) -> Option<ArchiveDiagnostics> {
     let health = &status.health;
     let mut report = ArchiveDiagnostics::default();
@@ -63,7 +63,7 @@ fn rule_diagnostics(rule: &RuleUsage) -> RuleDiagnostics {
     report
 }
 
-/// The sum over all rules; `None` without rules.
+/// Returns the sum over all rules, or `None` without rules.
 fn total(health: &Health, read: fn(&RuleUsage) -> u64) -> Option<u64> {
     health.rules.iter().map(read).reduce(u64::saturating_add)
 }

@@ -1,4 +1,4 @@
-//! Dials that nobody answers, each told once: a node that is alone tries them for ever.
+//! Reports each unreachable dial target only once, because an isolated node retries it indefinitely.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,21 +7,21 @@ use peerchannel_wire::NodeId;
 
 use crate::types::MeshEvent;
 
-/// Dial targets that are remembered as told: as many as the core keeps candidates. Beyond, all are
-/// forgotten, and may be told again.
+/// Maximum number of reported targets that are remembered; it equals the core's limit on candidates. At the
+/// limit all are cleared, and may be reported again.
 const TOLD_MAX: usize = 256;
 
-/// Where a node was looked for.
+/// The node id and address of a dial, as far as they are known.
 type DialTarget = (Option<NodeId>, Option<SocketAddr>);
 
-/// What was told of dials in vain.
+/// The unreachable targets that were reported, each with its last error.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableFilter {
     told: BTreeMap<DialTarget, String>,
 }
 
 impl UnreachableFilter {
-    /// Whether an event says something that was not said before.
+    /// Returns `false` if the event repeats an earlier `Unreachable` event for the same target and error.
     pub(super) fn should_report(&mut self, event: &MeshEvent) -> bool {
         match event {
             MeshEvent::Unreachable { node, address, detail } => {
@@ -34,7 +34,7 @@ impl UnreachableFilter {
                 }
                 self.told.insert(target, detail.clone());
             }
-            // Somebody is there.
+            // The target has answered, so its next failure is reported again.
             MeshEvent::NeighborUp { node, address } => self.forget(Some(*node), Some(*address)),
             MeshEvent::Refused { node, address, .. } => self.forget(*node, *address),
             MeshEvent::Online | MeshEvent::Offline => self.told.clear(),

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::platform::wall_ms;
 use crate::types::JoinError;
 
-/// What resolvers need to know about this node.
+/// The properties of this node that resolvers need.
 pub(crate) struct Local<'a> {
     pub(crate) identity: &'a Identity,
     /// Set if the mesh uses certificates.
@@ -27,7 +27,7 @@ pub(crate) struct Local<'a> {
 #[derive(Clone)]
 pub(crate) struct Rendezvous {
     pub(crate) mesh: MeshKey,
-    /// Without their instances on loopback, which are of no use to other machines.
+    /// The directory services, without their loopback instances, which other machines cannot reach.
     pub(crate) services: Vec<Service>,
     #[cfg(feature = "dht")]
     pub(crate) dht: Option<Arc<peerchannel_resolver::DhtResolver>>,
@@ -67,7 +67,7 @@ pub(crate) enum ResolverChoice {
     Custom(Arc<dyn Resolver>),
 }
 
-/// A choice that was understood and can be used for the mesh.
+/// A resolver choice that was parsed and is valid for the mesh.
 #[derive(Clone)]
 pub(crate) enum CheckedChoice {
     Uri(ResolverUri),
@@ -75,7 +75,7 @@ pub(crate) enum CheckedChoice {
 }
 
 impl ResolverChoice {
-    /// Checks everything that can be wrong with a choice, for this mesh.
+    /// Parses the choice and validates it for `mesh`.
     pub(crate) fn check(self, mesh: &MeshName) -> Result<CheckedChoice, JoinError> {
         let uri = match self {
             Self::Custom(resolver) => return Ok(CheckedChoice::Custom(resolver)),
@@ -94,7 +94,8 @@ impl ResolverChoice {
 }
 
 impl CheckedChoice {
-    /// Adds the directory services that tickets name. One that is known by a name needs authorities.
+    /// Adds the directory services that tickets name. A service identified by name is added only if the mesh
+    /// has authorities.
     pub(crate) fn add_directories_of_tickets(choices: &mut Vec<Self>, has_authorities: bool) {
         let named: Vec<ResolverUri> = choices
             .iter()
@@ -114,7 +115,7 @@ impl CheckedChoice {
         }
     }
 
-    /// The mesh's name as a ticket spells it.
+    /// Returns the mesh's name as spelled in the ticket, if this choice is one.
     pub(crate) fn mesh_name(&self) -> Option<&MeshName> {
         match self {
             Self::Uri(ResolverUri::Ticket(ticket)) => Some(&ticket.facts().mesh),
@@ -122,7 +123,7 @@ impl CheckedChoice {
         }
     }
 
-    /// What admits the holder of a ticket, if it does.
+    /// Returns the grant and its secret, if this choice is a ticket that admits its holder.
     pub(crate) fn grant(&self) -> Option<(GrantTerms, [u8; 32])> {
         match self {
             Self::Uri(ResolverUri::Ticket(ticket)) => ticket.grant(),
@@ -130,7 +131,7 @@ impl CheckedChoice {
         }
     }
 
-    /// Checks that a directory which is known by a name can prove it in this mesh.
+    /// Rejects a directory that is identified by name if the mesh has no authorities to verify that name.
     pub(crate) fn check_names(&self, has_authorities: bool) -> Result<(), JoinError> {
         let named = |address: &ServiceAddress| matches!(address.proof, Some(DirectoryProof::Name(_)));
         match self {
@@ -146,14 +147,13 @@ impl CheckedChoice {
         }
     }
 
-    /// Whether it writes where everybody can look, so that guesses of the password can be tried
-    /// without asking a member.
+    /// Returns whether the resolver's records are public, which allows offline guessing of the password.
     pub(crate) const fn is_public(&self) -> bool {
         matches!(self, Self::Uri(ResolverUri::Dht(_)))
     }
 
-    /// Makes the resolver, and notes in `rendezvous` how it can help with NATs. `secret` is what the members
-    /// have in common, if anything. Nothing is asked of the network yet.
+    /// Constructs the resolver without using the network, and adds it to `rendezvous` if it can help with NAT
+    /// traversal. `secret` is the members' shared secret, if any.
     pub(super) fn open(
         self,
         local: &Local<'_>,

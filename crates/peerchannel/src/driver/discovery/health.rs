@@ -8,7 +8,7 @@ use peerchannel_resolver::{BoxFuture, Found, Lease, MeshKey, Registration, Resol
 use crate::dispatch::Registry;
 use crate::types::{MeshEvent, ResolverInfo, log_target};
 
-/// How the resolvers of one mesh fare. Changes are told as events, once each.
+/// The health of one mesh's resolvers. Each change is reported once as an event.
 pub(super) struct Health {
     registry: Arc<Registry>,
     resolvers: Mutex<Vec<ResolverInfo>>,
@@ -19,7 +19,7 @@ impl Health {
         Arc::new(Self { registry, resolvers: Mutex::default() })
     }
 
-    /// The resolver, watched from here on.
+    /// Wraps a resolver so that its results are tracked.
     pub(super) fn watch(self: &Arc<Self>, resolver: Arc<dyn Resolver>) -> Arc<dyn Resolver> {
         let mut resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
         resolvers.push(ResolverInfo { resolver: resolver.describe(), error: None, found: None });
@@ -37,10 +37,10 @@ impl Health {
     }
 
     fn note<T>(&self, index: usize, result: &Result<T, ResolverError>) {
-        // An unknown registration is an answer: it is made again.
+        // `NotFound` means that the resolver works; the registration is then repeated.
         let (error, is_grave) = match result {
             Ok(_) | Err(ResolverError::NotFound) => (None, false),
-            // Somebody else answers in the directory's place.
+            // Another server is answering in place of the directory.
             Err(error @ (ResolverError::WrongDirectory { .. } | ResolverError::Unproven { .. })) => {
                 (Some(error.to_string()), true)
             }
@@ -50,7 +50,8 @@ impl Health {
         let Some(info) = resolvers.get_mut(index) else { return };
         let event = match (&info.error, &error) {
             (Some(_), None) => Some(MeshEvent::ResolverRecovered { resolver: info.resolver.clone() }),
-            // One that is down is so in changing words: unreachable, then silent, then refused.
+            // An outage yields varying errors (unreachable, timed out, refused), so only the first is
+            // reported, unless the directory's identity is in doubt.
             (before, Some(error)) if before.is_none() || (is_grave && before.as_ref() != Some(error)) => {
                 Some(MeshEvent::ResolverFailed { resolver: info.resolver.clone(), error: error.clone() })
             }
@@ -64,7 +65,7 @@ impl Health {
     }
 }
 
-/// A resolver whose answers are noted.
+/// A resolver whose results are recorded in `Health`.
 struct Watched {
     resolver: Arc<dyn Resolver>,
     index: usize,
@@ -122,7 +123,7 @@ impl Resolver for Watched {
 
     fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
         Box::pin(async move {
-            // Done at once where nothing is registered: that says nothing about the resolver.
+            // Success is not recorded, because it is immediate if nothing is registered.
             let taken_back = self.resolver.unregister(registration).await;
             if taken_back.is_err() {
                 self.health.note(self.index, &taken_back);

@@ -27,11 +27,11 @@ use crate::types::{JoinError, ResolverInfo};
 
 pub(crate) use self::choice::{CheckedChoice, Local, Rendezvous, ResolverChoice, Service};
 
-/// How long the resolvers together may take: above their own limits, so that their reasons
-/// are seen.
+/// Timeout for a lookup across all resolvers. It exceeds their own timeouts, so that their errors are
+/// reported.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Nodes asked of the resolvers at a time: twice the neighbors a node wants.
+/// Maximum number of nodes requested per lookup: twice the target number of neighbors.
 const RESOLVE_MAX: usize = 16;
 
 /// The resolvers of one mesh.
@@ -39,7 +39,7 @@ pub(super) struct Discovery {
     resolver: Arc<CompositeResolver>,
     key: MeshKey,
     health: Arc<Health>,
-    // One for each spelling of the password.
+    // One secret for each spelling of the password.
     secrets: Vec<watch::Sender<ResolverSecret>>,
     // The registrars unregister and end when this sender is dropped.
     announcement: Option<watch::Sender<Announcement>>,
@@ -63,7 +63,7 @@ impl Discovery {
         let health = Health::new(registry);
         let mut resolvers = Vec::new();
         for choice in choices {
-            // The DHT has a place for each secret.
+            // The DHT uses a separate location for each secret, so it gets one resolver per secret.
             let again =
                 secrets.get(1).filter(|_| choice.is_public()).map(|secret| (choice.clone(), Some(secret)));
             for (choice, secret) in std::iter::once((choice, secrets.first())).chain(again) {
@@ -106,7 +106,7 @@ impl Discovery {
         });
     }
 
-    /// Moves the registrations to where nodes with the new password look for them.
+    /// Moves the registrations to the location that is derived from the new password.
     pub(super) fn replace_secret(&self, password: &StretchedPassword) {
         for (secret, new) in self.secrets.iter().zip(secrets_of(password).cycle()) {
             secret.send_replace(new);
@@ -114,7 +114,7 @@ impl Discovery {
         self.announce(None);
     }
 
-    /// A lookup to run as a task. A failed lookup finds nobody; `Health` reports the error.
+    /// Returns a lookup to run as a task. A failed lookup yields no candidates; `Health` reports the error.
     pub(super) fn resolve(&self) -> impl Future<Output = Vec<Candidate>> + Send + use<> {
         let (resolver, key) = (self.resolver.clone(), self.key);
         async move {
@@ -131,7 +131,7 @@ impl Discovery {
         self.found = found.to_vec();
     }
 
-    /// The result of the last lookup.
+    /// Returns the result of the last lookup.
     pub(super) fn found(&self) -> &[Candidate] {
         &self.found
     }

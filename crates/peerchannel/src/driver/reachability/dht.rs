@@ -15,14 +15,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::net::{Exposure, Home, MeshEntry, NodeState};
 
-/// How often mappings and holes are refreshed: half of the shortest common UDP timeout.
+/// Interval between refreshes of NAT mappings and holes: half of the shortest common UDP timeout.
 const REFRESH: Duration = Duration::from_secs(10);
 
-/// The pause between lookups is a quarter of the time since joining, within these bounds. People who agreed
-/// to meet start at about the same time.
+/// Bounds of the interval between lookups, which is a quarter of the time since joining. Early lookups are
+/// frequent because peers that plan to meet start at about the same time.
 const LOOKUP_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
-/// Nodes per lookup: all that the DHT's slots hold.
+/// Maximum number of nodes per lookup: the capacity of the DHT's slots.
 const FOUND_MAX: usize = 32;
 
 pub(super) struct Meeting {
@@ -46,7 +46,7 @@ impl Meeting {
         tokio::join!(self.observe(&observed), self.keep_holes_open(mesh, observed.subscribe()));
     }
 
-    /// Whether others have no better way to reach this node.
+    /// Returns whether this node is neither directly reachable nor has a relay.
     fn is_needed(&self) -> bool {
         !self.exposure.borrow().is_reachable() && self.homes.borrow().is_empty()
     }
@@ -64,7 +64,7 @@ impl Meeting {
     }
 
     async fn keep_holes_open(&self, mesh: MeshKey, mut observed: watch::Receiver<Vec<SocketAddr>>) {
-        // A DHT on loopback observes nothing, and has no NAT before it.
+        // A DHT on loopback observes no address, and involves no NAT.
         let _ = observed.wait_for(|observed| !observed.is_empty()).await;
         let (joined, mut found) = (Instant::now(), Vec::new());
         let mut lookup_due = joined;

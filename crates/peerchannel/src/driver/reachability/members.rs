@@ -13,20 +13,20 @@ use tokio::time::{Instant, sleep_until};
 use crate::net::{Exposure, Home, MeshEntry, NodeState, RelayTarget, relay_session};
 use crate::platform::addresses;
 
-/// Home relays that a node wants, services included: with two, either may fail.
+/// Target number of home relays, including services. With two, either may fail.
 const HOMES_WANTED: usize = 2;
 
-/// Possible relays that are remembered. The oldest makes room.
+/// Maximum number of relay candidates. The oldest is evicted.
 const KNOWN_MAX: usize = 16;
 
-/// The pause before a relay is tried again; it doubles up to the second value.
+/// Initial and maximum delay before a relay is retried. The delay doubles with each attempt.
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
 
 struct Known {
     address: RelayAddress,
     due: Instant,
     pause: Duration,
-    /// It has said that it is reachable. After a restart it may not know that yet.
+    /// Whether the relay has ever reported itself reachable. After a restart it may not know that yet.
     was_home: bool,
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn keep(
             let own = addresses::of_machine();
             is_translated = observed.iter().any(|address| !own.contains(&address.ip()));
         }
-        // A node that can be dialed through a NAT still needs a relay to tell it the public address.
+        // A node that can be dialed through a NAT still needs a relay to learn its public address.
         let now = *exposure.borrow_and_update();
         let is_needed = !now.is_reachable() || (is_translated && !now.knows_address());
         if !is_needed {
@@ -89,11 +89,12 @@ async fn when_due(next: Option<(Instant, usize)>) -> Option<usize> {
     Some(index)
 }
 
-/// A member on this link is behind the same NAT, if there is one, and so is no relay.
+/// Adds a relay candidate. A member on the local network is skipped, because it is behind the same NAT, if
+/// any.
 fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
     let Some(address) = RelayAddress::new(address) else { return };
     if let Some(relay) = known.iter_mut().find(|relay| relay.address == address) {
-        // It has just answered a dial.
+        // The member has just answered a dial, so its backoff is shortened.
         relay.due = relay.due.min(Instant::now() + BACKOFF.0);
     } else if !addresses::is_on_link(address.get().ip()) {
         if known.len() >= KNOWN_MAX {
@@ -103,7 +104,7 @@ fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
     }
 }
 
-/// Returns when the relay is of no use, and says whether it was.
+/// Uses a member as a home relay until the session ends. Returns its address and whether it became a home.
 async fn use_as_home(
     node: Arc<NodeState>,
     mesh: Arc<MeshEntry>,

@@ -1,7 +1,7 @@
-//! Keeps this node reachable in one mesh, and says which addresses to advertise for that.
+//! Keeps this node reachable in one mesh, and determines which addresses to advertise.
 //!
-//! Its tasks keep sessions with the directory services and, while the node cannot be dialed, with a
-//! reachable member. With the DHT they also keep holes open for registered nodes.
+//! Its tasks maintain sessions with the directory services and, while the node cannot be dialed, with a
+//! reachable member. With the DHT they also keep NAT holes open for registered nodes.
 
 #[cfg(feature = "dht")]
 mod dht;
@@ -26,7 +26,7 @@ use crate::types::RelayInfo;
 
 pub(crate) use self::probe::NetworkProbe;
 
-/// Directory services that are used as relays, and relays that are advertised.
+/// Maximum numbers of directory services used as relays, and of relays advertised.
 const SERVICES_MAX: usize = 2;
 const ADVERTISED_MAX: usize = 3;
 
@@ -36,7 +36,7 @@ pub(super) struct Reachability {
     homes: watch::Receiver<Vec<Home>>,
     /// `None` for a node without NAT traversal.
     exposure: Option<watch::Receiver<Exposure>>,
-    /// What nodes of the DHT see.
+    /// This node's addresses as DHT nodes observe them.
     observed_by_dht: watch::Receiver<Vec<SocketAddr>>,
     tasks: JoinSet<()>,
 }
@@ -90,7 +90,7 @@ impl Reachability {
         Self { node: node.clone(), rendezvous, homes: mesh.relays.homes(), exposure, observed_by_dht, tasks }
     }
 
-    /// Watches for relays and public addresses that come or go.
+    /// Returns a watcher for changes of the relays and public addresses.
     pub(super) fn changes(&self) -> Changes {
         Changes {
             homes: self.homes.clone(),
@@ -99,8 +99,8 @@ impl Reachability {
         }
     }
 
-    /// The address list for others, given the node's `local` addresses: public addresses and relays are
-    /// added. Also tells hole punching about them.
+    /// Returns the addresses to advertise: `local`, public addresses and relays. Also updates the candidates
+    /// for hole punching.
     pub(super) fn advertise(&self, local: &[SocketAddr]) -> Vec<SocketAddr> {
         let Some(nat) = &self.node.nat else { return local.to_vec() };
         let homes = self.homes.borrow();
@@ -129,12 +129,12 @@ impl Reachability {
         self.homes.borrow().iter().map(info).collect()
     }
 
-    /// The URIs of the mesh's directory services, for tickets.
+    /// Returns the URIs of the mesh's directory services, for tickets.
     pub(super) fn directories(&self) -> Vec<String> {
         self.rendezvous.directories()
     }
 
-    /// A test of the paths to the services, the relays, and `peers`.
+    /// Prepares a test of the paths to the services, the relays and `peers`.
     pub(super) fn probe(&self, local: &[SocketAddr], peers: Vec<SocketAddr>) -> NetworkProbe {
         NetworkProbe {
             node: self.node.clone(),
@@ -156,7 +156,7 @@ impl Reachability {
     }
 }
 
-/// The first direct address of each candidate.
+/// Returns the first direct address of each candidate.
 pub(super) fn first_addresses(candidates: &[Candidate]) -> Vec<SocketAddr> {
     candidates
         .iter()

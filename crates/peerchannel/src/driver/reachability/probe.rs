@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 use crate::net::NodeState;
 use crate::types::{NetworkReport, PathReport};
 
-/// Hosts that are tested, all at once.
+/// Maximum number of hosts tested. The tests run concurrently.
 const HOSTS_MAX: usize = 8;
 
-/// A test that has not run yet.
+/// A UDP connectivity test that is ready to run.
 pub(crate) struct NetworkProbe {
     pub(super) node: Arc<NodeState>,
     pub(super) local: Vec<SocketAddr>,

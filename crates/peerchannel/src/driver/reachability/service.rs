@@ -13,17 +13,17 @@ use tokio::time::{Instant, sleep};
 use crate::driver::discovery::Service;
 use crate::net::{Home, MeshEntry, NodeState, RelayTarget, first, relay_session};
 
-/// Hosts, and addresses of each host, that are tried.
+/// Maximum numbers of hosts to try, and of addresses per host.
 const HOSTS_MAX: usize = 4;
 const ADDRESSES_MAX: usize = 4;
 
 /// Head start of each host and address over the next (RFC 8305 section 5).
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// The pause before the next attempt; it doubles up to the second value while sessions fail.
+/// Initial and maximum delay before the next attempt. The delay doubles while sessions fail.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 
-/// How often a session over a WebSocket tests whether UDP works.
+/// Interval at which a session over a WebSocket tests whether UDP works.
 const UDP_TEST_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Service) {
