@@ -21,25 +21,25 @@ pub(crate) async fn approach(
     member: NodeId,
 ) -> Result<AdmittedStream, StreamError> {
     let route = async |silent| ask(driver, |reply| Command::Reach { member, silent, reply }).await;
-    let told: PeerRoute = route(false).await??;
-    let mut dialed = pin!(told.connect());
+    let known: PeerRoute = route(false).await??;
+    let mut dialed = pin!(known.connect());
     let mut introduced = pin!(async {
         sleep(HEAD_START).await;
         route(true).await.ok()?.ok()?.connect().await.ok()
     });
-    let mut is_hoped_for = true;
+    let mut is_punching = true;
     let failed = loop {
         tokio::select! {
             ended = &mut dialed => match ended {
                 Err(failed) if failed.is_silence() => break failed,
                 ended => return ended.map_err(|failed| StreamError::Unreachable(failed.to_string())),
             },
-            admitted = &mut introduced, if is_hoped_for => match admitted {
+            admitted = &mut introduced, if is_punching => match admitted {
                 Some(admitted) => return Ok(admitted),
-                None => is_hoped_for = false,
+                None => is_punching = false,
             },
         }
     };
-    let admitted = if is_hoped_for { introduced.await } else { None };
+    let admitted = if is_punching { introduced.await } else { None };
     admitted.ok_or_else(|| StreamError::Unreachable(failed.to_string()))
 }

@@ -21,7 +21,7 @@ use crate::types::{CertificateFileError, MeshEvent, log_target};
 
 /// Interval between checks of the files. A revocation should take effect within seconds, and a check is
 /// cheap.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The files of a member of a mesh that requires certificates: see
 /// [`Join::certificate`](crate::Join::certificate).
@@ -257,7 +257,7 @@ fn bytes_of(path: &Path) -> Result<Secret, CertificateFileError> {
         .map_err(|error| CertificateFileError::Unreadable { path: path.to_owned(), error })
 }
 
-fn tell_of_foreign(registry: &Registry, foreign: Vec<PathBuf>) {
+fn report_foreign_crls(registry: &Registry, foreign: Vec<PathBuf>) {
     for file in foreign {
         let event = MeshEvent::ForeignRevocations { file };
         tracing::warn!(target: log_target::CERTIFICATES, "{event}");
@@ -298,7 +298,7 @@ impl Loaded {
         registry: Arc<Registry>,
     ) -> Result<Arc<Reloader>, CertificateError> {
         let own = self.holder.delegate(&delegate.mesh, &delegate.node, delegate.epoch)?;
-        tell_of_foreign(&registry, self.foreign);
+        report_foreign_crls(&registry, self.foreign);
         let certification = Certification::new(own, self.authorities);
         let (changes, stamps, store) =
             (watch::Sender::new(0), Mutex::new(self.stamps), Mutex::new(self.store));
@@ -321,10 +321,10 @@ impl Reloader {
         // Unreadable files are retried, because a read error can clear without a change to the file.
         let mut unread: Vec<PathBuf> = Vec::new();
         loop {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             let (files, retried) = (self.files.clone(), unread.clone());
-            let look = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
-            let Ok((stamps, recovered)) = blocking(look).await else { continue };
+            let poll = move || (files.stamps(), retried.iter().any(|path| bytes_of(path).is_ok()));
+            let Ok((stamps, recovered)) = blocking(poll).await else { continue };
             let seen = std::mem::replace(&mut *self.lock_stamps(), stamps.clone());
             if seen == stamps && !recovered {
                 continue;
@@ -367,10 +367,10 @@ impl Reloader {
         let trusted = trusted.map(|authorities| store.set_authorities(authorities));
         let Contents { authorities, errors, foreign, holder } = self.files.contents(&mut store, passphrase);
         self.certification.replace_authorities(authorities);
-        let shown = holder.and_then(|holder| self.show(holder));
+        let presented = holder.and_then(|holder| self.present(holder));
         self.changes.send_modify(|count| *count += 1);
-        tell_of_foreign(&self.registry, foreign);
-        let errors: Vec<_> = trusted.err().into_iter().chain(errors).chain(shown.err()).collect();
+        report_foreign_crls(&self.registry, foreign);
+        let errors: Vec<_> = trusted.err().into_iter().chain(errors).chain(presented.err()).collect();
         if errors.is_empty() {
             *self.lock_stamps() = stamps;
             self.registry.event(MeshEvent::CertificatesReloaded);
@@ -383,9 +383,9 @@ impl Reloader {
     }
 
     /// Presents a renewed certificate from now on.
-    fn show(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
+    fn present(&self, holder: CertificateHolder) -> Result<(), CertificateFileError> {
         let path = || self.files.certificate.clone();
-        let (Delegate { mesh, node, epoch, name }, shown) =
+        let (Delegate { mesh, node, epoch, name }, presented) =
             &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
         if holder.name() != name {
             let (found, joined) = (holder.name().as_str().to_owned(), name.as_str().to_owned());
@@ -399,7 +399,7 @@ impl Reloader {
         if (own.own(), own.intermediates()) != (before.own(), before.intermediates()) {
             self.certification.replace_own(own);
         }
-        *shown = holder;
+        *presented = holder;
         Ok(())
     }
 
@@ -417,7 +417,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_file_that_is_wrong_is_named() {
+    async fn load_error_names_the_faulty_file() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         let files = CertificateFiles::new(path("ca.pem"), path("ann.pem"), path("ann.key"));

@@ -25,7 +25,7 @@ use crate::types::{
 /// A request from a handle to the driver.
 pub(crate) enum Command {
     /// Publishes a message.
-    Publish(PublishOrder),
+    Publish(PublishRequest),
     /// Starts a subscription with history.
     History {
         channels: Channels,
@@ -102,10 +102,10 @@ pub(crate) enum Command {
 /// Sends a command and waits for its reply, without keeping the mesh joined in the meantime.
 pub(crate) async fn ask<T>(
     driver: &mpsc::WeakSender<Command>,
-    question: impl FnOnce(oneshot::Sender<T>) -> Command,
+    command: impl FnOnce(oneshot::Sender<T>) -> Command,
 ) -> Result<T, Left> {
     let (reply, answer) = oneshot::channel();
-    driver.upgrade().ok_or(Left)?.send(question(reply)).await.map_err(|_| Left)?;
+    driver.upgrade().ok_or(Left)?.send(command(reply)).await.map_err(|_| Left)?;
     answer.await.map_err(|_| Left)
 }
 
@@ -119,7 +119,7 @@ pub(crate) struct Begun {
 }
 
 /// A message to publish.
-pub(crate) struct PublishOrder {
+pub(crate) struct PublishRequest {
     pub(crate) channel: ChannelName,
     pub(crate) payload: Bytes,
     pub(crate) lane: PublishLane,

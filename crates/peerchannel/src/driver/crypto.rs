@@ -66,8 +66,8 @@ impl Claim {
 
 /// Executes up to `count_max` verifications from the front of the queue in parallel, and returns their
 /// results. Takes none unless there are enough for two workers.
-pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, most: usize) -> Vec<Input> {
-    let count = jobs.iter().take(most).take_while(|job| matches!(job, Job::Verify { .. })).count();
+pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, count_max: usize) -> Vec<Input> {
+    let count = jobs.iter().take(count_max).take_while(|job| matches!(job, Job::Verify { .. })).count();
     let parts = match count / PART_MIN {
         0 | 1 => 1,
         parts => parts.min(Handle::current().metrics().num_workers()),
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 3)]
-    async fn parts_are_answered_in_the_order_of_the_claims() {
+    async fn parallel_verification_preserves_order() {
         let identity = Identity::from_seed(&[1; 32]);
         let signer = identity.node_id();
         let stream = StreamId {

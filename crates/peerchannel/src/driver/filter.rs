@@ -40,8 +40,8 @@ struct Guarded {
 impl Filter for Guarded {
     fn judge(&mut self, message: &FilterView<'_>) -> Verdict {
         // A panic may leave the filter's own state inconsistent, but cannot affect the core's.
-        let judged = catch_unwind(AssertUnwindSafe(|| self.filter.judge(message)));
-        judged.unwrap_or_else(|_panic| {
+        let verdict = catch_unwind(AssertUnwindSafe(|| self.filter.judge(message)));
+        verdict.unwrap_or_else(|_panic| {
             self.panics.fetch_add(1, Ordering::Relaxed);
             Verdict::None
         })
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_counts_and_the_filter_is_asked_again() {
+    fn panic_is_counted_and_filter_stays_in_use() {
         let mut panics = FilterPanics::default();
         let judge = |view: &FilterView<'_>| {
             assert_ne!(&view.payload[..], b"bad", "the filter's own bug");

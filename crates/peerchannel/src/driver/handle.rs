@@ -11,7 +11,7 @@ use peerchannel_wire::{ChannelName, MemberName, NodeId};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::coop::consume_budget;
 
-use super::command::{Accepted, Command, PublishLane, PublishOrder, WhenBusy};
+use super::command::{Accepted, Command, PublishLane, PublishRequest, WhenBusy};
 use super::durable::Durable;
 use super::info::{MeshInfo, Readiness};
 use super::publish::PUBLISHERS_MAX;
@@ -76,10 +76,10 @@ impl DriverHandle {
     /// Queues a command and waits for its reply. Dropping the future does not withdraw a queued command.
     pub(crate) async fn ask<T>(
         &self,
-        question: impl FnOnce(oneshot::Sender<T>) -> Command,
+        command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, Left> {
         let (reply, answer) = oneshot::channel();
-        self.command(question(reply)).await?;
+        self.command(command(reply)).await?;
         answer.await.map_err(|_| Left)
     }
 
@@ -139,7 +139,8 @@ impl DriverHandle {
             WhenBusy::Wait => permits.acquire().await.map_err(|_| Left)?,
             WhenBusy::Fail => permits.try_acquire().map_err(|_| Rejection::Busy)?,
         };
-        self.ask(|reply| Command::Publish(PublishOrder { channel, payload, lane, when_busy, reply })).await?
+        self.ask(|reply| Command::Publish(PublishRequest { channel, payload, lane, when_busy, reply }))
+            .await?
     }
 
     /// Publishes a reliable message unless another publisher is waiting or the core is busy.

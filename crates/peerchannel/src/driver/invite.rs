@@ -85,6 +85,6 @@ fn address(
     relays: impl Iterator<Item = SocketAddr>,
 ) -> Option<NodeAddress> {
     let relays: Vec<_> = relays.filter_map(RelayAddress::new).map(RelayAddress::to_entry).collect();
-    let room = NODE_ADDRESSES_MAX.saturating_sub(relays.len());
-    NodeAddress::new(node, direct.iter().copied().take(room).chain(relays))
+    let direct_max = NODE_ADDRESSES_MAX.saturating_sub(relays.len());
+    NodeAddress::new(node, direct.iter().copied().take(direct_max).chain(relays))
 }

@@ -140,7 +140,7 @@ impl Links {
         let lane = Lane::from(frame.lane());
         // A frame is encoded only if it will be sent, because the receiver's dictionary must match the
         // encoder's.
-        if !entry.has_room(id, lane, frame.encoded_len() + HEAD_MAX, &mut self.inputs) {
+        if !entry.has_capacity(id, lane, frame.encoded_len() + HEAD_MAX, &mut self.inputs) {
             return;
         }
         let encoder = if lane == Lane::Bulk { &mut entry.bulk } else { &mut entry.interactive };
@@ -293,7 +293,7 @@ impl Entry {
     ///
     /// A drain notice is certain to follow, because a queue without capacity for a frame is more than half
     /// full.
-    fn has_room(&mut self, id: LinkId, lane: Lane, size: usize, inputs: &mut VecDeque<Input>) -> bool {
+    fn has_capacity(&mut self, id: LinkId, lane: Lane, size: usize, inputs: &mut VecDeque<Input>) -> bool {
         if self.link.room(lane) >= size {
             return true;
         }
@@ -415,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pending_acknowledgement_keeps_the_latest_position_of_each_stream() {
+    fn coalesced_ack_has_latest_position_per_stream() {
         let at = |channel, sequence| {
             let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
             let stream = StreamId { origin, epoch, channel: ChannelName::new(channel).unwrap() };

@@ -50,11 +50,11 @@ const fn bytes_total(name: &'static str, read: Read, about: &'static str) -> Met
     Metric { name, kind: Kind::Counter, unit: Unit::Bytes, about, read: Source::Always(read) }
 }
 
-const fn now(name: &'static str, read: Read, about: &'static str) -> Metric {
+const fn gauge(name: &'static str, read: Read, about: &'static str) -> Metric {
     Metric { name, kind: Kind::Gauge, unit: Unit::Count, about, read: Source::Always(read) }
 }
 
-const fn bytes_now(name: &'static str, read: Read, about: &'static str) -> Metric {
+const fn bytes_gauge(name: &'static str, read: Read, about: &'static str) -> Metric {
     Metric { name, kind: Kind::Gauge, unit: Unit::Bytes, about, read: Source::Always(read) }
 }
 
@@ -69,8 +69,8 @@ const fn optional_gauge(name: &'static str, unit: Unit, read: ReadOptional, abou
 /// All metrics. A name is never reused with another meaning, because dashboards depend on it.
 #[rustfmt::skip] // A table.
 const METRICS: &[Metric] = &[
-    now("peerchannel_neighbors", |s| s.mesh.neighbors, "Current neighbors; 0 means offline"),
-    now("peerchannel_members", |s| s.mesh.members, "Active members, including this node"),
+    gauge("peerchannel_neighbors", |s| s.mesh.neighbors, "Current neighbors; 0 means offline"),
+    gauge("peerchannel_members", |s| s.mesh.members, "Active members, including this node"),
     total("peerchannel_messages_published_total", |s| s.mesh.published, "Messages published by this node"),
     total("peerchannel_batches_sent_total", |s| s.mesh.batches_sent, "Batches of reliable messages sent by this node"),
     total("peerchannel_batches_striped_total", |s| s.mesh.batches_striped, "Batches sent to one neighbor to forward to the others"),
@@ -84,11 +84,11 @@ const METRICS: &[Metric] = &[
     bytes_total("peerchannel_received_bytes_total", |s| s.bytes_in, "Bytes received on links, without QUIC overhead"),
     bytes_total("peerchannel_sent_bytes_total", |s| s.bytes_out, "Bytes sent on links, without QUIC overhead"),
     bytes_total("peerchannel_received_payload_bytes_total", |s| s.mesh.payload_bytes_in, "Payload bytes received, without duplicates"),
-    bytes_now("peerchannel_queued_bytes", |s| s.queue_bytes, "Bytes in send queues"),
-    bytes_now("peerchannel_retained_bytes", |s| s.mesh.retained_bytes, "Bytes in retention; at most retention_bytes"),
-    bytes_now("peerchannel_held_back_bytes", |s| s.mesh.held_back_bytes, "Bytes of out-of-order messages; at most hold_back_bytes"),
+    bytes_gauge("peerchannel_queued_bytes", |s| s.queue_bytes, "Bytes in send queues"),
+    bytes_gauge("peerchannel_retained_bytes", |s| s.mesh.retained_bytes, "Bytes in retention; at most retention_bytes"),
+    bytes_gauge("peerchannel_held_back_bytes", |s| s.mesh.held_back_bytes, "Bytes of out-of-order messages; at most hold_back_bytes"),
     total("peerchannel_messages_recovered_total", |s| s.recovered, "Messages that running subscriptions got by catching up"),
-    now("peerchannel_streams", |s| s.mesh.streams, "Streams tracked; at most streams_max"),
+    gauge("peerchannel_streams", |s| s.mesh.streams, "Streams tracked; at most streams_max"),
     total("peerchannel_overloads_total", |s| s.mesh.overloads, "Items dropped at a limit"),
     total("peerchannel_queue_full_total", |s| s.mesh.queue_full, "Frames refused by a full queue"),
     total("peerchannel_left_behind_total", |s| s.mesh.left_behind, "Times a slow neighbor was excluded from flow control"),
@@ -223,13 +223,13 @@ impl Recording {
             // A store changes without waking the driver.
             self.due = Some(Instant::now() + INTERVAL);
         }
-        for (metric, handle, told) in &mut self.handles {
+        for (metric, handle, previous) in &mut self.handles {
             let Some(value) = metric.value(stats) else { continue };
             match handle.get_or_insert_with(|| metric.register(&self.labels)) {
-                Handle::Counter(counter) => counter.increment(value.saturating_sub(*told)),
+                Handle::Counter(counter) => counter.increment(value.saturating_sub(*previous)),
                 Handle::Gauge(gauge) => gauge.set(as_float(value)),
             }
-            *told = value;
+            *previous = value;
         }
     }
 
@@ -258,7 +258,7 @@ mod tests {
 
     /// Every counter of `MeshStats` is exported, and no two metrics share a name.
     #[test]
-    fn every_number_has_a_name_of_its_own() {
+    fn every_statistic_has_a_unique_metric() {
         let names: BTreeSet<_> = METRICS.iter().map(|metric| metric.name).collect();
         assert_eq!(names.len(), METRICS.len());
         let fields = format!("{:?}", MeshStats::default()).matches(": 0").count();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_table_is_this_one() {
+    fn documented_table_matches_metrics() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/observability.md");
         let documented = std::fs::read_to_string(path).unwrap();
         let (of_nodes, _) = documented.split_once("## Metrics of a directory").unwrap();

@@ -78,7 +78,7 @@ impl Driver {
             Output::VerifyMember { job, record } => queues.push_job(Job::VerifyMember { job, record }),
             Output::Deliver(first) => delivery::deliver(cx, first, queues),
             Output::History { token, past } => {
-                self.subscriptions.histories().gathered(cx, tasks, token, past)
+                self.subscriptions.histories().gathered(cx, tasks, token, past);
             }
             Output::Event(event) => self.handle_event(event),
         }

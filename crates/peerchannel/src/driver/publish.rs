@@ -10,7 +10,7 @@ use peerchannel_wire::{
     encode_datagram,
 };
 
-use super::command::{Accepted, PublishLane, PublishOrder, WhenBusy};
+use super::command::{Accepted, PublishLane, PublishRequest, WhenBusy};
 use super::info::MeshInfo;
 use super::shared::SharedCore;
 use crate::types::PublishError;
@@ -26,16 +26,16 @@ const VOLATILE_OVERHEAD: usize = 384;
 /// The blocked publishes, in call order.
 #[derive(Default)]
 pub(super) struct Publishing {
-    normal: Waiting,
+    normal: Blocked,
     /// Publishes in background channels, queued separately so that they never block others.
-    background: Waiting,
+    background: Blocked,
     /// Whether the core has reported free capacity since the queues were last retried.
     is_ready: bool,
 }
 
 // Holds at most twice `PUBLISHERS_MAX` requests, of which half may have been cancelled.
 #[derive(Default)]
-struct Waiting(VecDeque<PublishOrder>);
+struct Blocked(VecDeque<PublishRequest>);
 
 impl Publishing {
     /// Publishes a message, or queues or rejects it if the core is busy.
@@ -44,38 +44,39 @@ impl Publishing {
         core: &SharedCore,
         info: &MeshInfo,
         datagram_limit: usize,
-        order: PublishOrder,
+        request: PublishRequest,
     ) {
-        let reliable = matches!(order.lane, PublishLane::Reliable { .. });
+        let reliable = matches!(request.lane, PublishLane::Reliable { .. });
         if !reliable {
-            let result = core.with(|core, now| publish_best_effort(core, now, info, datagram_limit, &order));
+            let result =
+                core.with(|core, now| publish_best_effort(core, now, info, datagram_limit, &request));
             // A send error only means that the caller stopped waiting.
-            let _ = order.reply.send(result);
+            let _ = request.reply.send(result);
             return;
         }
-        let waiting = self.among(core, &order.channel);
+        let waiting = self.queue_for(core, &request.channel);
         if waiting.0.is_empty() {
-            if let Some(order) = attempt(core, order) {
-                waiting.add(order);
+            if let Some(request) = try_publish(core, request) {
+                waiting.add(request);
             }
-        } else if order.when_busy == WhenBusy::Wait {
-            waiting.add(order);
+        } else if request.when_busy == WhenBusy::Wait {
+            waiting.add(request);
         } else {
             // The request would have to wait behind earlier ones.
-            let _ = order.reply.send(Err(Rejection::Busy.into()));
+            let _ = request.reply.send(Err(Rejection::Busy.into()));
         }
     }
 
     /// Moves the blocked publishes to the right queues after a channel's priority changed, and retries them.
     pub(super) fn requeue(&mut self, core: &SharedCore) {
         let waiting: Vec<_> = self.normal.0.drain(..).chain(self.background.0.drain(..)).collect();
-        for order in waiting {
-            self.among(core, &order.channel).add(order);
+        for request in waiting {
+            self.queue_for(core, &request.channel).add(request);
         }
         self.resume(core);
     }
 
-    fn among(&mut self, core: &SharedCore, channel: &ChannelName) -> &mut Waiting {
+    fn queue_for(&mut self, core: &SharedCore, channel: &ChannelName) -> &mut Blocked {
         let priority = core.with(|core, _| core.priority(channel));
         if priority == Priority::Background { &mut self.background } else { &mut self.normal }
     }
@@ -100,20 +101,20 @@ impl Publishing {
     }
 }
 
-impl Waiting {
+impl Blocked {
     /// Queues a request. A cancelled caller releases its permit but leaves its request here, so those are
     /// purged at the limit.
-    fn add(&mut self, order: PublishOrder) {
+    fn add(&mut self, request: PublishRequest) {
         if self.0.len() >= 2 * PUBLISHERS_MAX {
-            self.0.retain(|order| !order.reply.is_closed());
+            self.0.retain(|request| !request.reply.is_closed());
         }
-        self.0.push_back(order);
+        self.0.push_back(request);
     }
 
     fn resume(&mut self, core: &SharedCore) {
-        while let Some(order) = self.0.pop_front() {
-            if let Some(order) = attempt(core, order) {
-                self.0.push_front(order);
+        while let Some(request) = self.0.pop_front() {
+            if let Some(request) = try_publish(core, request) {
+                self.0.push_front(request);
                 return;
             }
         }
@@ -121,16 +122,16 @@ impl Waiting {
 }
 
 /// Publishes a message, or returns the request if it has to wait.
-fn attempt(core: &SharedCore, order: PublishOrder) -> Option<PublishOrder> {
+fn try_publish(core: &SharedCore, request: PublishRequest) -> Option<PublishRequest> {
     // A message whose caller cancelled before it was accepted is not published.
-    if order.reply.is_closed() {
+    if request.reply.is_closed() {
         return None;
     }
-    let key = if let PublishLane::Reliable { key } = &order.lane { key.clone() } else { Bytes::new() };
-    match core.publish(&order.channel, key, order.payload.clone()) {
-        Err(Rejection::Busy) if order.when_busy == WhenBusy::Wait => return Some(order),
+    let key = if let PublishLane::Reliable { key } = &request.lane { key.clone() } else { Bytes::new() };
+    match core.publish(&request.channel, key, request.payload.clone()) {
+        Err(Rejection::Busy) if request.when_busy == WhenBusy::Wait => return Some(request),
         result => {
-            let _ = order.reply.send(result.map_err(Into::into));
+            let _ = request.reply.send(result.map_err(Into::into));
         }
     }
     None
@@ -142,10 +143,10 @@ fn publish_best_effort(
     now: Time,
     info: &MeshInfo,
     datagram_limit: usize,
-    order: &PublishOrder,
+    request: &PublishRequest,
 ) -> Result<Accepted, PublishError> {
-    let (channel, payload) = (&order.channel, order.payload.clone());
-    let published = match &order.lane {
+    let (channel, payload) = (&request.channel, request.payload.clone());
+    let published = match &request.lane {
         PublishLane::Reliable { key } => core.publish_keyed(now, channel, key.clone(), payload)?,
         PublishLane::Local { hops } => core.publish_local(now, channel, payload, *hops)?,
         PublishLane::Volatile { key, lifetime } => {
@@ -189,14 +190,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn publishers_that_gave_up_do_not_pile_up() {
-        let mut waiting = Waiting::default();
-        let order = || {
+    fn cancelled_publishes_are_purged_at_limit() {
+        let mut waiting = Blocked::default();
+        let request = || {
             let (reply, answer) = oneshot::channel();
             let channel = ChannelName::new("c").unwrap();
             let payload = Bytes::from_static(b"x");
             (
-                PublishOrder {
+                PublishRequest {
                     channel,
                     payload,
                     lane: PublishLane::Reliable { key: Bytes::new() },
@@ -206,15 +207,15 @@ mod tests {
                 answer,
             )
         };
-        let (first, patient) = order();
+        let (first, active) = request();
         waiting.add(first);
         for _ in 0..10 * PUBLISHERS_MAX {
-            let (given_up, answer) = order();
+            let (cancelled, answer) = request();
             drop(answer);
-            waiting.add(given_up);
+            waiting.add(cancelled);
             assert!(waiting.0.len() <= 2 * PUBLISHERS_MAX);
         }
-        assert!(waiting.0.front().is_some_and(|order| !order.reply.is_closed()));
-        drop(patient);
+        assert!(waiting.0.front().is_some_and(|request| !request.reply.is_closed()));
+        drop(active);
     }
 }

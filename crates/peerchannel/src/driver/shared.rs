@@ -107,7 +107,7 @@ impl SharedCore {
         let bytes = payload.len();
         let accepted = self.lock_now().publish(channel, key, payload)?;
         self.published.notify_one();
-        tell_published(&accepted, bytes);
+        log_published(&accepted, bytes);
         Ok(accepted)
     }
 
@@ -120,7 +120,7 @@ impl SharedCore {
     ) -> Result<Accepted, Rejection> {
         let bytes = payload.len();
         let accepted = self.lock().publish(channel, key, payload)?;
-        tell_published(&accepted, bytes);
+        log_published(&accepted, bytes);
         Ok(accepted)
     }
 
@@ -142,7 +142,7 @@ impl SharedCore {
         state.outbox.as_ref().inspect(|outbox| outbox.note_accepted(id, entry, &accepted));
         drop(state);
         self.published.notify_one();
-        tell_published(&accepted, entry.payload.len());
+        log_published(&accepted, entry.payload.len());
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl SharedCore {
 }
 
 /// Logs a publish. Must be called outside the lock, because a log subscriber may be slow.
-fn tell_published(accepted: &Accepted, bytes: usize) {
+fn log_published(accepted: &Accepted, bytes: usize) {
     let Published { stream, sequence } = &accepted.published;
     let (channel, sequence) = (stream.channel.as_str(), sequence.get());
     tracing::trace!(event = "message_published", channel, sequence, bytes, "published");

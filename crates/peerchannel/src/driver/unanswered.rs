@@ -9,7 +9,7 @@ use crate::types::MeshEvent;
 
 /// Maximum number of reported targets that are remembered; it equals the core's limit on candidates. At the
 /// limit all are cleared, and may be reported again.
-const TOLD_MAX: usize = 256;
+const REPORTED_MAX: usize = 256;
 
 /// The node id and address of a dial, as far as they are known.
 type DialTarget = (Option<NodeId>, Option<SocketAddr>);
@@ -17,7 +17,7 @@ type DialTarget = (Option<NodeId>, Option<SocketAddr>);
 /// The unreachable targets that were reported, each with its last error.
 #[derive(Debug, Default)]
 pub(super) struct UnreachableFilter {
-    told: BTreeMap<DialTarget, String>,
+    reported: BTreeMap<DialTarget, String>,
 }
 
 impl UnreachableFilter {
@@ -26,27 +26,28 @@ impl UnreachableFilter {
         match event {
             MeshEvent::Unreachable { node, address, detail } => {
                 let target = (*node, *address);
-                if self.told.get(&target) == Some(detail) {
+                if self.reported.get(&target) == Some(detail) {
                     return false;
                 }
-                if self.told.len() >= TOLD_MAX && !self.told.contains_key(&target) {
-                    self.told.clear();
+                if self.reported.len() >= REPORTED_MAX && !self.reported.contains_key(&target) {
+                    self.reported.clear();
                 }
-                self.told.insert(target, detail.clone());
+                self.reported.insert(target, detail.clone());
             }
             // The target has answered, so its next failure is reported again.
-            MeshEvent::NeighborUp { node, address } => self.forget(Some(*node), Some(*address)),
-            MeshEvent::Refused { node, address, .. } => self.forget(*node, *address),
-            MeshEvent::Online | MeshEvent::Offline => self.told.clear(),
+            MeshEvent::NeighborUp { node, address } => self.clear_target(Some(*node), Some(*address)),
+            MeshEvent::Refused { node, address, .. } => self.clear_target(*node, *address),
+            MeshEvent::Online | MeshEvent::Offline => self.reported.clear(),
             _ => {}
         }
         true
     }
 
-    fn forget(&mut self, node: Option<NodeId>, address: Option<SocketAddr>) {
-        let answers =
-            |told: &DialTarget| told.0.is_some() && told.0 == node || told.1.is_some() && told.1 == address;
-        self.told.retain(|target, _| !answers(target));
+    fn clear_target(&mut self, node: Option<NodeId>, address: Option<SocketAddr>) {
+        let has_answered = |target: &DialTarget| {
+            target.0.is_some() && target.0 == node || target.1.is_some() && target.1 == address
+        };
+        self.reported.retain(|target, _| !has_answered(target));
     }
 }
 
@@ -64,27 +65,30 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_address_is_told_once_and_then_when_something_changes() {
-        let mut told = UnreachableFilter::default();
-        assert!(told.should_report(&silent(1, "no answer")));
-        assert!(!told.should_report(&silent(1, "no answer")));
-        assert!(told.should_report(&silent(2, "no answer")), "another");
-        assert!(told.should_report(&silent(1, "no route")), "another reason");
-        assert!(!told.should_report(&silent(2, "no answer")));
+    fn unreachable_target_is_reported_once_per_error() {
+        let mut filter = UnreachableFilter::default();
+        assert!(filter.should_report(&silent(1, "no answer")));
+        assert!(!filter.should_report(&silent(1, "no answer")));
+        assert!(filter.should_report(&silent(2, "no answer")), "another");
+        assert!(filter.should_report(&silent(1, "no route")), "another reason");
+        assert!(!filter.should_report(&silent(2, "no answer")));
         let refused = MeshEvent::Refused { node: None, address: at(2), reason: Refusal::Busy };
-        assert!(told.should_report(&refused) && told.should_report(&refused), "only silence is told once");
-        assert!(told.should_report(&silent(2, "no answer")), "somebody was there");
-        assert!(!told.should_report(&silent(1, "no route")));
-        told.should_report(&MeshEvent::Offline);
-        assert!(told.should_report(&silent(1, "no route")), "the mesh was lost");
+        assert!(
+            filter.should_report(&refused) && filter.should_report(&refused),
+            "only timeouts are suppressed"
+        );
+        assert!(filter.should_report(&silent(2, "no answer")), "the target answered");
+        assert!(!filter.should_report(&silent(1, "no route")));
+        filter.should_report(&MeshEvent::Offline);
+        assert!(filter.should_report(&silent(1, "no route")), "the mesh was lost");
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
-        let mut told = UnreachableFilter::default();
-        for port in 0..2 * TOLD_MAX {
-            assert!(told.should_report(&silent(u16::try_from(port).unwrap(), "no answer")));
-            assert!(told.told.len() <= TOLD_MAX);
+    fn reported_targets_are_bounded() {
+        let mut filter = UnreachableFilter::default();
+        for port in 0..2 * REPORTED_MAX {
+            assert!(filter.should_report(&silent(u16::try_from(port).unwrap(), "no answer")));
+            assert!(filter.reported.len() <= REPORTED_MAX);
         }
     }
 }

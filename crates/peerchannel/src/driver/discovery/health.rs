@@ -38,7 +38,7 @@ impl Health {
 
     fn note<T>(&self, index: usize, result: &Result<T, ResolverError>) {
         // `NotFound` means that the resolver works; the registration is then repeated.
-        let (error, is_grave) = match result {
+        let (error, is_identity_error) = match result {
             Ok(_) | Err(ResolverError::NotFound) => (None, false),
             // Another server is answering in place of the directory.
             Err(error @ (ResolverError::WrongDirectory { .. } | ResolverError::Unproven { .. })) => {
@@ -52,7 +52,9 @@ impl Health {
             (Some(_), None) => Some(MeshEvent::ResolverRecovered { resolver: info.resolver.clone() }),
             // An outage yields varying errors (unreachable, timed out, refused), so only the first is
             // reported, unless the directory's identity is in doubt.
-            (before, Some(error)) if before.is_none() || (is_grave && before.as_ref() != Some(error)) => {
+            (before, Some(error))
+                if before.is_none() || (is_identity_error && before.as_ref() != Some(error)) =>
+            {
                 Some(MeshEvent::ResolverFailed { resolver: info.resolver.clone(), error: error.clone() })
             }
             _ => None,
@@ -73,7 +75,7 @@ struct Watched {
 }
 
 impl Watched {
-    async fn noted<T>(&self, call: BoxFuture<'_, Result<T, ResolverError>>) -> Result<T, ResolverError> {
+    async fn track<T>(&self, call: BoxFuture<'_, Result<T, ResolverError>>) -> Result<T, ResolverError> {
         let result = call.await;
         self.health.note(self.index, &result);
         result
@@ -89,7 +91,7 @@ impl fmt::Debug for Watched {
 impl Resolver for Watched {
     fn resolve(&self, mesh: MeshKey, max: usize) -> BoxFuture<'_, Result<Vec<Found>, ResolverError>> {
         Box::pin(async move {
-            let found = self.noted(self.resolver.resolve(mesh, max)).await?;
+            let found = self.track(self.resolver.resolve(mesh, max)).await?;
             tracing::debug!(
                 target: log_target::RESOLVERS,
                 event = "resolved", resolver = self.describe(), found = found.len(), "resolved"
@@ -105,7 +107,7 @@ impl Resolver for Watched {
 
     fn register<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         Box::pin(async move {
-            let lease = self.noted(self.resolver.register(registration)).await?;
+            let lease = self.track(self.resolver.register(registration)).await?;
             tracing::debug!(
                 target: log_target::RESOLVERS, event = "registered", resolver = self.describe(), "registered"
             );
@@ -114,21 +116,21 @@ impl Resolver for Watched {
     }
 
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
-        Box::pin(self.noted(self.resolver.refresh(registration)))
+        Box::pin(self.track(self.resolver.refresh(registration)))
     }
 
     fn update<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
-        Box::pin(self.noted(self.resolver.update(registration)))
+        Box::pin(self.track(self.resolver.update(registration)))
     }
 
     fn unregister<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<(), ResolverError>> {
         Box::pin(async move {
             // Success is not recorded, because it is immediate if nothing is registered.
-            let taken_back = self.resolver.unregister(registration).await;
-            if taken_back.is_err() {
-                self.health.note(self.index, &taken_back);
+            let result = self.resolver.unregister(registration).await;
+            if result.is_err() {
+                self.health.note(self.index, &result);
             }
-            taken_back?;
+            result?;
             tracing::debug!(
                 target: log_target::RESOLVERS,
                 event = "unregistered", resolver = self.describe(), "unregistered"

@@ -20,7 +20,7 @@ const REFRESH: Duration = Duration::from_secs(10);
 
 /// Bounds of the interval between lookups, which is a quarter of the time since joining. Early lookups are
 /// frequent because peers that plan to meet start at about the same time.
-const LOOKUP_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+const LOOKUP_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
 /// Maximum number of nodes per lookup: the capacity of the DHT's slots.
 const FOUND_MAX: usize = 32;
@@ -58,8 +58,8 @@ impl Meeting {
             seen.sort_unstable();
             let is_answered = !seen.is_empty();
             observed.send_if_modified(|before| is_answered && std::mem::replace(before, seen) != *before);
-            let pause = if self.is_needed() { REFRESH } else { LOOKUP_PAUSE.1 * 10 };
-            let _ = timeout(pause, network.changed()).await;
+            let interval = if self.is_needed() { REFRESH } else { LOOKUP_INTERVAL.1 * 10 };
+            let _ = timeout(interval, network.changed()).await;
         }
     }
 
@@ -73,11 +73,12 @@ impl Meeting {
                 if Instant::now() >= lookup_due {
                     found = self.resolver.resolve(mesh, FOUND_MAX).await.unwrap_or(found);
                     lookup_due =
-                        Instant::now() + (joined.elapsed() / 4).clamp(LOOKUP_PAUSE.0, LOOKUP_PAUSE.1);
+                        Instant::now() + (joined.elapsed() / 4).clamp(LOOKUP_INTERVAL.0, LOOKUP_INTERVAL.1);
                 }
                 found.iter().for_each(|found| self.knock(found));
             }
-            sleep(lookup_due.saturating_duration_since(Instant::now()).clamp(LOOKUP_PAUSE.0, REFRESH)).await;
+            sleep(lookup_due.saturating_duration_since(Instant::now()).clamp(LOOKUP_INTERVAL.0, REFRESH))
+                .await;
         }
     }
 

@@ -25,12 +25,12 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_se
 struct Known {
     address: RelayAddress,
     due: Instant,
-    pause: Duration,
+    backoff: Duration,
     /// Whether the relay has ever reported itself reachable. After a restart it may not know that yet.
     was_home: bool,
 }
 
-pub(super) async fn keep(
+pub(super) async fn maintain(
     node: Arc<NodeState>,
     mesh: Arc<MeshEntry>,
     mut exposure: watch::Receiver<Exposure>,
@@ -67,14 +67,14 @@ pub(super) async fn keep(
             Some(Ok((address, was_home))) = sessions.join_next() => {
                 used.retain(|other| *other != address);
                 if let Some(relay) = known.iter_mut().find(|relay| was_home && relay.address == address) {
-                    (relay.was_home, relay.pause) = (true, BACKOFF.0);
+                    (relay.was_home, relay.backoff) = (true, BACKOFF.0);
                 }
             }
             Ok(()) = exposure.changed() => {}
             Ok(()) = homes.changed() => {}
             Some(index) = when_due(next) => {
                 let relay = &mut known[index];
-                (relay.due, relay.pause) = (Instant::now() + relay.pause, (relay.pause * 2).min(BACKOFF.1));
+                (relay.due, relay.backoff) = (Instant::now() + relay.backoff, (relay.backoff * 2).min(BACKOFF.1));
                 used.push(relay.address);
                 sessions.spawn(use_as_home(node.clone(), mesh.clone(), relay.address, relay.was_home));
             }
@@ -100,7 +100,7 @@ fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
         if known.len() >= KNOWN_MAX {
             known.pop_front();
         }
-        known.push_back(Known { address, due: Instant::now(), pause: BACKOFF.0, was_home: false });
+        known.push_back(Known { address, due: Instant::now(), backoff: BACKOFF.0, was_home: false });
     }
 }
 

@@ -76,10 +76,10 @@ impl Reachability {
         let mut tasks = JoinSet::new();
         if let Some(exposure) = &exposure {
             for service in rendezvous.services.iter().take(SERVICES_MAX).cloned() {
-                tasks.spawn(service::keep(node.clone(), mesh.clone(), service).in_current_span());
+                tasks.spawn(service::maintain(node.clone(), mesh.clone(), service).in_current_span());
             }
             tasks.spawn(
-                members::keep(node.clone(), mesh.clone(), exposure.clone(), suggested).in_current_span(),
+                members::maintain(node.clone(), mesh.clone(), exposure.clone(), suggested).in_current_span(),
             );
             #[cfg(feature = "dht")]
             if let Some(resolver) = rendezvous.dht.clone() {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_public_address_and_a_relay_come_early_however_many_interfaces_there_are() {
+    fn public_address_and_relay_are_in_first_four() {
         let local: Vec<_> = (0..16).map(|net| SocketAddr::from(([10, 0, net, 2], 4000))).collect();
         let (public, relay) = (at("192.0.2.1:4000"), RelayAddress::new(at("192.0.2.7:4400")).unwrap());
         let list = compose(&local, None, &[public, public], &[relay]);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_addresses_of_a_symmetric_nat_are_not_advertised() {
+    fn symmetric_nat_addresses_are_not_advertised() {
         let local = [at("10.0.0.2:4000")];
         assert_eq!(compose(&local, None, &[at("192.0.2.1:5"), at("192.0.2.1:6")], &[]), local);
     }

@@ -26,8 +26,8 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 /// Interval at which a session over a WebSocket tests whether UDP works.
 const UDP_TEST_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Service) {
-    let (mut pause, mut network) = (BACKOFF.0, node.network.subscribe());
+pub(super) async fn maintain(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Service) {
+    let (mut backoff, mut network) = (BACKOFF.0, node.network.subscribe());
     loop {
         if let Some(home) = connect(&node, &mesh, &service).await {
             let since = Instant::now();
@@ -37,12 +37,12 @@ pub(super) async fn keep(node: Arc<NodeState>, mesh: Arc<MeshEntry>, service: Se
                 () = udp_works_again(&node, &home) => home.session.close(),
             }
             if since.elapsed() >= UDP_TEST_INTERVAL {
-                pause = BACKOFF.0;
+                backoff = BACKOFF.0;
             }
         }
         tokio::select! {
-            () = sleep(pause.mul_f64(rand::random_range(0.5..1.0))) => pause = (pause * 2).min(BACKOFF.1),
-            Ok(()) = network.changed() => pause = BACKOFF.0,
+            () = sleep(backoff.mul_f64(rand::random_range(0.5..1.0))) => backoff = (backoff * 2).min(BACKOFF.1),
+            Ok(()) = network.changed() => backoff = BACKOFF.0,
         }
     }
 }
