@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn nearness_is_common_prefix_length() {
         let check = |a: &str, b: &str, bits| {
-            assert_eq!(common_prefix_len(a.parse().unwrap(), b.parse().unwrap()), bits)
+            assert_eq!(common_prefix_len(a.parse().unwrap(), b.parse().unwrap()), bits);
         };
         check("192.0.2.1", "192.0.2.129", 24);
         check("::ffff:192.0.2.1", "192.0.2.1", 32);

@@ -43,12 +43,15 @@ impl Authorities {
     /// anchor unless a CRL of its issuer revokes it. CRLs in the same input are applied.
     ///
     /// # Errors
-    /// [`CertificateError`] if there is none, or one that cannot be an authority.
+    /// [`CertificateError`] if the input has no certificate, or one that cannot be an authority.
     pub fn from_pem(certificates: &[u8]) -> Result<Self, CertificateError> {
         Self::new(&X509File::parse(certificates)?)
     }
 
     /// Creates the authorities from a parsed file.
+    ///
+    /// # Errors
+    /// [`CertificateError`] if the file has no certificate, or one that cannot be an authority.
     pub fn new(file: &X509File) -> Result<Self, CertificateError> {
         let revocations = Revocations::from_file(file)?;
         let mut roots = Vec::new();

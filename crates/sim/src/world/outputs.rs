@@ -165,7 +165,7 @@ impl World {
                 self.ledger.committed(index, self.hosts[index as usize].epoch, through);
             }
             MeshEvent::Uncommitted { .. } => {
-                self.watch.reached("left with messages that nobody acknowledged")
+                self.watch.reached("left with messages that nobody acknowledged");
             }
             MeshEvent::ConnectRefused { reason, .. } => self.watch.reached(match reason {
                 RefuseReason::NodeBusy => "refused: as many neighbors as it may have",
