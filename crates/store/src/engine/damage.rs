@@ -29,7 +29,7 @@ pub(super) struct Inspection {
 
 /// The records that must be appended before a segment can be deleted.
 pub(super) struct Salvage {
-    /// The intact live records, and stand-ins for the damaged ones.
+    /// The intact live records, and placeholders for the damaged ones.
     pub(super) records: Vec<(Record, Bytes)>,
     pub(super) losses: Vec<Loss>,
     pub(super) damaged_bytes: u64,
@@ -105,7 +105,7 @@ impl Salvage {
     }
 }
 
-/// Returns stand-in records, without bodies, for the rows whose frames are lost. This scans the whole
+/// Returns placeholder records, without bodies, for the rows whose frames are lost. This scans the whole
 /// index, but damage is rare.
 fn stand_ins(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
     let mut records = Vec::new();
@@ -182,7 +182,7 @@ pub(super) fn expiry_record(view: View<'_>, stream: Vec<u8>, row: &StreamRow) ->
     }))
 }
 
-/// Returns the loss that a stand-in record represents, or `None` for other records.
+/// Returns the loss that a placeholder record represents, or `None` for other records.
 pub(super) fn loss_of(record: &Record) -> Result<Option<Loss>, Fault> {
     Ok(match record {
         Record::Batch(batch) if batch.is_damaged => {

@@ -73,7 +73,7 @@ impl Storage {
         Ok(frame.map(|(_, body)| body))
     }
 
-    /// Returns the other stores that are known to lack a batch. The list is lost if the stand-in itself is
+    /// Returns the other stores that are known to lack a batch. The list is lost if the placeholder itself is
     /// damaged.
     fn lacking_stores(&self, row: &BatchRow) -> Result<BTreeSet<NonZeroU64>, Fault> {
         let body = if row.is_damaged { self.body(row.location)? } else { None };

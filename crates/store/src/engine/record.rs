@@ -86,14 +86,14 @@ pub(crate) struct BatchRecord {
     /// Bytes charged for the publisher's record, if this batch added it.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
-    /// Whether this is a stand-in, the placeholder for a damaged batch. Its body is a [`LackingStores`].
+    /// Whether this is a placeholder, the placeholder for a damaged batch. Its body is a [`LackingStores`].
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
     /// Whether the batch was migrated. It is then charged as in format 1, so that the migration evicts
     /// nothing.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
-    /// Whether this stand-in is based on another archive's unsigned report, so that its messages may not
+    /// Whether this placeholder is based on another archive's unsigned report, so that its messages may not
     /// exist.
     #[prost(bool, tag = "12")]
     pub(crate) is_unverified: bool,

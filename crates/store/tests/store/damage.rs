@@ -268,7 +268,7 @@ fn expired_damage_report_truncates_older_watermarks() {
 }
 
 #[test]
-fn watermark_still_covers_updated_stand_in() {
+fn watermark_still_covers_updated_placeholder() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     let scan = |after| store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap();
@@ -307,7 +307,7 @@ fn false_sequence_in_damage_report_blocks_no_value() {
 }
 
 #[test]
-fn live_batch_removes_later_unverified_stand_ins() {
+fn live_batch_removes_later_unverified_placeholders() {
     let folder = tempfile::tempdir().unwrap();
     let (store, mut live) = (open(&folder, everything()), Changes::default());
     assert!(report(&store, &[(1, 1, 7), (5, 9, 7), (500, 900, 7)]));
@@ -317,7 +317,7 @@ fn live_batch_removes_later_unverified_stand_ins() {
 }
 
 #[test]
-fn purge_removes_stream_with_only_stand_ins() {
+fn purge_removes_stream_with_only_placeholders() {
     let folder = tempfile::tempdir().unwrap();
     assert!(report(&open(&folder, everything()), &[(1, 900, 7)]));
     let tools = StoreFolder::open(&folder).unwrap();
@@ -341,7 +341,7 @@ fn value_damage_report_ignored_if_older_or_future() {
 }
 
 #[test]
-fn batch_replacing_stand_in_keeps_its_own_age() {
+fn batch_replacing_placeholder_keeps_its_own_age() {
     let copy = |number| LoggedBatch { stored_ms: 1000 * number, ..message(number) };
     let purge = |folder: &TempDir| {
         let before = Some(UNIX_EPOCH + Duration::from_millis(1500));

@@ -8,7 +8,7 @@ use crate::engine::record::Summary;
 /// levels.
 const BUCKETS: u8 = 64;
 
-/// Records the removal of a stream or stand-in whose last arrival was at `offset`.
+/// Records the removal of a stream or placeholder whose last arrival was at `offset`.
 pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     for bucket in [name_bucket(channel.as_str()), level_bucket(channel.as_str())] {
         let removed = summary.removed_offsets.entry(bucket).or_default();

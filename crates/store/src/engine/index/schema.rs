@@ -210,7 +210,7 @@ pub(crate) struct StreamRow {
     /// Offset of the stream's last arrival.
     #[prost(uint64, tag = "14")]
     pub(super) last_offset: u64,
-    /// The last message that is known to exist. Only unverified stand-ins follow it.
+    /// The last message that is known to exist. Only unverified placeholders follow it.
     #[prost(uint64, tag = "15")]
     pub(crate) verified_end: u64,
 }
@@ -265,7 +265,7 @@ pub(crate) struct BatchRow {
     /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
     #[prost(bool, tag = "10")]
     pub(crate) is_unverified: bool,
-    /// Offset of the second arrival of an unverified stand-in whose list of stores was extended, or zero.
+    /// Offset of the second arrival of an unverified placeholder whose list of stores was extended, or zero.
     #[prost(uint64, tag = "11")]
     pub(super) later_offset: u64,
 }

@@ -173,7 +173,7 @@ impl<'a> Update<'a> {
             self.dead.frames.push(location);
             return Ok(());
         }
-        // Only a stand-in can have different bounds, if the archive that reported it was wrong.
+        // Only a placeholder can have different bounds, if the archive that reported it was wrong.
         let mut has_other_bounds = false;
         for (last, replaced) in self.view().batches_within(&stream, (record.first, record.last))? {
             has_other_bounds |= (replaced.first, last) != (record.first, record.last);
@@ -287,7 +287,7 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// Removes a batch. An unverified stand-in's arrivals are removed too, so that no watermark covers the
+    /// Removes a batch. An unverified placeholder's arrivals are removed too, so that no watermark covers the
     /// messages that it claimed.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
         for offset in row.offsets().filter(|_| row.is_unverified) {
@@ -489,7 +489,7 @@ fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fa
     Ok(())
 }
 
-/// Trims a stream's ranges to its first and last batch. A removed stand-in between them stays doubtful,
+/// Trims a stream's ranges to its first and last batch. A removed placeholder between them stays doubtful,
 /// like a coalesced hole, so the number of ranges never grows.
 fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     let (first, last, end) =

@@ -79,7 +79,7 @@ impl Snapshot {
         self.with(|storage| storage.index.read(&mut read))
     }
 
-    /// Returns the record of a batch by stream number and last sequence, a stand-in if it is damaged, or
+    /// Returns the record of a batch by stream number and last sequence, a placeholder if it is damaged, or
     /// `None` if it has expired.
     pub(super) fn batch(&mut self, row_key: [u64; 2]) -> Result<Option<(Record, Bytes)>, Fault> {
         self.record(
@@ -90,7 +90,7 @@ impl Snapshot {
         )
     }
 
-    /// Returns the record of a value, a stand-in if it is damaged, or `None` if it was removed.
+    /// Returns the record of a value, a placeholder if it is damaged, or `None` if it was removed.
     pub(super) fn value(&mut self, key: &[u8]) -> Result<Option<(Record, Bytes)>, Fault> {
         self.record(VALUES, key, |row| row.location, |_, row| Ok(damage::damaged_value(row.record.clone())))
     }

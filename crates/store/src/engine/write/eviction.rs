@@ -21,7 +21,7 @@ const LOST_VALUES_MAX: usize = 16;
 struct Victims {
     /// Each stream's key, row and last message to evict, by stream number.
     streams: BTreeMap<u64, (Vec<u8>, StreamRow, u64)>,
-    /// Unverified stand-ins, as stream key and last sequence.
+    /// Unverified placeholders, as stream key and last sequence.
     stand_ins: Vec<(Vec<u8>, u64)>,
     values: Vec<ValueRow>,
     /// The key of the oldest entry that stays.
@@ -94,19 +94,19 @@ pub(super) fn expire(
     }))
 }
 
-/// Removes an unverified stand-in because of a limit or a purge. Readers that have not seen it yet get a
+/// Removes an unverified placeholder because of a limit or a purge. Readers that have not seen it yet get a
 /// truncation report.
 pub(super) fn evict_stand_in(transaction: &mut Transaction<'_>, name: &[u8], last: u64) -> Result<(), Fault> {
     let Some(stream) = transaction.view().get(STREAMS, name)? else { return Ok(()) };
     let row = transaction.view().get(BATCHES, &key([stream.number, last]))?;
-    // A stand-in that expires on arrival was never part of this store's history.
+    // A placeholder that expires on arrival was never part of this store's history.
     if let Some(row) = row.filter(|row| transaction.is_committed(row.location) || row.offsets().count() > 1) {
         removed::note(transaction.summary_mut(), &record::split_key(name)?.0, row.offset);
     }
     remove_stand_in(transaction, name, last)
 }
 
-/// Removes an unverified stand-in. Expiring it instead would let a false report remove earlier batches,
+/// Removes an unverified placeholder. Expiring it instead would let a false report remove earlier batches,
 /// and make the store reject later ones.
 pub(super) fn remove_stand_in(
     transaction: &mut Transaction<'_>,

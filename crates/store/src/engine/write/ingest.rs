@@ -96,8 +96,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         if !replaced.iter().all(is_replaceable) {
             return Ok(());
         }
-        // Cursors whose watermark covers a stand-in have read or reported the batch, unless the
-        // stand-in's bounds were false.
+        // Cursors whose watermark covers a placeholder have read or reported the batch, unless the
+        // placeholder's bounds were false.
         let is_same = |(old_last, old): &&(u64, BatchRow)| {
             !old.is_unverified || (old.first, *old_last) == (first, last)
         };
@@ -127,7 +127,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
     }
 
-    /// Stores a stand-in for another archive's damaged batch, or extends an existing stand-in's list of
+    /// Stores a placeholder for another archive's damaged batch, or extends an existing placeholder's list of
     /// stores.
     fn add_stand_in(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
@@ -140,7 +140,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         let view = self.transaction.view();
         let old = match view.batches_within(&row, (first, last))?[..] {
             [] => None,
-            // A stand-in from the current commit cannot be read yet. The next archive sync extends it.
+            // A placeholder from the current commit cannot be read yet. The next archive sync extends it.
             [(old_last, old)]
                 if old.is_damaged
                     && (old.first, old_last) == (first, last)
@@ -166,7 +166,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 self.after_previous(&row, first, self.copy_times(Dates { published_ms, ..dates }))?
             }
         };
-        // A stand-in does not share its arrival with batches, because both may be removed together.
+        // A placeholder does not share its arrival with batches, because both may be removed together.
         let mut arrivals = self.inherited_arrival(&row, old.as_ref())?;
         let arrival =
             Arrival { end: row.verified_end.max(last), arrived_ms: self.now.wall_ms, ..self.new_arrival()? };
@@ -187,7 +187,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
     }
 
-    /// Removes the unverified stand-ins at the end of a stream that lie beyond `newest`, which was just
+    /// Removes the unverified placeholders at the end of a stream that lie beyond `newest`, which was just
     /// published.
     fn remove_stand_ins_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
         let name = record::stream_key(stream);
