@@ -28,7 +28,7 @@ use crate::types::{Incomplete, Left, PublishError, StreamError};
 pub struct Channel {
     driver: DriverHandle,
     name: Result<ChannelName, NameError>,
-    // Bytes of the largest message that is published or taken by this handle.
+    // Maximum size in bytes of a message that this handle publishes or receives.
     largest: usize,
 }
 
@@ -55,13 +55,13 @@ impl Channel {
         self
     }
 
-    /// This channel with messages of one type, which a [`Codec`] converts to and from bytes.
+    /// Converts this handle to a typed channel, whose messages are encoded and decoded by a [`Codec`].
     #[must_use]
     pub const fn with_codec<T, C: Codec<T>>(self) -> TypedChannel<T, C> {
         TypedChannel::new(self)
     }
 
-    /// This channel with messages of a serde type as JSON.
+    /// Converts this handle to a typed channel that encodes a serde type as JSON.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -78,7 +78,7 @@ impl Channel {
         TypedChannel::new(self)
     }
 
-    /// This channel with messages of a serde type as CBOR.
+    /// Converts this handle to a typed channel that encodes a serde type as CBOR.
     #[cfg(feature = "cbor")]
     #[must_use]
     pub const fn cbor<T>(self) -> TypedChannel<T, super::Cbor> {
@@ -133,7 +133,7 @@ impl Channel {
     async fn replace_filter(&self, filter: Option<Box<dyn Filter>>) -> Result<(), Left> {
         match &self.name {
             Ok(name) => self.driver.replace_filter(Some(name.clone()), filter).await,
-            // Nothing is ever published there.
+            // A channel with an invalid name carries no messages.
             Err(_) => Ok(()),
         }
     }
@@ -164,13 +164,13 @@ impl Channel {
                 let channel = name.clone();
                 self.driver.ask(|reply| Command::SetPriority { channel, priority, reply }).await
             }
-            // Nothing is ever published there.
+            // A channel with an invalid name carries no messages.
             Err(_) => Ok(()),
         }
     }
 
-    /// Makes this node a custodian of this channel, whatever its [role](crate::Join::role): for a
-    /// short-lived program to which the channel's messages are addressed. Cancel safe.
+    /// Makes this node a custodian of this channel, regardless of its [role](crate::Join::role). Use it in a
+    /// short-lived program that is the intended recipient of the channel's messages. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -179,7 +179,7 @@ impl Channel {
         self.driver.command(Command::TakeCustody(name.clone())).await
     }
 
-    /// The channel's name.
+    /// Returns the channel's name.
     ///
     /// # Errors
     /// [`NameError`] if the name is invalid.
@@ -188,11 +188,11 @@ impl Channel {
     }
 
     /// Publishes a message to every member of the mesh. Each receives it exactly once and in this node's
-    /// order, or gets a report of exactly what it missed.
+    /// order, or gets a loss report.
     ///
     /// Returns when the message is *accepted*: numbered, retained and queued for sending. It applies
     /// backpressure, waiting while members that keep up (those that read 64 KiB/s, anywhere in the mesh) are
-    /// too far behind. Waiting callers are served in order. While there is no neighbor, messages are held
+    /// too far behind. Waiting callers are served in order. While there is no neighbor, messages are buffered
     /// for the first one, up to `held_alone_bytes`, or with a [store](crate::Join::store) synced to its
     /// outbox.
     ///
@@ -206,8 +206,9 @@ impl Channel {
         Ok(Published::new((accepted, None), &self.driver))
     }
 
-    /// Like [`publish`](Self::publish), but fails immediately instead of waiting. Cancel safe in the same
-    /// way.
+    /// Publishes like [`publish`](Self::publish), but fails immediately under backpressure.
+    ///
+    /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
     /// # Errors
     /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
@@ -217,19 +218,20 @@ impl Channel {
         Ok(Published::new((accepted, None), &self.driver))
     }
 
-    /// Publishes the value of a key. It is an ordinary message, but members also keep the last one of each
+    /// Publishes the value of a key. It is an ordinary message, but members also retain the last one of each
     /// key for late joiners that ask for [`History::Latest`](crate::History::Latest). An empty payload
     /// deletes the value.
     ///
     /// If two members set the same key, the later publish time wins. Keys have 1 to 64 bytes; an empty key
-    /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default), beyond which
-    /// the least recently changed are evicted.
+    /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default), beyond which the
+    /// least recently changed are evicted.
     ///
-    /// A value is dated later than the one that it replaces, even if that is ahead of this node's clock. For
-    /// that, the first call in a channel after a connect asks the archives and neighbors for such values, and a
-    /// call within 3 s of the join waits that long for a neighbor. [`stored`](Published::stored) and
-    /// [`committed`](Published::committed) check the date, and publish the value again if it lost to one that
-    /// existed before this call. Subscribers to all messages then get it twice.
+    /// A value gets a later timestamp than the one it replaces, even if that is ahead of this node's clock.
+    /// To find such timestamps, the first call in a channel after connecting queries the archives and
+    /// neighbors, and a call within 3 s of the join waits up to that long for a neighbor.
+    /// [`stored`](Published::stored) and [`committed`](Published::committed) verify the timestamp, and
+    /// republish the value if it lost to one that existed before this call. Subscribers to all messages then
+    /// receive it twice.
     ///
     /// ```no_run
     /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
@@ -263,15 +265,15 @@ impl Channel {
         Ok(Published::new(written, &self.driver))
     }
 
-    /// Like [`publish_keyed`](Self::publish_keyed), for synchronous code such as a language binding. It
-    /// needs no runtime context, and briefly takes the mesh's lock. A [`Filter`] runs under that lock, so
-    /// calling this from one deadlocks.
+    /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
+    /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`] runs under that
+    /// lock, so calling this from one deadlocks.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
-    /// while other publishers wait, and always with an outbox. Pass it to `publish_keyed` then.
+    /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
     ///
-    /// It does not wait for the values of other members. If an earlier one turns out to have a later date, the
-    /// value is published again.
+    /// It does not wait for the values of other members. If an existing value turns out to have a later
+    /// timestamp, this one is republished.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
@@ -320,9 +322,9 @@ impl Channel {
         self.publish_volatile_for(VOLATILE_LIFETIME, key, payload).await
     }
 
-    /// Like [`publish_volatile`](Self::publish_volatile), with a custom lifetime.
+    /// Publishes like [`publish_volatile`](Self::publish_volatile), with a custom lifetime.
     ///
-    /// Cancel safe in the same way.
+    /// Cancel safe: if the future is dropped, the value was either sent or is not sent at all.
     ///
     /// # Errors
     /// [`PublishError::DatagramTooLarge`] names the limit.
@@ -448,7 +450,7 @@ impl Channel {
     }
 
     /// Accepts other members' requests in this channel. Until this is called, they are refused. A later call
-    /// replaces an earlier one. See [`request`](Self::request) for an example.
+    /// replaces an earlier one.
     pub fn requests(&self) -> Requests {
         let arrived = match &self.name {
             Ok(name) => self.driver.listeners().accept_requests(name),
@@ -471,7 +473,7 @@ impl Channel {
         self.driver.publish(channel, payload, lane, when_busy).await
     }
 
-    /// The channel's name, if it is valid and `payload` is within the channel's limit.
+    /// Returns the channel's name, if it is valid and `payload` is within the handle's size limit.
     fn checked_name(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
         let channel = self.name.as_ref().map_err(Clone::clone)?;
         if payload.len() > self.largest {
@@ -488,7 +490,7 @@ impl fmt::Debug for Channel {
     }
 }
 
-/// A receiver that yields nothing, for a channel whose name is invalid.
+/// Returns a closed receiver, for a channel whose name is invalid.
 fn ended<T>() -> mpsc::Receiver<T> {
     mpsc::channel(1).1
 }

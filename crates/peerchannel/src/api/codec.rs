@@ -1,4 +1,4 @@
-//! How the messages of a typed channel become bytes: protobuf, and serde formats behind cargo features.
+//! Codecs for typed channels: protobuf, and serde formats behind cargo features.
 
 use bytes::Bytes;
 #[cfg(any(feature = "json", feature = "cbor"))]
@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Converts the messages of a [`TypedChannel`](crate::TypedChannel) to and from bytes.
 pub trait Codec<T> {
-    /// Why a conversion failed.
+    /// The error of a failed conversion.
     type Error: std::error::Error;
 
     /// Encodes a message.

@@ -10,7 +10,7 @@ use crate::driver::{Command, DriverHandle, approach};
 use crate::net::diagnostics::Session;
 use crate::types::DiagnosticsError;
 
-/// How long a report may take, including the dial: hole punching takes some seconds.
+/// Timeout for a report. It includes the dial, where hole punching can take several seconds.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the [`Diagnostics`] of one member; made by [`Mesh::inspect`](crate::Mesh::inspect).
@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Inspector {
     driver: DriverHandle,
     member: NodeId,
-    // Taken out for each request, so that a cancelled one leaves no reply behind for the next.
+    // Taken out during each request, so that the reply to a cancelled request is not read by the next one.
     session: Option<Session>,
 }
 
@@ -54,7 +54,7 @@ impl Inspector {
     }
 
     async fn request(&mut self) -> Result<Diagnostics, DiagnosticsError> {
-        // Members end sessions after a while, so an error on an old one says nothing about the member.
+        // Members close sessions after a while, so an error on a reused session is retried on a new one.
         if let Some(mut session) = self.session.take()
             && let Ok(report) = session.request().await
         {

@@ -1,4 +1,4 @@
-//! Joining a mesh: the options, and what happens when they are awaited.
+//! The [`Join`] builder: its options, their validation, and the start of the mesh's driver.
 
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -48,7 +48,7 @@ pub struct Join {
     literal_name: bool,
     node: Option<LocalNode>,
     options: NodeOptions,
-    // The first option given that only a node of one's own can take.
+    // The first node-level option that was set. Setting one is an error when joining on an existing node.
     option_of_node: Option<&'static str>,
     password: Option<Zeroizing<String>>,
     allow_weak_password: bool,
@@ -99,9 +99,9 @@ impl Join {
         self
     }
 
-    /// The mesh password, normalized by RFC 8265 and not trimmed. Nodes with different passwords refuse each
-    /// other, and the handshake allows no offline guessing. A password with an estimated strength below 40
-    /// bits is rejected: use six random words. Default: none.
+    /// Sets the mesh password, which is normalized by RFC 8265 and not trimmed. Nodes with different
+    /// passwords refuse each other, and the handshake allows no offline guessing. A password with an
+    /// estimated strength below 40 bits is rejected: use six random words. Default: none.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = Some(Zeroizing::new(password.into()));
         self
@@ -162,144 +162,149 @@ impl Join {
         self
     }
 
-    /// The file of the node's identity, created if it is missing and locked while in use. By
+    /// Loads the node's identity from a file, which is created if it is missing and locked while in use. By
     /// default the node gets a new identity for each process.
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.options = self.options.identity(path);
         self.of_node("identity")
     }
 
-    /// See [`NodeOptions::state_folder`]. Default: beside the identity file.
+    /// Sets the folder for the node's persistent state; see [`NodeOptions::state_folder`]. Default: beside
+    /// the identity file.
     pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.options = self.options.state_folder(folder);
         self.of_node("state_folder")
     }
 
-    /// An identity that the program stores itself. Its epochs follow the clock: after a restart with a clock
-    /// that was set back, it rejoins above the known epoch. Default: a new one for each process.
+    /// Sets an identity that the program stores itself. Its epochs follow the clock: after a restart with a
+    /// clock that was set back, the node rejoins above the known epoch. Default: a new identity for each
+    /// process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.options = self.options.identity_key(identity);
         self.of_node("identity_key")
     }
 
-    /// A [`Ticket`] or its text, which names the mesh and some of its nodes. The mesh's credential is still
-    /// needed, unless the ticket was made [to admit](Mesh::admit_by_ticket). May be given repeatedly.
+    /// Adds a [`Ticket`] or its text, which names the mesh and some of its nodes. The mesh's credential is
+    /// still needed, unless the ticket was made [to admit](Mesh::admit_by_ticket). May be called repeatedly.
     /// Default: none.
     pub fn ticket(mut self, ticket: impl Into<String>) -> Self {
         self.resolvers.push(ResolverChoice::Ticket(ticket.into()));
         self
     }
 
-    /// Where to look for other nodes, as a [`ResolverUri`](crate::resolver::ResolverUri) or its text: `lan`,
-    /// `static:ADDR[,ADDR...]`, `ticket:TICKET`, `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a first
-    /// node whose address is known; with the cargo features of these names also `dns:NAME[:PORT][@SERVER]`
-    /// and `dht[:ADDR,...]`, the BitTorrent DHT. May be given repeatedly, and all are queried. The default
-    /// is `lan`, or only the tickets if any were given.
+    /// Adds a source of peer addresses, as a [`ResolverUri`](crate::resolver::ResolverUri) or its text:
+    /// `lan`, `static:ADDR[,ADDR...]`, `ticket:TICKET`, `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a
+    /// first node whose address is known; with the cargo features of these names also
+    /// `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the BitTorrent DHT. May be called repeatedly, and all
+    /// resolvers are queried. The default is `lan`, or only the tickets if any were given.
     pub fn resolver(mut self, uri: impl Into<String>) -> Self {
         self.resolvers.push(ResolverChoice::Uri(uri.into()));
         self
     }
 
-    /// A custom resolver. May be given repeatedly, and combined with others. Default: none.
+    /// Adds a custom resolver. May be called repeatedly, and combined with other resolvers. Default: none.
     pub fn custom_resolver(mut self, resolver: impl Resolver) -> Self {
         self.resolvers.push(ResolverChoice::Custom(Arc::new(resolver)));
         self
     }
 
-    /// The UDP address to listen on, such as `127.0.0.1:4000`; port 0 picks a free port. Default: a free
+    /// Sets the UDP address to listen on, such as `127.0.0.1:4000`; port 0 picks a free port. Default: a free
     /// port on all interfaces.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.options = self.options.listen(address);
         self.of_node("listen")
     }
 
-    /// A custom socket instead of the operating system's, such as a proxy, a tunnel or a simulated network.
-    /// See [`NodeOptions::socket`]. Default: a UDP socket.
+    /// Replaces the operating system's socket with a custom one, such as a proxy, a tunnel or a simulated
+    /// network. See [`NodeOptions::socket`]. Default: a UDP socket.
     pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
         self.options = self.options.socket(socket);
         self.of_node("socket")
     }
 
-    /// A custom wall clock; see [`NodeOptions::wall_clock`]. Default: the system clock.
+    /// Sets a custom wall clock; see [`NodeOptions::wall_clock`]. Default: the system clock.
     pub fn wall_clock(mut self, now: impl Fn() -> std::time::SystemTime + Send + Sync + 'static) -> Self {
         self.options = self.options.wall_clock(now);
         self.of_node("wall_clock")
     }
 
-    /// An address to advertise to other nodes, such as a forwarded port. May be given repeatedly. Default:
-    /// the interface addresses.
+    /// Adds an address to advertise to other nodes, such as a forwarded port. May be called repeatedly.
+    /// Default: the interface addresses.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.options = self.options.advertise(address);
         self.of_node("advertise")
     }
 
-    /// The optional features this node offers to others; see [`NodeOptions::offer`]. Default: all.
+    /// Sets the optional protocol features that this node offers; see [`NodeOptions::offer`]. Default: all.
     pub fn offer(mut self, features: Features) -> Self {
         self.options = self.options.offer(features);
         self.of_node("offer")
     }
 
-    /// See [`NodeOptions::congestion_control`]. Default: [`CongestionControl::LossTolerant`].
+    /// Sets the congestion control algorithm; see [`NodeOptions::congestion_control`]. Default:
+    /// [`CongestionControl::LossTolerant`].
     pub fn congestion_control(mut self, algorithm: CongestionControl) -> Self {
         self.options = self.options.congestion_control(algorithm);
         self.of_node("congestion_control")
     }
 
-    /// See [`NodeOptions::relay_for_others`]. Default: yes.
+    /// Sets whether this node relays for members behind NATs; see [`NodeOptions::relay_for_others`]. Default:
+    /// yes.
     pub fn relay_for_others(mut self, relays: bool) -> Self {
         self.options = self.options.relay_for_others(relays);
         self.of_node("relay_for_others")
     }
 
-    /// See [`NodeOptions::port_mapping`]. Default: no.
+    /// Sets whether this node requests a port mapping; see [`NodeOptions::port_mapping`]. Default: no.
     #[cfg(feature = "port-mapping")]
     pub fn port_mapping(mut self, maps: bool) -> Self {
         self.options = self.options.port_mapping(maps);
         self.of_node("port_mapping")
     }
 
-    /// This node's display name: at most 64 bytes of UTF-8, not necessarily unique. Default: none, and the
-    /// first digits of its id are shown.
+    /// Sets this node's display name: at most 64 bytes of UTF-8, not necessarily unique. Default: none, and
+    /// the first digits of the node id are shown.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// The propagation filter, which decides once per message whether it is delivered here and whether it is
-    /// forwarded. It runs for every message, so it must be fast. Default: all are delivered and forwarded.
+    /// Sets the propagation filter, which decides once per message whether it is delivered here and whether
+    /// it is forwarded. It runs for every message, so it must be fast. Default: all are delivered and
+    /// forwarded.
     pub fn filter(mut self, filter: impl Filter + 'static) -> Self {
         self.filter = Some(Box::new(filter));
         self
     }
 
-    /// The node's configuration for this mesh. Default: [`Config::default`].
+    /// Sets the node's configuration for this mesh. Default: [`Config::default`].
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
     }
 
-    /// Whether this node's messages are also delivered to its own subscriptions. Default: as in the
+    /// Sets whether this node's messages are also delivered to its own subscriptions. Default: as in the
     /// configuration, where it is off.
     pub fn echo(mut self, echo: bool) -> Self {
         self.echo = Some(echo);
         self
     }
 
-    /// Whether other members may rely on this node to keep their messages. A short-lived program that
-    /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian
-    /// while it subscribes, answers requests or accepts streams.
+    /// Sets whether other members may rely on this node to retain their messages. A short-lived program that
+    /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian while it
+    /// subscribes, answers requests or accepts streams.
     pub fn role(mut self, role: Role) -> Self {
         self.role = role;
         self
     }
 
-    /// Keeps messages on disk, in a folder that is created if it is missing and locked while in use.
+    /// Stores messages on disk, in a folder that is created if it is missing and locked while in use.
     /// Default: memory only.
     ///
-    /// The node becomes an *archive*: it stores every channel (up to 10 GiB), fetches what it has missed,
-    /// and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*: what
-    /// it publishes without a neighbor is synced before `publish` returns, and is sent once by this run or
-    /// a later one. A [`Role::Transient`] has only the outbox.
+    /// The node becomes an *archive*: it stores every channel (up to 10 GiB), fetches the messages it has
+    /// missed, and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*: a
+    /// message published without a neighbor is synced before `publish` returns, and is sent once by this run
+    /// or a later one. A [`Role::Transient`] has only the outbox.
     ///
     /// ```no_run
     /// # async fn example(password: &str) -> peerchannel::Result<()> {
@@ -311,7 +316,8 @@ impl Join {
         self.store_with(StoreOptions::new(folder))
     }
 
-    /// Like [`store`](Self::store), with a choice of channels and limits. Default: memory only.
+    /// Stores messages like [`store`](Self::store), with a choice of channels and limits. Default: memory
+    /// only.
     pub fn store_with(mut self, options: StoreOptions) -> Self {
         self.store = Some(options);
         self
@@ -379,7 +385,7 @@ impl Join {
         driver::start(node, plan).await.map(Mesh::new)
     }
 
-    /// What this node knows of the mesh's password; `None` if it has none.
+    /// Validates the credential options, and returns the password or ticket secret, if the mesh uses one.
     fn credential(
         &self,
         mesh: &MeshName,
@@ -410,11 +416,10 @@ impl IntoFuture for Join {
     type Output = Result<Mesh, JoinError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    /// Joins. Takes about 0.2 s where a password is stretched. Dropping the future joins
-    /// nothing.
+    /// Joins the mesh. Stretching a password takes about 0.2 s. Dropping the future cancels the join.
     ///
     /// # Errors
-    /// [`JoinError`]; nothing is left behind then.
+    /// [`JoinError`]; a failed join leaves no state behind.
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.join())
     }

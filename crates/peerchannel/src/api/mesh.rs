@@ -1,4 +1,4 @@
-//! A handle of a joined mesh.
+//! [`Mesh`], the handle of a joined mesh.
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
@@ -79,12 +79,12 @@ impl Mesh {
     /// Returns a channel of this mesh after validating its name.
     ///
     /// # Errors
-    /// [`NameError`] says what is wrong with the name.
+    /// [`NameError`] if the name is invalid.
     pub fn try_channel(&self, name: impl AsRef<str>) -> Result<Channel, NameError> {
         Ok(Channel::new(self.driver.clone(), Ok(ChannelName::new(name.as_ref())?)))
     }
 
-    /// A channel of protobuf messages of one type.
+    /// Returns a typed channel that carries protobuf messages of one type.
     #[must_use]
     pub fn channel_of<T: prost::Message + Default>(&self, name: impl AsRef<str>) -> TypedChannel<T> {
         TypedChannel::new(self.channel(name))
@@ -120,12 +120,12 @@ impl Mesh {
         Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
     }
 
-    /// Waits until the [outbox](Join::store) is empty: a custodian has each of its messages, and so has an
-    /// archive if the mesh has one for the channel. Returns at once without a store. Messages that have to
-    /// wait for a later run are not waited for; [`store_usage`](Self::store_usage) counts them. Cancel safe.
+    /// Waits until the [outbox](Join::store) is empty: each of its messages has reached a custodian, and also
+    /// an archive if the mesh has one for the channel. Returns at once without a store. Messages that are
+    /// deferred to a later run are not awaited; [`store_usage`](Self::store_usage) counts them. Cancel safe.
     ///
     /// # Errors
-    /// [`Left`]. What is left in the outbox is sent by the next run.
+    /// [`Left`]. The next run sends the remaining messages.
     pub async fn flush_outbox(&self) -> Result<(), Left> {
         let durable = self.driver.durable();
         match durable.outbox() {
@@ -134,22 +134,22 @@ impl Mesh {
         }
     }
 
-    /// The archives that the [outbox](Join::store) is waiting for. If one is retired, pass it to
+    /// Returns the archives that the [outbox](Join::store) is waiting for. If one is retired, pass it to
     /// [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
     #[must_use]
     pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
         self.driver.durable().awaited_archives()
     }
 
-    /// How much this node's [store](Join::store) holds; `None` if it has none. Cancel safe.
+    /// Returns how much this node's [store](Join::store) holds, or `None` without a store. Cancel safe.
     ///
     /// # Errors
-    /// [`StoreError`] if it cannot be read, or the mesh was left.
+    /// [`StoreError`] if the store cannot be read, or the mesh was left.
     pub async fn store_usage(&self) -> Result<Option<Usage>, StoreError> {
         self.driver.durable().usage().await
     }
 
-    /// How full and how healthy this node's [store](Join::store) is; `None` if it has none.
+    /// Returns the size and health of this node's [store](Join::store), or `None` without a store.
     #[must_use]
     pub fn store_status(&self) -> Option<crate::types::StoreStatus> {
         self.driver.durable().status()
@@ -170,7 +170,7 @@ impl Mesh {
     /// recall the message.
     ///
     /// # Errors
-    /// [`DirectError`] tells whether it may have arrived anyway.
+    /// [`DirectError`], whose cause indicates whether the message may have arrived anyway.
     pub async fn send_direct(&self, to: NodeId, payload: impl Into<Bytes> + Send) -> Result<(), DirectError> {
         let (reply, answer) = oneshot::channel();
         self.driver.command(Command::Direct { to, payload: payload.into(), reply }).await?;
@@ -178,8 +178,8 @@ impl Mesh {
     }
 
     /// Sets the propagation filter, which decides once per message whether it is delivered here and whether
-    /// it is forwarded. Without a filter, all are both. A channel may have an additional filter
-    /// ([`Channel::set_filter`]).
+    /// it is forwarded. Without a filter, every message is delivered and forwarded. A channel may have an
+    /// additional filter ([`Channel::set_filter`]).
     ///
     /// Returns once the filter is in effect for everything published later. The filter blocks the mesh and
     /// its publishers while it runs, so it must not publish or wait for a task that does.
@@ -344,7 +344,7 @@ impl Mesh {
         self.driver.ask(Command::Members).await
     }
 
-    /// The number of members, and whether [`members`](Self::members) lists all of them.
+    /// Returns the number of members, and whether [`members`](Self::members) lists all of them.
     ///
     /// Cancel safe.
     ///
@@ -354,7 +354,7 @@ impl Mesh {
         self.driver.ask(Command::Size).await
     }
 
-    /// This node's links, addresses and resolvers. Cancel safe.
+    /// Returns this node's links, addresses and resolvers. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -371,7 +371,7 @@ impl Mesh {
         Ok(self.driver.ask(Command::ProbeNetwork).await?.run().await)
     }
 
-    /// The counters since the mesh was joined. Cancel safe.
+    /// Returns the counters since the mesh was joined. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -379,13 +379,14 @@ impl Mesh {
         self.driver.ask(Command::Stats).await
     }
 
-    /// A reader of a member's links and counters; the member may be this node. Nothing is sent yet.
+    /// Returns a reader of a member's links and counters; the member may be this node. No request is sent
+    /// until a report is read.
     #[must_use]
     pub fn inspect(&self, member: NodeId) -> Inspector {
         Inspector::new(self.driver.clone(), member)
     }
 
-    /// Whether this node has a neighbor.
+    /// Returns whether this node has a neighbor.
     #[must_use]
     pub fn is_online(&self) -> bool {
         self.driver.readiness().online
@@ -452,7 +453,8 @@ impl Mesh {
         self.revoke(&ticket.parse()?).await
     }
 
-    /// Like [`revoke_ticket`](Self::revoke_ticket), for a ticket that is already parsed. Cancel safe.
+    /// Revokes a ticket like [`revoke_ticket`](Self::revoke_ticket), but takes it already parsed. Cancel
+    /// safe.
     ///
     /// # Errors
     /// [`RevokeError`].
@@ -462,58 +464,59 @@ impl Mesh {
         Ok(self.driver.ask(|reply| Command::Revoke { revocation, reply }).await?)
     }
 
-    /// Leaves the mesh within 2 s. Up to one second (`leave_timeout`) goes to finding a custodian for this
-    /// node's messages and those in its custody; [`events`](Self::events) report those that no custodian
-    /// took. Every handle, channel and subscription ends with it. Leaving twice is harmless. Dropping the
-    /// future does not cancel leaving.
+    /// Leaves the mesh gracefully, within 2 s. It spends up to one second (`leave_timeout`) looking for a
+    /// custodian for this node's messages and those in its custody; [`events`](Self::events) report those
+    /// that no custodian took. Every handle, channel and subscription ends with it. Leaving twice is
+    /// harmless. Dropping the future does not cancel leaving.
     pub async fn leave(&self) {
-        // A mesh that is left already has nobody to take the command.
+        // The command fails only if the driver has already stopped.
         let _ = self.driver.command(Command::Leave(None)).await;
         self.driver.stopped().await;
     }
 
-    /// Like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other member
-    /// is known, and returns the outcome. Dropping the future does not cancel leaving.
+    /// Leaves like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other
+    /// member is known, and returns the outcome. Dropping the future does not cancel leaving.
     ///
     /// # Errors
-    /// [`LeaveError`] if no custodian took some messages. The node has left regardless.
+    /// [`LeaveError`] if some messages reached no custodian. The node has left regardless.
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
         let _ = self.driver.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
         self.driver.stopped().await;
         self.driver.readiness().left_behind.into_result()
     }
 
-    /// The mesh's name.
+    /// Returns the mesh's name.
     #[must_use]
     pub fn mesh_name(&self) -> &MeshName {
         &self.driver.info().mesh_name
     }
 
-    /// The mesh id, derived from its name and its kind of credential.
+    /// Returns the mesh id, which is derived from the mesh's name and kind of credential.
     #[must_use]
     pub fn mesh_id(&self) -> MeshId {
         self.driver.info().mesh
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.driver.info().node
     }
 
-    /// This node's display name.
+    /// Returns this node's display name.
     #[must_use]
     pub fn name(&self) -> &MemberName {
         &self.driver.info().name
     }
 
-    /// The epoch of this node's join. It increases with [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
+    /// Returns the epoch of this node's join. It increases with
+    /// [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         *self.driver.info().epoch.borrow()
     }
 
-    /// The UDP address this node listens on.
+    /// Returns the UDP address that this node listens on.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.driver.info().local_address

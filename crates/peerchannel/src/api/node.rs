@@ -15,8 +15,8 @@ use crate::net::{LocalNode, NodeSetup};
 use crate::platform::{WallClock, blocking};
 use crate::types::StartError;
 
-/// How long closing waits until everyone was told: some round trips. It would wait for dials
-/// that nobody answers, too, and a process that is told to end does so within 2 s.
+/// Timeout for notifying peers on close: a few round trips. Without it, closing would also wait for
+/// unanswered dials, although a process must exit within 2 s of being asked to.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A builder for a [`Node`]: set options, then call [`start`](Self::start).
@@ -45,19 +45,19 @@ enum IdentityChoice {
 }
 
 impl NodeOptions {
-    /// The defaults: a free port on all interfaces, and a new identity.
+    /// Returns the default options: a free port on all interfaces, and a new identity.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The UDP address to listen on; port 0 picks a free port. Default: a free port on all interfaces.
+    /// Sets the UDP address to listen on; port 0 picks a free port. Default: a free port on all interfaces.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen = Some(address);
         self
     }
 
-    /// A custom socket instead of the operating system's, such as a proxy, a tunnel or a simulated network.
-    /// `listen` is then ignored. The socket's own address is advertised unless
+    /// Replaces the operating system's socket with a custom one, such as a proxy, a tunnel or a simulated
+    /// network. `listen` is then ignored. The socket's own address is advertised unless
     /// [`advertise`](Self::advertise) gives one. Default: a UDP socket.
     ///
     /// Such a node uses no relays.
@@ -69,65 +69,68 @@ impl NodeOptions {
         self
     }
 
-    /// A custom wall clock, to test clock skew and steps. It dates epochs, messages, stored data and cursors,
-    /// but certificates and tickets are not checked against it. Default: the system clock.
+    /// Sets a custom wall clock, to test clock skew and steps. It provides the timestamps of epochs,
+    /// messages, stored data and cursors, but certificates and tickets are not checked against it. Default:
+    /// the system clock.
     pub fn wall_clock(mut self, now: impl Fn() -> SystemTime + Send + Sync + 'static) -> Self {
         self.clock = WallClock::custom(now);
         self
     }
 
-    /// An address to advertise to other nodes, such as a forwarded port. May be given repeatedly. Default:
-    /// the interface addresses.
+    /// Adds an address to advertise to other nodes, such as a forwarded port. May be called repeatedly.
+    /// Default: the interface addresses.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.advertise.push(address);
         self
     }
 
-    /// The file of the node's identity, created if it is missing and locked while in use.
+    /// Loads the node's identity from a file, which is created if it is missing and locked while in use.
     /// Default: none, and a new identity for each process.
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.identity = IdentityChoice::File(path.into());
         self
     }
 
-    /// The folder for what a node with an [identity file](Self::identity) keeps across restarts: its epochs,
-    /// the addresses of members, and a lock. It is created if it is missing. Default: beside the identity
-    /// file, or nowhere if that is read-only.
+    /// Sets the folder in which a node with an [identity file](Self::identity) persists its state: its
+    /// epochs, the addresses of members, and a lock. The folder is created if it is missing. Default: beside
+    /// the identity file, or no persistent state if that folder is read-only.
     pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.state_folder = Some(folder.into());
         self
     }
 
-    /// An identity that the program stores itself. Its epochs follow the clock: after a restart with a clock
-    /// that was set back, it rejoins above the known epoch. Default: a new one for each process.
+    /// Sets an identity that the program stores itself. Its epochs follow the clock: after a restart with a
+    /// clock that was set back, the node rejoins above the known epoch. Default: a new identity for each
+    /// process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.identity = IdentityChoice::Key(identity);
         self
     }
 
-    /// The optional protocol features that this node offers; default: all that this release supports. A node
-    /// that offers fewer behaves like an earlier release, and [`Features::NONE`] like the first. Use it for
-    /// a two-step rolling upgrade or rollback, and to test one. Unknown bits are not offered.
+    /// Sets the optional protocol features that this node offers; default: all that this release supports. A
+    /// node that offers fewer behaves like an earlier release, and [`Features::NONE`] like the first. Use it
+    /// for a two-step rolling upgrade or rollback, and to test one. Unknown bits are not offered.
     pub fn offer(mut self, features: Features) -> Self {
         self.withheld = !features;
         self
     }
 
-    /// The algorithm that limits how fast this node sends. Default: [`CongestionControl::LossTolerant`].
+    /// Sets the congestion control algorithm. Default: [`CongestionControl::LossTolerant`].
     pub fn congestion_control(mut self, algorithm: CongestionControl) -> Self {
         self.congestion_control = algorithm;
         self
     }
 
-    /// Whether this node, if others can dial it, introduces members behind NATs and forwards their
-    /// encrypted packets where hole punching fails: for up to 256 members at 20 Mbit/s each. Default: yes.
+    /// Sets whether this node acts as a relay if it is reachable. A relay introduces members behind NATs, and
+    /// forwards their encrypted packets where hole punching fails: for up to 256 members at 20 Mbit/s each.
+    /// Default: yes.
     pub fn relay_for_others(mut self, relays: bool) -> Self {
         self.refuses_to_relay = !relays;
         self
     }
 
-    /// Whether to ask the NAT gateway to forward this node's port, by PCP, NAT-PMP or UPnP. That opens the
-    /// port to the Internet. Default: no.
+    /// Sets whether to ask the NAT gateway to forward this node's port, by PCP, NAT-PMP or UPnP. That opens
+    /// the port to the Internet. Default: no.
     #[cfg(feature = "port-mapping")]
     pub fn port_mapping(mut self, maps: bool) -> Self {
         self.maps_port = maps;
@@ -148,7 +151,7 @@ impl NodeOptions {
             IdentityChoice::Ephemeral => (Identity::generate(), EpochSource::ephemeral()),
             IdentityChoice::Key(identity) => (identity, EpochSource::ephemeral()),
             IdentityChoice::File(path) => {
-                // Reads, and perhaps writes and syncs, a few small files.
+                // Blocking I/O: reads, and may write and sync, a few small files.
                 let open = move || match self.state_folder {
                     Some(folder) => IdentityFile::open_with_state(path, folder),
                     None => IdentityFile::open(path),
@@ -201,7 +204,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node with default options. Dropping the future starts nothing.
+    /// Starts a node with default options. Dropping the future starts nothing.
     ///
     /// # Errors
     /// [`StartError`].
@@ -209,7 +212,7 @@ impl Node {
         NodeOptions::new().start().await
     }
 
-    /// Options for a node.
+    /// Returns a builder for a node with custom options.
     pub fn options() -> NodeOptions {
         NodeOptions::new()
     }
@@ -219,13 +222,13 @@ impl Node {
         Join::new(name.into(), Some(self.local.clone()))
     }
 
-    /// The node's id: its public key.
+    /// Returns the node's id: its public key.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.local.state().id
     }
 
-    /// The UDP address that the node listens on.
+    /// Returns the UDP address that the node listens on.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.local.state().local_address

@@ -1,4 +1,4 @@
-//! What a publisher can learn about a message after it was accepted.
+//! Receipts for published messages: commitment, delivery and storage.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
@@ -11,10 +11,10 @@ use tokio::time::{Instant, timeout};
 use crate::driver::{Accepted, Command, DriverHandle, Durable, KeyedWrite, ask};
 use crate::types::{CommitError, DeliveryError, Left, Reached, StoredError};
 
-/// An accepted message of this node.
+/// The receipt for a message that this node has published.
 ///
-/// If the node [rejoins](crate::MeshEvent::Rejoined) before the message is committed, receivers see
-/// another epoch and sequence than these. The methods still refer to the same message.
+/// If the node [rejoins](crate::MeshEvent::Rejoined) before the message is committed, receivers see a
+/// different epoch and sequence number. The methods still refer to the same message.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Published {
@@ -24,17 +24,17 @@ pub struct Published {
     /// node, or if it waits in the [outbox](crate::Join::store) and has no number yet.
     pub sequence: Sequence,
     accepted: Accepted,
-    // Only of a value.
+    // Set only for a keyed message.
     write: Option<KeyedWrite>,
-    // Weak: to remember a message is not to take part.
+    // Weak, so that a receipt does not keep the mesh joined.
     commands: mpsc::WeakSender<Command>,
     durable: Weak<Durable>,
 }
 
-/// How long [`Published::delivered`] waits for members that do not have the message.
+/// Default timeout of [`Published::delivered`].
 const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
 
-// As for `DriverHandle`.
+// Unwind safe for the same reason as `DriverHandle`.
 impl std::panic::UnwindSafe for Published {}
 impl std::panic::RefUnwindSafe for Published {}
 
@@ -52,12 +52,12 @@ impl Published {
     }
 
     /// Waits until the message is *committed*: a custodian, which is another long-running member
-    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. While there is none this keeps
-    /// waiting; add a timeout if needed. Returns at once for a message that the propagation filter kept on
-    /// this node. Cancel safe.
+    /// ([`Join::role`](crate::Join::role)), has it, so this node may exit. Without a custodian this waits
+    /// indefinitely; add a timeout if needed. Returns at once for a message that the propagation filter kept
+    /// on this node. Cancel safe.
     ///
-    /// For a [value](crate::Channel::publish_keyed) it also asks the archives and neighbors for an earlier one
-    /// with a later date, and then publishes it again.
+    /// For a [keyed value](crate::Channel::publish_keyed) it also queries the archives and neighbors, and
+    /// republishes the value if a previous one has a later timestamp.
     ///
     /// # Errors
     /// [`CommitError::Left`] if this node left the mesh first.
@@ -89,11 +89,11 @@ impl Published {
         self.delivered_within(DELIVERED_WITHIN).await
     }
 
-    /// Like [`delivered`](Self::delivered), with a custom timeout. With zero it does not wait even for the
-    /// first answers.
+    /// Counts members like [`delivered`](Self::delivered), with a custom timeout. With zero it does not wait
+    /// even for the first answers.
     ///
     /// A member has the message when its node does, whether or not the application has read it. While this
-    /// node has no neighbor the message is held for the first one, and this waits. Cancel safe.
+    /// node has no neighbor the message is buffered for the first one, and this call waits. Cancel safe.
     ///
     /// # Errors
     /// [`DeliveryError`].
@@ -109,12 +109,12 @@ impl Published {
         ask(&self.commands, |reply| Command::CountMembersWith { channel, sequence, within, reply }).await?
     }
 
-    /// Waits until `copies` [archives](crate::Join::store) have synced the message to disk. This node
-    /// counts if it archives the channel itself. While there are too few this keeps waiting; see
+    /// Waits until `copies` [archives](crate::Join::store) have synced the message to disk. This node counts
+    /// if it archives the channel itself. With too few archives this waits indefinitely; see
     /// [`stored_within`](Self::stored_within). Cancel safe.
     ///
-    /// A [value](crate::Channel::publish_keyed) is confirmed once it also supersedes what these archives had
-    /// when it was published. It is published again if that needs a later date.
+    /// A [keyed value](crate::Channel::publish_keyed) is confirmed once it also supersedes the value that
+    /// these archives had when it was published. It is republished if that requires a later timestamp.
     ///
     /// For throughput, publish many messages and await their receipts afterwards: they share syncs.
     ///
@@ -131,10 +131,10 @@ impl Published {
         self.stored_within(copies, Duration::MAX).await
     }
 
-    /// Like [`stored`](Self::stored) with a time limit. Cancel safe.
+    /// Waits like [`stored`](Self::stored), with a timeout. Cancel safe.
     ///
     /// # Errors
-    /// [`StoredError::TimedOut`] says how many archives have confirmed, and what is known of the others.
+    /// [`StoredError::TimedOut`] reports how many archives have confirmed, and what is known of the others.
     pub async fn stored_within(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
         let durable = self.durable.upgrade().ok_or(Left)?;
         let (began, write) = (Instant::now(), self.write.as_ref().filter(|_| copies > 0));
@@ -149,7 +149,8 @@ impl Published {
         durable.receipts().stored(durable.host(), &checked?, copies, rest()).await
     }
 
-    /// The message that makes a write supersede the earlier values of so many archives.
+    /// Verifies a keyed write against the given number of archives, and returns the message that supersedes
+    /// their values: the original or a republished one.
     async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
         match write.checked(archives) {
             Some(message) => Ok(message),

@@ -1,4 +1,4 @@
-//! The output half of a channel: for a part of a program that is to speak and not to listen.
+//! [`Publisher`], the send-only half of a channel.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl Publisher {
         Self { channel }
     }
 
-    /// The channel's name.
+    /// Returns the channel's name.
     ///
     /// # Errors
     /// [`NameError`] if the name is invalid.

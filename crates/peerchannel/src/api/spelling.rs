@@ -20,13 +20,14 @@ use crate::net::LocalNode;
 use crate::platform::blocking;
 use crate::types::{JoinError, StoreOptions};
 
-/// How long to look: three queries of the LAN resolver, or a DNS answer and a dial (a guess).
+/// Timeout for the lookup: three queries of the LAN resolver, or a DNS answer and a dial (a guess).
 const LOOKUP: Duration = Duration::from_secs(4);
 
-/// The same with the DHT, whose lookup may take 10 s.
+/// Timeout for a lookup that includes the DHT, which may take 10 s.
 const DHT_LOOKUP: Duration = Duration::from_secs(14);
 
-/// Sets the name under which to carry out a plan. Takes no time if it is normalized or a ticket names it.
+/// Sets the plan's mesh name to its written or normalized form. Returns at once if the two are equal or a
+/// ticket names the mesh.
 pub(super) async fn choose(node: &LocalNode, plan: &mut Plan) -> Result<(), JoinError> {
     if let Some(of_ticket) = plan.resolvers.iter().find_map(CheckedChoice::mesh_name) {
         plan.mesh = of_ticket.clone();
@@ -67,14 +68,14 @@ fn lookup_of(plan: &Plan) -> Plan {
         config: plan.config.clone(),
         role: Role::Transient,
         store: None,
-        // Two lookups must not take each other for the mesh.
+        // Accept no links, so that two concurrent lookups do not mistake each other for members.
         dials_only: true,
         private: false,
     }
 }
 
-/// Dials until a node proves the mesh's credential. It declines that node: over a link it would acknowledge
-/// messages that no subscriber reads.
+/// Returns whether a dialed node proves the mesh's credential. That node is declined, because over a link
+/// this node would acknowledge messages that no subscriber reads.
 async fn has_member(node: &LocalNode, mut lookup: Plan) -> Result<bool, JoinError> {
     if lookup.resolvers.iter().all(|choice| matches!(choice, CheckedChoice::Uri(ResolverUri::None))) {
         return Ok(false);

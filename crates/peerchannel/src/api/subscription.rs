@@ -28,9 +28,9 @@ pub struct Subscribed<T> {
     receiver: QueueReceiver<T>,
     // Keeps the mesh joined.
     driver: DriverHandle,
-    // Whose messages it yields.
+    // The channels whose messages are yielded.
     channels: Result<Channels, NameError>,
-    // Only of one that began with history.
+    // Set only if the subscription began with history.
     progress: Option<Box<Progress<T>>>,
 }
 
@@ -43,25 +43,26 @@ pub type Events = Subscribed<MeshEvent>;
 /// A subscription to direct messages.
 pub type Directs = Subscribed<IncomingDirect>;
 
-/// How far a subscription was read.
+/// The read state of a subscription that began with history.
 struct Progress<T> {
-    // Until the queue is next.
+    // The replayed history; `None` once reading has switched to the live queue.
     prelude: Option<Prelude<T>>,
-    // Yielded if the cursor has no room for another stream.
+    // The report to yield if the cursor reaches its limit of streams.
     overflow: Option<T>,
     start: Arc<OnceLock<Reader>>,
-    // From the first item on.
+    // Tracks the read position, from the first item on.
     reader: Option<Reader>,
-    // What it was to go on from.
+    // The cursor that the subscription resumed from.
     from: Option<Cursor>,
-    // It begins with the latest values. A cursor counts all of them as read, with what lies between them.
+    // Whether it begins with latest values. The cursor then counts all of them as read, together with the
+    // messages between them.
     latest: bool,
     registers: Option<(Registers, Screen<T>)>,
-    // Yielded next.
+    // A pending report, yielded before the next item.
     report: Option<T>,
 }
 
-/// [`Registers::screen`], which exists for messages only.
+/// The type of [`Registers::screen`], which exists only for subscriptions to messages.
 type Screen<T> = fn(&mut Registers, &T) -> (bool, Option<T>);
 
 impl<T> Subscribed<T> {
@@ -88,7 +89,7 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// Without a context, no task is woken later.
+    /// Polls for the next item. Without a context, no waker is registered.
     fn poll(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
         loop {
             if let Some(report) = self.progress.as_mut().and_then(|progress| progress.report.take()) {
@@ -115,7 +116,7 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// The next replayed item; `None` once the queue is next.
+    /// Polls for the next replayed item; `None` once reading has switched to the live queue.
     fn poll_prelude(&mut self, mut context: Option<&mut Context<'_>>) -> Poll<Option<T>> {
         while let Some(progress) = &mut self.progress
             && let Some(prelude) = &mut progress.prelude
@@ -352,7 +353,7 @@ impl Subscribed<Incoming> {
         })
     }
 
-    /// The read position, which can be stored to resume from it with [`History::From`].
+    /// Returns the read position, which can be stored to resume from it with [`History::From`].
     ///
     /// Storing it in one transaction with the effects of the messages gives exactly-once processing; storing
     /// it after them gives at-least-once.
@@ -370,7 +371,7 @@ impl Subscribed<Incoming> {
         let mut cursor = reader.map(|reader| reader.cursor().clone()).or_else(|| progress.from.clone())?;
         match progress.registers.as_ref().filter(|_| cursor.relies_on_archive()) {
             Some((registers, _)) => cursor.set_value_dates(registers.yielded().dates()),
-            // Those of an earlier run would not account for the values of this one.
+            // Drop the value timestamps of an earlier run: they do not cover the values read in this one.
             None => _ = cursor.take_value_dates(),
         }
         Some(cursor)

@@ -15,9 +15,9 @@ use super::published::Published;
 use super::subscription::Subscription;
 use crate::types::{Gap, HistoryError, Incoming, Incomplete, Message, PublishError};
 
-/// A channel whose messages are of one type: protobuf, or what another [`Codec`] converts.
+/// A channel whose messages are of one type, encoded as protobuf or by another [`Codec`].
 ///
-/// Other members can publish anything there, so a message that is not a `T` is yielded as
+/// Other members can publish any payload, so a message that is not a `T` is yielded as
 /// [`TypedIncoming::Invalid`].
 pub struct TypedChannel<T, C = Protobuf> {
     channel: Channel,
@@ -45,7 +45,7 @@ impl<T, C: Codec<T>> TypedChannel<T, C> {
         TypedSubscription { subscription: self.channel.subscribe(), of: PhantomData }
     }
 
-    /// The underlying channel of bytes.
+    /// Returns the underlying channel of bytes.
     #[must_use]
     pub const fn untyped(&self) -> &Channel {
         &self.channel
@@ -64,7 +64,7 @@ impl<T, C> fmt::Debug for TypedChannel<T, C> {
     }
 }
 
-/// What a typed subscription yields.
+/// An item of a typed subscription: a message or a loss report.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum TypedIncoming<T, E = prost::DecodeError> {
@@ -79,14 +79,14 @@ pub enum TypedIncoming<T, E = prost::DecodeError> {
     Invalid {
         /// The raw message.
         message: Message,
-        /// What is wrong with its body.
+        /// The decoding error.
         error: E,
     },
     /// Messages that will never be delivered.
     Gap(Gap),
-    /// This subscription was read too slowly, and this many of its oldest items were dropped.
+    /// The number of oldest items that were dropped because this subscription was read too slowly.
     Lagged(u64),
-    /// Messages may be missing that no gap names.
+    /// Messages may be missing, and the node cannot identify them.
     Incomplete(Incomplete),
 }
 
@@ -123,7 +123,7 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         Ok(Self { subscription: self.subscription.history(history).await?, of: PhantomData })
     }
 
-    /// The read position; see [`Subscription::cursor`].
+    /// Returns the read position; see [`Subscription::cursor`].
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         self.subscription.cursor()

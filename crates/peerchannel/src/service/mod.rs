@@ -1,7 +1,7 @@
-//! Services: contracts whose methods reach every member, or ask one.
+//! Typed RPC from protobuf service definitions: one-way calls to all members, and requests.
 //!
-//! A contract is a protobuf service. The crate `peerchannel-build` makes a proxy of it, whose methods
-//! call the other members, and a trait for what this node does when it is called:
+//! A contract is a protobuf service. From it, the crate `peerchannel-build` generates a proxy, whose methods
+//! call the other members, and a handler trait for the calls that this node receives:
 //!
 //! ```protobuf
 //! service Chat {
@@ -18,13 +18,13 @@
 //! tokio::spawn(MyHandler.serve(&mesh)); // impl ChatHandler for MyHandler
 //! ```
 //!
-//! A service has a channel, by default that of its full name. Calls without a reply are messages in
-//! it, so each handler gets them exactly once and in their caller's order, or is told what it missed;
-//! those with one are [requests](crate::Channel::request). Members that have another release of the
-//! contract ignore what they do not know.
+//! Each service uses one channel, by default named after the service's full name. One-way calls are messages
+//! in that channel, so each handler gets them exactly once and in the caller's order, or gets a loss report.
+//! Calls with a reply are [requests](crate::Channel::request). Members with another version of the contract
+//! ignore the methods they do not know.
 //!
-//! What follows is what the generated code is made of. Of it a handler sees [`Caller`], [`Failure`]
-//! and [`Missed`].
+//! This module is the runtime of the generated code. A handler needs only [`Caller`], [`Failure`] and
+//! [`Missed`].
 
 mod names;
 
@@ -44,7 +44,7 @@ use crate::api::{
 use crate::driver::DriverHandle;
 use crate::types::{Author, Gap, Incoming, Incomplete, PublishError};
 
-/// Includes what `peerchannel-build` made of a protobuf package, in a module of its own:
+/// Includes the code that `peerchannel-build` generated for a protobuf package. Give it its own module:
 ///
 /// ```ignore
 /// mod chat {
@@ -58,30 +58,30 @@ macro_rules! include_proto {
     };
 }
 
-/// Who calls.
+/// The member that made a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Caller {
-    /// The member, proved as the author of a message or the other end of a request.
+    /// The caller's id, authenticated as the publisher of the message or the peer of the request.
     pub node: NodeId,
-    /// The name it shows; not unique. A call waits some seconds for it at most, then it is empty.
+    /// The caller's display name; not unique. Empty if it is still unknown after a wait of a few seconds.
     pub name: MemberName,
 }
 
 impl fmt::Display for Caller {
-    /// The name, or the short id if there is none, safe for a terminal.
+    /// Writes the name, or the short id if there is none, escaped for a terminal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Author { name: &self.name, node: self.node }.fmt(f)
     }
 }
 
-/// Why a call has no reply: a text, which the caller gets as
-/// [`RequestError::Failed`](crate::RequestError::Failed). Any error becomes one by `?`.
+/// A handler's error, whose text the caller gets as [`RequestError::Failed`](crate::RequestError::Failed).
+/// The `?` operator converts any error into one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure(String);
 
 impl Failure {
-    /// A failure of this text.
+    /// Creates a failure with the given text.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
@@ -93,41 +93,41 @@ impl<E: std::error::Error> From<E> for Failure {
     }
 }
 
-/// Calls that a handler does not get.
+/// A report of calls that did not reach the handler.
 #[derive(Debug, Clone, Error)]
 #[non_exhaustive]
 pub enum Missed {
-    /// They cannot be had any more.
+    /// Calls that can no longer be recovered.
     #[error("{0}")]
     Gap(Gap),
-    /// The handler was too slow: so many were dropped.
+    /// The number of calls that were dropped because the handler was too slow.
     #[error("{0} calls were dropped because the handler is too slow")]
     Lagged(u64),
-    /// The method is not in this release of the contract.
+    /// The method is not in this version of the contract.
     #[error("{from} calls {method:?}, which this release of the service does not have")]
     Unknown {
-        /// Who called.
+        /// The caller.
         from: Caller,
         /// The method's name.
         method: String,
     },
-    /// The message is not of the type that it should be.
+    /// The call's message cannot be decoded as the method's input type.
     #[error("{from} calls {method:?} with a message that cannot be decoded: {error}")]
     Invalid {
-        /// Who called.
+        /// The caller.
         from: Caller,
-        /// The method's name; empty if not even that could be read.
+        /// The method's name; empty if the call's envelope could not be decoded.
         method: String,
-        /// What is wrong.
+        /// The decoding error.
         error: prost::DecodeError,
     },
-    /// Calls may be missing that no gap names.
+    /// Calls may be missing, and the node cannot identify them.
     #[error("{0}")]
     Incomplete(Incomplete),
 }
 
 impl Missed {
-    /// Writes it to the log: lost calls as a warning, those of other releases for debugging.
+    /// Logs the report: lost calls as a warning, unknown or invalid ones at debug level.
     pub fn log(&self) {
         match self {
             Self::Gap(_) | Self::Lagged(_) | Self::Incomplete(_) => {
@@ -140,7 +140,7 @@ impl Missed {
     }
 }
 
-/// What travels: in a message, or as a request.
+/// The wire format of a call, in a message or a request.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(string, tag = "1")]
@@ -153,20 +153,20 @@ fn envelope(method: &str, message: &impl prost::Message) -> Bytes {
     Envelope { method: method.to_owned(), body: message.encode_to_vec().into() }.encode_to_vec().into()
 }
 
-/// The calling end of a service: what a generated proxy wraps.
+/// The client side of a service, which a generated proxy wraps.
 #[derive(Debug, Clone)]
 pub struct Proxy {
     channel: Channel,
 }
 
 impl Proxy {
-    /// The service in this channel.
+    /// Creates a proxy for the service in the given channel.
     #[must_use]
     pub const fn new(channel: Channel) -> Self {
         Self { channel }
     }
 
-    /// Calls a method of every member.
+    /// Makes a one-way call to every member.
     ///
     /// Cancel safe, as [`Channel::publish`].
     ///
@@ -188,7 +188,7 @@ impl Proxy {
         Request::new(member, self.channel.question(envelope(method, message)).of(R::decode))
     }
 
-    /// Calls a method of whoever answers first; see [`Channel::request_any`].
+    /// Calls a method of any member and returns the first reply; see [`Channel::request_any`].
     pub fn ask_any<R>(&self, method: &str, message: &impl prost::Message) -> RequestAny<R>
     where
         R: prost::Message + Default,
@@ -205,7 +205,7 @@ impl Proxy {
     }
 }
 
-/// A call at the node that is called.
+/// An incoming call, whose message is not yet decoded.
 #[derive(Debug, Clone)]
 pub struct Call {
     from: Caller,
@@ -220,13 +220,13 @@ impl Call {
         }
     }
 
-    /// The method's name in the contract.
+    /// Returns the method's name in the contract.
     #[must_use]
     pub fn method(&self) -> &str {
         &self.envelope.method
     }
 
-    /// Who calls, and with what.
+    /// Decodes the call's message, and returns it with the caller.
     ///
     /// # Errors
     /// [`Missed::Invalid`] if it is not an `M`.
@@ -238,39 +238,39 @@ impl Call {
         }
     }
 
-    /// What becomes of a call of a method that is not there.
+    /// Converts the call into a report of an unknown method.
     #[must_use]
     pub fn unknown(self) -> Missed {
         Missed::Unknown { from: self.from, method: self.envelope.method }
     }
 }
 
-/// The called end of a service: what a generated handler is wrapped in.
+/// The server side of a service. Generated code implements it for a wrapper of the handler.
 pub trait Service: Send + Sync + 'static {
-    /// A call without a reply. The next one waits until it is handled.
+    /// Handles a one-way call. Such calls are handled one at a time, in order.
     fn told(&self, call: Call) -> impl Future<Output = Result<(), Missed>> + Send {
         std::future::ready(Err(call.unknown()))
     }
 
-    /// A call with a reply. Dropped when the caller does not wait any more.
+    /// Handles a call that expects a reply. The future is dropped if the caller cancels.
     fn asked(&self, call: Call) -> impl Future<Output = Result<Bytes, Failure>> + Send {
         std::future::ready(Err(call.unknown().into()))
     }
 
-    /// Calls that are lost, or not of this release.
+    /// Handles a report of lost, unknown or invalid calls.
     fn missed(&self, missed: Missed);
 }
 
-/// A reply as it travels.
+/// Encodes a reply.
 #[must_use]
 pub fn reply(message: &impl prost::Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-/// Serves the calls of others in a channel, from now on and until the mesh is left: what the future
-/// does that is returned. Dropping it ends the service. It counts as a handle of the mesh.
+/// Starts accepting calls in a channel, and returns a future that serves them until the mesh is left.
+/// Dropping the future ends the service. It counts as a handle of the mesh.
 ///
-/// One service for each channel: a later one takes over its requests.
+/// A channel has one service: a later one takes over its requests.
 pub fn serve<S: Service>(channel: &Channel, service: S) -> impl Future<Output = ()> + Send + use<S> {
     let (told, asked, driver) = (channel.subscribe(), channel.requests(), channel.driver().clone());
     let service = Arc::new(service);
@@ -279,7 +279,7 @@ pub fn serve<S: Service>(channel: &Channel, service: S) -> impl Future<Output = 
     }
 }
 
-/// One after the other, which keeps their order.
+/// Handles one-way calls sequentially, which preserves their order.
 async fn be_told<S: Service>(service: &S, mut told: Subscription, driver: &DriverHandle) {
     let mut lookup = NameLookup::new();
     while let Some(incoming) = told.next().await {
@@ -302,7 +302,7 @@ async fn be_told<S: Service>(service: &S, mut told: Subscription, driver: &Drive
     }
 }
 
-/// Side by side: as many as a channel has requests at a time.
+/// Handles requests concurrently, up to the channel's limit of pending requests.
 async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, driver: &DriverHandle) {
     let mut answers = JoinSet::new();
     loop {
@@ -318,7 +318,7 @@ async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, driver: &Dr
 }
 
 async fn answer<S: Service>(service: Arc<S>, mut request: IncomingRequest, driver: DriverHandle) {
-    // Whoever is not known yet keeps nobody waiting but itself.
+    // Each request has its own wait budget, so an unknown caller delays only its own requests.
     let name = NameLookup::new().name_of(&driver, request.from).await;
     let caller = Caller { node: request.from, name };
     let handled = match Call::new(caller, std::mem::take(&mut request.payload)) {

@@ -1,7 +1,7 @@
-//! Waiting for names: the first messages of a member may be faster than what is told of it.
+//! Waits for callers' display names, since a member's first messages may arrive before its record.
 //!
-//! A handler that is to know who calls waits for that, as a rule some milliseconds. It must not be
-//! kept waiting by a member that nobody tells of, so the time for it is limited in all.
+//! The wait usually takes a few milliseconds. The total wait is budgeted, so that a member whose record never
+//! arrives cannot stall the handler.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::driver::DriverHandle;
 
-/// The longest wait: so long after its first link a node knows the members (docs/protocol.md
-/// section 5.3).
+/// Maximum wait for a name: a node knows the members this long after its first link (docs/protocol.md section
+/// 5.3).
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Of all time, this part may be waited.
+/// The wait budget refills by the elapsed time divided by this number.
 const SHARE: u32 = 10;
 
-/// How often to look: it is a look into a table.
+/// Polling interval. Each poll is only a table lookup.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// How long names may still be waited for.
+/// A token bucket of the time that may be spent waiting for names.
 #[derive(Debug)]
 pub(crate) struct NameLookup {
     left: Duration,
-    // When that was so.
+    // When `budget` was last updated.
     at: Instant,
 }
 
@@ -33,7 +33,7 @@ impl NameLookup {
         Self { left: WAIT_MAX, at: Instant::now() }
     }
 
-    /// The name a node shows; empty if it is not known in time. Cancel safe.
+    /// Returns a node's display name, or an empty one if it is not known in time. Cancel safe.
     pub(crate) async fn name_of(&mut self, driver: &DriverHandle, node: NodeId) -> MemberName {
         self.wait_for(|| driver.name_of(node)).await.unwrap_or_default()
     }

@@ -1,19 +1,19 @@
-//! How a node behaves in one mesh and towards its application.
+//! The configuration of a node in one mesh.
 
 use peerchannel_mesh::ConfigError;
 
-/// How a node behaves in one mesh: the mesh's own settings, and what subscriptions may hold.
-/// `Config::default()` is right for most.
+/// The configuration of a node in one mesh: protocol settings and subscription limits. `Config::default()`
+/// suits most programs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Neighbors, sizes, retention, time limits.
+    /// Protocol settings: neighbor counts, message sizes, retention and timeouts.
     pub mesh: peerchannel_mesh::Config,
-    /// Bytes that may wait in one subscription. Default 16 MiB (a guess); a message larger than that
-    /// counts as half of it. A full subscription drops its oldest items and says how many. At most half
-    /// of it is history.
+    /// Maximum bytes queued in one subscription. Default 16 MiB (a guess); a message larger than the limit
+    /// counts as half of it. A full subscription drops its oldest items and reports their number. History may
+    /// use at most half of the limit.
     pub subscription_bytes: usize,
-    /// Items that may wait in one subscription. Default 65 536 (a guess).
+    /// Maximum number of items queued in one subscription. Default 65 536 (a guess).
     pub subscription_items: usize,
     /// Whether this node answers other members' requests for [diagnostics](crate::Mesh::inspect): its links,
     /// counters and version, but no channel names or messages. Default `true`.
@@ -32,17 +32,17 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Peer Channel's own shape: min 2, ideal 3, max 7 neighbors, own messages echoed, 64 KiB at most
-    /// for a message, which is flooded over every link.
+    /// Returns the settings of WCF Peer Channel: min 2, ideal 3, max 7 neighbors, echo of own messages, and
+    /// messages of at most 64 KiB that are flooded over every link.
     #[must_use]
     pub fn peer_channel() -> Self {
         Self { mesh: peerchannel_mesh::Config::peer_channel(), ..Self::default() }
     }
 
-    /// Checks every value.
+    /// Validates every field.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first field that is wrong.
+    /// [`ConfigError`] names the first invalid field.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let at_least_one = |field, value| {
             if value > 0 { Ok(()) } else { Err(ConfigError::Range { field, value, min: 1, max: usize::MAX }) }

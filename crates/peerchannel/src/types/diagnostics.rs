@@ -8,16 +8,17 @@ use super::error::{Left, StreamError};
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DiagnosticsError {
-    /// It runs a release without diagnostics, or one of the two nodes does not offer byte streams.
+    /// The member runs a release without diagnostics, or one of the two nodes does not offer byte streams.
     #[error("the member does not support diagnostics")]
     Unsupported,
-    /// It has turned [`Config::diagnostics`](crate::Config::diagnostics) off.
+    /// The member has turned [`Config::diagnostics`](crate::Config::diagnostics) off.
     #[error("the member has diagnostics turned off")]
     Disabled,
-    /// It serves too many sessions. A later request may succeed.
+    /// The member has too many open sessions. A later request may succeed.
     #[error("the member serves too many diagnostics sessions")]
     Busy,
-    /// It is not a reachable member, did not answer in time, or sent an invalid reply. The text says which.
+    /// The node is not a reachable member, did not answer in time, or sent an invalid reply. The text gives
+    /// the cause.
     #[error("no diagnostics from the member: {0}")]
     Unreachable(String),
     /// This node has left the mesh.

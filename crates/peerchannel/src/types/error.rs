@@ -1,4 +1,4 @@
-//! What can go wrong, by operation, and one umbrella for programs that only use `?`.
+//! One error type per operation, and [`enum@Error`], which wraps them for use with `?`.
 
 use std::error::Error as _;
 use std::fmt;
@@ -168,13 +168,13 @@ pub enum JoinError {
     /// The text is not a valid ticket.
     #[error("the ticket cannot be used: {0}")]
     Ticket(#[from] ParseTicketError),
-    /// A ticket with a signature that is not its inviter's.
+    /// The ticket's signature is not its inviter's.
     #[error("the ticket was not signed by the inviter it names: ask for a new one")]
     TicketForged,
     /// The ticket has expired.
     #[error("the ticket has expired by this machine's clock: ask for a new one, or set the clock")]
     TicketExpired,
-    /// A ticket of another mesh.
+    /// The ticket is for another mesh.
     #[error("the ticket is for the mesh {ticket:?}, not {mesh:?}: join that one")]
     TicketOfOtherMesh {
         /// The mesh the ticket names.
@@ -187,7 +187,7 @@ pub enum JoinError {
     Resolver {
         /// The resolver, as it was given.
         resolver: String,
-        /// What is wrong with it, and the valid forms.
+        /// The problem, and the valid forms of a resolver.
         why: String,
     },
     /// The node could not be started.
@@ -235,7 +235,7 @@ pub enum PublishError {
     /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The mesh did not accept the message; the source says why.
+    /// The mesh did not accept the message, for the given reason.
     #[error(transparent)]
     Rejected(#[from] peerchannel_mesh::PublishError),
     /// A volatile message that does not fit into one datagram of every link.
@@ -254,7 +254,7 @@ pub enum PublishError {
     /// There is no neighbor, and the message could not be written to the outbox.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The outbox has no room for the message.
+    /// The outbox has reached its size limit.
     #[error("the outbox is at its limit of {limit} bytes: wait until it is sent, or raise the limit")]
     OutboxFull {
         /// The limit in bytes.
@@ -265,7 +265,7 @@ pub enum PublishError {
     Encode(String),
 }
 
-/// Why it is not certain that a message will survive this node.
+/// Why a message is not known to be committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommitError {
@@ -278,17 +278,17 @@ pub enum CommitError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum HistoryError {
-    /// It is a subscription to all channels.
+    /// The subscription is to all channels.
     #[error(
         "a subscription to all channels has no history: subscribe to one channel, or to the pattern \"#\""
     )]
     AllChannels,
-    /// The cursor is of another channel.
+    /// The cursor belongs to another channel.
     #[error("the cursor is for the channel {cursor:?}, not {channel:?}: use a cursor from that channel")]
     OtherChannel {
         /// The cursor's channel.
         cursor: String,
-        /// The subscription's.
+        /// The subscription's channel.
         channel: String,
     },
     /// The channel name is invalid.
@@ -299,11 +299,11 @@ pub enum HistoryError {
     Left(#[from] Left),
 }
 
-/// Why it is not known how many members have a message.
+/// Why the members that have a message could not be counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
-    /// Too many such queries are pending.
+    /// Too many delivery queries are pending.
     #[error(transparent)]
     TooMany(#[from] peerchannel_mesh::TooManyCounts),
     /// This node has left the mesh.
@@ -315,7 +315,7 @@ pub enum DeliveryError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DirectError {
-    /// The source says why.
+    /// The message was not sent or not acknowledged, for the given reason.
     #[error(transparent)]
     Failed(#[from] peerchannel_mesh::DirectError),
     /// This node has left the mesh.
@@ -323,7 +323,7 @@ pub enum DirectError {
     Left(#[from] Left),
 }
 
-/// Why there is no stream to a member.
+/// Why a byte stream to a member was not opened.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StreamError {
@@ -333,16 +333,16 @@ pub enum StreamError {
     /// The member is known to be unavailable, so it was not dialed.
     #[error(transparent)]
     Absent(#[from] peerchannel_mesh::DirectError),
-    /// It could not be reached; the text gives the cause.
+    /// The member could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    /// Its application accepts no streams.
+    /// The member's application accepts no streams in this channel.
     #[error("the member's application accepts no streams in this channel: it must call `Channel::streams`")]
     NotTaken,
-    /// Its application has too many pending streams.
+    /// The member's application has too many pending streams.
     #[error("the member's application has too many pending streams: try again later")]
     Busy,
-    /// Its release, or this node's settings, do not support streams.
+    /// The member's release, or the settings of one of the two nodes, do not support streams.
     #[error("the member's release does not support byte streams, or one of the two nodes has disabled them")]
     Unsupported,
     /// This node has left the mesh.
@@ -357,10 +357,10 @@ pub enum RequestError {
     /// The channel name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// Over the limit.
+    /// The request exceeds the size limit.
     #[error("the request has {size} bytes, the limit is {limit}: use a byte stream (`Channel::open_stream`)")]
     TooLarge {
-        /// Its size in bytes.
+        /// The request's size in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
@@ -371,18 +371,18 @@ pub enum RequestError {
     /// No other member is known here.
     #[error("no other member is known: `Mesh::wait_members` waits for them")]
     Nobody,
-    /// It could not be reached; the text gives the cause.
+    /// The member could not be reached; the text gives the cause.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
-    /// Its release, or the settings of one of the two nodes, do not support requests.
+    /// The member's release, or the settings of one of the two nodes, do not support requests.
     #[error(
         "the member's release does not support requests, or one of the two nodes has disabled byte streams"
     )]
     Unsupported,
-    /// Its application answers no requests in this channel.
+    /// The member's application accepts no requests in this channel.
     #[error("the member's application answers no requests in this channel: it must call `Channel::requests`")]
     NotTaken,
-    /// Its application has too many pending requests.
+    /// The member's application has too many pending requests.
     #[error("the member is handling too many requests: try again later")]
     Busy,
     /// The member was lost before its reply arrived.
@@ -391,10 +391,10 @@ pub enum RequestError {
     /// The timeout expired.
     #[error("no reply within {} s; the request may have been handled", .0.as_secs_f32())]
     TimedOut(Duration),
-    /// Its application dropped the request.
+    /// The member's application dropped the request without replying.
     #[error("the member's application dropped the request without an answer")]
     Unanswered,
-    /// Its application failed the request.
+    /// The member's application failed the request with this reason.
     #[error("the member's application reports: {}", Printable(.0))]
     Failed(String),
     /// The reply is not of the expected type.
@@ -414,7 +414,8 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// Whether the member's application may have received the request anyway. If not, it is safe to retry.
+    /// Returns whether the member's application may have received the request anyway. If not, it is safe to
+    /// retry.
     #[must_use]
     pub const fn may_have_arrived(&self) -> bool {
         matches!(
@@ -447,10 +448,10 @@ impl From<StreamError> for RequestError {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ReplyError {
-    /// Over the limit.
+    /// The reply exceeds the size limit.
     #[error("the reply has {size} bytes, the limit is {limit}: offer a byte stream (`Channel::streams`)")]
     TooLarge {
-        /// Its size in bytes.
+        /// The reply's size in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
@@ -464,7 +465,7 @@ pub enum ReplyError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum MetadataError {
-    /// It is too long.
+    /// The metadata exceeds the size limit.
     #[error(transparent)]
     TooLong(#[from] MetadataTooLong),
     /// This node has left the mesh.
@@ -476,7 +477,7 @@ pub enum MetadataError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum BanError {
-    /// The source says why.
+    /// The ban was rejected, for the given reason.
     #[error(transparent)]
     Rejected(#[from] peerchannel_mesh::BanError),
     /// This node has left the mesh.
@@ -488,13 +489,13 @@ pub enum BanError {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ChangePasswordError {
-    /// The mesh has none.
+    /// The mesh does not use a password.
     #[error("this mesh has no password, and adding one would make it a different mesh")]
     NoPassword,
     /// The password is empty, too long or too easy to guess.
     #[error(transparent)]
     Password(#[from] PasswordError),
-    /// Not enough memory to stretch it.
+    /// Not enough memory to stretch the password.
     #[error(transparent)]
     Stretch(#[from] StretchError),
     /// The runtime is shut down.
@@ -514,7 +515,7 @@ pub enum CertificateFileError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         error: std::io::Error,
     },
     /// A file has invalid contents.
@@ -522,7 +523,7 @@ pub enum CertificateFileError {
     Unusable {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with its contents.
         error: CertificateError,
     },
     /// The certificate was replaced by one for a different name.
@@ -532,7 +533,7 @@ pub enum CertificateFileError {
     OtherHolder {
         /// The file.
         path: PathBuf,
-        /// The name in it.
+        /// The name in the new certificate.
         found: String,
         /// The name this node has in the mesh.
         joined: String,
@@ -580,10 +581,10 @@ pub enum RevokeError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum InviteError {
-    /// The source says why.
+    /// The ticket cannot be created, for the given reason.
     #[error(transparent)]
     Ticket(#[from] TicketError),
-    /// An admitting ticket cannot be created; the source says why.
+    /// An admitting ticket cannot be created, for the given reason.
     #[error(transparent)]
     Grant(#[from] GrantError),
     /// This node has left the mesh.

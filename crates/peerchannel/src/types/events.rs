@@ -1,4 +1,4 @@
-//! What happens in a mesh, beside messages: links, members, refusals, resolvers.
+//! Mesh events: changes of links and members, refusals, and resolver failures.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -33,16 +33,16 @@ pub enum MeshEvent {
     NeighborDown {
         /// The node.
         node: NodeId,
-        /// Why; [`neighbor_loss_text`] says it in words.
+        /// Why the link closed; [`neighbor_loss_text`] formats it.
         reason: NeighborLoss,
     },
     /// A member joined or came back: with a new epoch, or with the same one if it was only unreachable. The
     /// latter is reported 10 s after its [`MemberDown`](Self::MemberDown) at the earliest.
     ///
-    /// Above `members_max` members the node keeps a sample, and events cover only that. Members that enter
-    /// or leave the sample because the mesh grew or shrank cause neither this event nor `MemberDown`, but
-    /// [`Mesh::members`](crate::Mesh::members) reflects them. For five minutes after the sample widens,
-    /// joins in the added part are not reported either.
+    /// Above `members_max` members the node keeps a sample, and events cover only the sample. Members that
+    /// enter or leave it because the mesh grew or shrank cause neither this event nor `MemberDown`, but
+    /// [`Mesh::members`](crate::Mesh::members) reflects them. For five minutes after the sample widens, joins
+    /// in the added part are not reported either.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -69,7 +69,7 @@ pub enum MeshEvent {
     /// The first neighbor has sent its member list, so [`Mesh::members`](crate::Mesh::members) is up to date
     /// from now on. Reported once per join.
     MembersKnown {
-        /// How many there are.
+        /// The number of members.
         size: MeshSize,
     },
     /// A member is gone.
@@ -86,18 +86,18 @@ pub enum MeshEvent {
     Uncommitted {
         /// The channel.
         channel: ChannelName,
-        /// The first of them.
+        /// The sequence number of the first uncommitted message.
         first: Sequence,
-        /// The last of them.
+        /// The sequence number of the last uncommitted message.
         last: Sequence,
     },
-    /// A node that this one dialed would not admit it or would not be its neighbor.
+    /// A dial failed because admission or the neighbor request was refused.
     Refused {
-        /// The node, where known.
+        /// The dialed node, if known.
         node: Option<NodeId>,
-        /// Where it was tried, where known.
+        /// The dialed address, if known.
         address: Option<SocketAddr>,
-        /// Why.
+        /// The reason for the refusal.
         reason: Refusal,
     },
     /// A node dialed this one and was not admitted.
@@ -106,17 +106,17 @@ pub enum MeshEvent {
         node: NodeId,
         /// Its remote address.
         address: SocketAddr,
-        /// Why.
+        /// The reason for the refusal.
         reason: Refusal,
-        /// How many others were turned away since the last such event: they are reported at most once a
-        /// second, so that outsiders cannot flood the events.
+        /// The number of other nodes that were refused since the last such event. The event is reported at
+        /// most once a second, so that unauthenticated peers cannot flood the subscription.
         others: u64,
     },
     /// This node admitted a newcomer by a ticket instead of the password.
     AdmittedByTicket {
         /// The newcomer.
         node: NodeId,
-        /// How many more the ticket admits; `None`: any number.
+        /// The number of uses that the ticket has left; `None` if it is unlimited.
         left: Option<u32>,
     },
     /// A limited-use ticket that this node created was revoked.
@@ -124,9 +124,9 @@ pub enum MeshEvent {
     /// An address that this node was given does not answer, and is retried. Reported once, and again if the
     /// outcome or the online state changes.
     Unreachable {
-        /// The node, where known.
+        /// The dialed node, if known.
         node: Option<NodeId>,
-        /// Where it was tried last, where known.
+        /// The address that was dialed last, if known.
         address: Option<SocketAddr>,
         /// The network error.
         detail: String,
@@ -135,7 +135,7 @@ pub enum MeshEvent {
     ResolverFailed {
         /// The resolver, as it was given.
         resolver: String,
-        /// What went wrong.
+        /// The resolver's error message.
         error: String,
     },
     /// A resolver that had failed answers again.
@@ -143,11 +143,11 @@ pub enum MeshEvent {
         /// The resolver, as it was given.
         resolver: String,
     },
-    /// This node did not run for a while: the machine slept, or the process was stopped. It looks for
+    /// This node did not run for a while: the machine slept, or the process was stopped. It reconnects to
     /// neighbors that dropped it meanwhile.
     Paused {
-        /// For how long, as far as it can tell: at least 2 s. The stop of a process is underestimated by up
-        /// to 1 s, or by more while the node is suspended.
+        /// The estimated length of the pause: at least 2 s. The stop of a process is underestimated by up to
+        /// 1 s, or by more while the node is suspended.
         lasted: Duration,
     },
     /// The machine's addresses changed, or it has had none for 5 s, and the node checks its links. Reported
@@ -163,21 +163,21 @@ pub enum MeshEvent {
         /// The listen address.
         address: SocketAddr,
     },
-    /// A member's certificate was revoked or has expired, so it is no longer a member, whatever links and
-    /// messages it had. [`MemberDown`](Self::MemberDown) follows, and [`NeighborDown`](Self::NeighborDown)
+    /// A member's certificate was revoked or has expired, so it is no longer a member, regardless of its
+    /// links and messages. [`MemberDown`](Self::MemberDown) follows, and [`NeighborDown`](Self::NeighborDown)
     /// if there was a link.
     Expelled {
         /// The node.
         node: NodeId,
         /// The name in its certificate.
         name: MemberName,
-        /// Why.
+        /// Why the certificate is no longer accepted.
         reason: CertificateRefusal,
     },
     /// This node now uses a new password, and also accepts the previous one during the overlap:
     /// see [`Mesh::change_password`](crate::Mesh::change_password).
     PasswordChanged {
-        /// How long both are accepted.
+        /// How long both passwords are accepted.
         overlap: Duration,
     },
     /// The previous password is no longer accepted. Nodes that do not prove the new one lose their links,
@@ -203,20 +203,20 @@ pub enum MeshEvent {
     Overloaded(&'static str),
     /// This node has left the mesh. The last event.
     Left,
-    /// This subscription was read too slowly, and this many of its oldest events were dropped.
+    /// The number of oldest events that were dropped because this subscription was read too slowly.
     Lagged(u64),
     /// This node left the mesh, and no other custodian took these messages. Members that lack them may never
     /// get them. The last member of a mesh reports all that it had in custody.
     HandoffFailed {
         /// The channel.
         channel: ChannelName,
-        /// Their publisher.
+        /// The publisher of the messages.
         from: NodeId,
         /// The publisher's epoch.
         epoch: Epoch,
-        /// The first of them.
+        /// The sequence number of the first message.
         first: Sequence,
-        /// The last of them.
+        /// The sequence number of the last message.
         last: Sequence,
     },
     /// The mesh remembered a later join of this identity, so this node moved to a higher epoch. This
@@ -233,8 +233,8 @@ pub enum MeshEvent {
     IdentityConflict {
         /// The addresses of the other process.
         addresses: Vec<SocketAddr>,
-        /// Whether the other process took this node's place. This node then holds what it
-        /// publishes, and rejoins when the other one ends.
+        /// Whether the other process replaced this node in the mesh. This node then buffers its publishes,
+        /// and rejoins when the other process exits.
         displaced: bool,
     },
     /// The message store cannot be written, or a message in its outbox cannot be sent. Live messaging
@@ -245,8 +245,8 @@ pub enum MeshEvent {
     },
     /// The message store is writable again, and fetches what it missed.
     StoreRecovered,
-    /// The message store has found a damaged file, and has kept what was intact. An archive fetches the rest from
-    /// other members.
+    /// The message store has found a damaged file, and has salvaged its intact records. An archive fetches
+    /// the rest from other members.
     #[non_exhaustive]
     StoreDamaged {
         /// The file, and what was lost.
@@ -255,7 +255,7 @@ pub enum MeshEvent {
 }
 
 impl MeshEvent {
-    /// The event that a failed dial is for the application.
+    /// Converts a failed dial into an event for the application.
     pub(crate) fn from_dial_failure(
         node: Option<NodeId>,
         address: Option<SocketAddr>,
@@ -278,7 +278,7 @@ impl MeshEvent {
     }
 }
 
-/// A reason for losing a neighbor, in words.
+/// Returns a human-readable description of why a neighbor was lost.
 #[must_use]
 pub fn neighbor_loss_text(loss: &NeighborLoss) -> String {
     let reason = |reason: &DisconnectReason| match reason {
@@ -298,8 +298,7 @@ pub fn neighbor_loss_text(loss: &NeighborLoss) -> String {
         NeighborLoss::Dropped(why) => format!("this node ended the link: {}", reason(why)),
         NeighborLoss::Lost(loss) => match loss {
             LinkLoss::TimedOut => "lost: timed out".to_owned(),
-            // Of a process that was restarted, and of one that slept or was asleep in the eyes
-            // of the other.
+            // A reset follows a restart, or a pause long enough for the other side to time out.
             LinkLoss::Reset => "lost: connection reset, after a restart or a pause of either node".to_owned(),
             LinkLoss::ClosedByPeer(why) if why.is_empty() => "lost: it closed the link".to_owned(),
             LinkLoss::ClosedByPeer(why) => format!("lost: it closed the link: {why}"),

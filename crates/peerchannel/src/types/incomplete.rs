@@ -5,14 +5,14 @@ use std::fmt;
 use peerchannel_mesh::IncompleteReason;
 use peerchannel_wire::{ChannelName, NameError};
 
-/// Messages may be missing, and the node cannot tell which. Unlike a [`Gap`](crate::Gap), this moves
-/// no cursor, and the messages may still arrive.
+/// A report that messages may be missing, and that the node cannot identify them. Unlike a
+/// [`Gap`](crate::Gap), it moves no cursor, and the messages may still arrive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Incomplete {
-    /// The channel; `None` if it may be any, or its name is invalid.
+    /// The affected channel; `None` if any channel may be affected, or the name is invalid.
     pub channel: Option<ChannelName>,
-    /// Why.
+    /// Why messages may be missing.
     pub reason: IncompleteReason,
     name_error: Option<NameError>,
 }

@@ -11,9 +11,9 @@ use thiserror::Error;
 #[error("no custodian took over {uncommitted} of this node's messages and {not_handed_off} in its custody")]
 #[non_exhaustive]
 pub struct LeaveError {
-    /// Own messages that were never committed.
+    /// The number of this node's messages that were never committed.
     pub uncommitted: u64,
-    /// Committed messages for which this node was a custodian.
+    /// The number of committed messages in this node's custody that no other custodian took.
     pub not_handed_off: u64,
 }
 

@@ -1,8 +1,8 @@
-//! What the log tells of a mesh, by names that stay: the field `event`.
+//! Logging of mesh events, with stable names in the `event` field.
 //!
-//! Everything that is told to the application ([`MeshEvent`]) is told to the log as well, at `debug`;
-//! what is grave is warned of where it arises. The driver's span `mesh` has the mesh and the node.
-//! docs/observability.md lists the names, with those of the original's trace records.
+//! Every [`MeshEvent`] is also logged at `debug`; serious conditions are logged as warnings where they arise.
+//! The driver's span `mesh` identifies the mesh and the node. docs/observability.md lists the names, with the
+//! corresponding trace records of WCF Peer Channel.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ use super::events::MeshEvent;
 use super::log_target;
 
 impl MeshEvent {
-    /// The event's stable name, as in the log's `event` field.
+    /// Returns the event's stable name, as in the log's `event` field.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -55,7 +55,7 @@ impl MeshEvent {
         }
     }
 
-    /// Tells the log.
+    /// Logs the event at debug level.
     pub(crate) fn log(&self) {
         let (node, address) = self.whom();
         let node = node.map(|node| display(node.short()));
@@ -64,7 +64,7 @@ impl MeshEvent {
         );
     }
 
-    /// The node it is about, and its address.
+    /// Returns the node that the event concerns and its address, where known.
     const fn whom(&self) -> (Option<NodeId>, Option<SocketAddr>) {
         match self {
             Self::NeighborUp { node, address } | Self::TurnedAway { node, address, .. } => {

@@ -1,4 +1,4 @@
-//! What a subscription delivers: messages, and the honest news that some are missing.
+//! The items of subscriptions: messages, direct messages and loss reports.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -15,7 +15,8 @@ use super::incomplete::Incomplete;
 pub enum Lane {
     /// In order, exactly once or reported as a gap.
     Reliable,
-    /// Limited to a number of links ([`Channel::publish_within`](crate::Channel::publish_within)).
+    /// Best effort, limited to a number of hops
+    /// ([`Channel::publish_hop_limited`](crate::Channel::publish_hop_limited)).
     Local,
     /// Best effort, the latest value of a key
     /// ([`Channel::publish_volatile`](crate::Channel::publish_volatile)).
@@ -44,36 +45,36 @@ pub struct Message {
     /// The node that published it. Authenticated by its signature if the mesh has origin authentication on
     /// (the default).
     pub from: NodeId,
-    /// That node's display name; not unique, and empty while it is not known here.
+    /// The publisher's display name; not unique, and empty while it is not known here.
     pub name: MemberName,
     /// The publisher's epoch. A later join of the same node has a higher epoch.
     pub epoch: Epoch,
-    /// Its number in (publisher, epoch, channel) and lane, from 1 without holes. Zero for an own message
-    /// that the propagation filter kept on this node.
+    /// The sequence number per publisher, epoch, channel and lane, consecutive from 1. Zero for a message of
+    /// this node that the propagation filter kept local.
     pub sequence: Sequence,
     /// The lane on which it arrived.
     pub lane: Lane,
-    /// Links it travelled; 0 for own messages.
+    /// The number of hops that the message traveled; 0 for this node's own.
     pub hops: u32,
-    /// Links it could still have travelled, for [`Lane::Local`].
+    /// The remaining hop limit, for [`Lane::Local`].
     pub hops_left: Option<u32>,
-    /// The publisher's wall clock: advisory, never used for order.
+    /// The publish time by the publisher's wall clock: advisory, and never used to order a stream.
     pub published: SystemTime,
     /// The key it was published with; empty if there was none.
     pub key: Bytes,
     /// The body.
     pub payload: Bytes,
-    /// Published by this node: only with echo on, or as history.
+    /// Whether this node published it. Such messages are delivered only with echo on, or as history.
     pub own: bool,
-    /// It is from before the subscription ([`Subscription::history`](crate::Subscription::history)).
+    /// Whether it predates the subscription ([`Subscription::history`](crate::Subscription::history)).
     pub history: bool,
-    // From a listing of latest values, outside the order of its stream: no cursor moves for it.
+    // Whether it comes from a listing of latest values, outside its stream's order. It then moves no cursor.
     pub(crate) listed: bool,
-    // It only tells a resumed subscription what the latest value is, and is not yielded.
+    // Set if the message only informs a resumed subscription of a key's latest value, and is not yielded.
     pub(crate) baseline: Option<Baseline>,
 }
 
-/// Whether the runs before a cursor have read a latest value.
+/// Whether a latest value was already read before the cursor was saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Baseline {
     Read,
@@ -106,19 +107,19 @@ impl Message {
         }
     }
 
-    /// The publish time in ms since 1970.
+    /// Returns the publish time in ms since 1970.
     pub(crate) fn published_ms(&self) -> u64 {
         u64::try_from(self.published.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
             .unwrap_or(u64::MAX)
     }
 
-    /// The body as text; bytes that are not UTF-8 become `U+FFFD`.
+    /// Returns the body as text, with invalid UTF-8 replaced by `U+FFFD`.
     #[must_use]
     pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.payload)
     }
 
-    /// The key as text, in the same way.
+    /// Returns the key as text, with invalid UTF-8 replaced by `U+FFFD`.
     #[must_use]
     pub fn key_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.key)
@@ -131,7 +132,7 @@ impl fmt::Display for Message {
     }
 }
 
-/// Exactly which messages of one publisher will never be delivered here.
+/// A range of one publisher's messages that will not be delivered here.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -139,24 +140,24 @@ pub struct Gap {
     pub channel: ChannelName,
     /// The publisher.
     pub from: NodeId,
-    /// That node's display name; empty while it is not known here.
+    /// The publisher's display name; empty while it is not known here.
     pub name: MemberName,
     /// The publisher's epoch.
     pub epoch: Epoch,
-    /// The first missing one.
+    /// The sequence number of the first missing message.
     pub first: Sequence,
-    /// The last missing one.
+    /// The sequence number of the last missing message.
     pub last: Sequence,
-    /// Why.
+    /// Why the messages are missing.
     pub reason: GapReason,
-    /// They are missing from the subscription's history; compare [`Message::history`].
+    /// Whether the gap is in the subscription's history; compare [`Message::history`].
     pub history: bool,
-    /// This node does not accept the certificate of their publisher, and `reason` is `Filtered`. See
+    /// Whether this node rejects the publisher's certificate; `reason` is then `Filtered`. See
     /// [`CertificateFiles::trust_history`](crate::CertificateFiles::trust_history).
     pub untrusted: bool,
-    /// An archive had them, but its copy is damaged, and no other source has one. `reason` is `Gone`.
+    /// Whether an archive's copy is damaged and no other source has the messages; `reason` is then `Gone`.
     pub damaged: bool,
-    // Only a neighbor's list says that they exist: no cursor moves for them.
+    // Whether the only evidence of the messages is a neighbor's listing. The gap then moves no cursor.
     pub(crate) hearsay: bool,
 }
 
@@ -184,7 +185,7 @@ impl Gap {
         }
     }
 
-    /// One message that is not handed on.
+    /// Creates the gap for a single message that is not delivered.
     pub(crate) fn of(message: Message, reason: GapReason) -> Self {
         let Message { channel, from, name, epoch, sequence, history, .. } = message;
         Self {
@@ -202,7 +203,7 @@ impl Gap {
         }
     }
 
-    /// How many messages are missing.
+    /// Returns the number of missing messages.
     #[must_use]
     pub fn count(&self) -> u64 {
         (self.last.get() + 1).saturating_sub(self.first.get())
@@ -227,7 +228,7 @@ impl fmt::Display for Gap {
     }
 }
 
-/// What a subscription yields.
+/// An item of a subscription: a message or a loss report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Incoming {
@@ -235,14 +236,14 @@ pub enum Incoming {
     Message(Message),
     /// Messages that will never be delivered.
     Gap(Gap),
-    /// This subscription was read too slowly, and this many of its oldest items were dropped.
+    /// The number of oldest items that were dropped because this subscription was read too slowly.
     Lagged(u64),
-    /// Messages may be missing that no gap names.
+    /// Messages may be missing, and the node cannot identify them.
     Incomplete(Incomplete),
 }
 
 impl Incoming {
-    /// The stream and the range of a reliable message or a gap.
+    /// Returns the stream and the sequence range of a reliable message or a gap.
     pub(crate) fn span(&self) -> Option<(StreamId, Sequence, Sequence)> {
         let (origin, epoch, channel, first, last) = match self {
             Self::Message(Message { from, epoch, channel, sequence, lane: Lane::Reliable, .. })
@@ -256,7 +257,7 @@ impl Incoming {
         Some((StreamId { origin: *origin, epoch: *epoch, channel: channel.clone() }, *first, *last))
     }
 
-    /// The message, if it is one.
+    /// Returns the message, or `None` for a loss report.
     #[must_use]
     pub fn message(self) -> Option<Message> {
         match self {
@@ -281,21 +282,21 @@ impl fmt::Display for Incoming {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Direct {
-    /// The member that sent it: the authenticated other end of the link it came by.
+    /// The sender, authenticated as the peer of the link on which the message arrived.
     pub from: NodeId,
-    /// That node's display name; empty while it is not known here.
+    /// The sender's display name; empty while it is not known here.
     pub name: MemberName,
     /// The body.
     pub payload: Bytes,
 }
 
-/// What a subscription to direct messages yields.
+/// An item of a subscription to direct messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IncomingDirect {
     /// A direct message.
     Direct(Direct),
-    /// This subscription was read too slowly, and this many of its oldest items were dropped.
+    /// The number of oldest items that were dropped because this subscription was read too slowly.
     Lagged(u64),
 }
 
@@ -312,11 +313,11 @@ impl fmt::Display for IncomingDirect {
 }
 
 fn wall_time(ms: u64) -> SystemTime {
-    // The author chose the number: one that no clock can show becomes the epoch.
+    // The publisher chose the timestamp, so it may be out of range. Fall back to the Unix epoch.
     UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH)
 }
 
-/// A member's name, or its short id if it shows none.
+/// Displays a member's name, or its short id if the name is empty.
 pub(crate) struct Author<'a> {
     pub(crate) name: &'a MemberName,
     pub(crate) node: NodeId,
@@ -358,7 +359,7 @@ impl fmt::Display for Printable<'_> {
     }
 }
 
-/// Whether a character moves the cursor, a tab apart, or turns the direction of writing.
+/// Returns whether a character is a control character other than tab, a line separator or a bidi control.
 fn deceives(character: char) -> bool {
     match character {
         '\t' => false,

@@ -1,4 +1,4 @@
-//! What a node reports about NATs, relays and paths.
+//! Reports about NATs, relays and paths.
 
 use std::net::SocketAddr;
 
@@ -8,11 +8,11 @@ use peerchannel_nat::{NatKind, UdpReach};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayInfo {
-    /// Its address.
+    /// The relay's address.
     pub address: SocketAddr,
-    /// It is a member of the mesh, not a directory service.
+    /// Whether the relay is a member of the mesh rather than a directory service.
     pub is_member: bool,
-    /// The session runs over a WebSocket, because the relay did not answer by UDP.
+    /// Whether the session runs over a WebSocket, because the relay did not answer by UDP.
     pub websocket: bool,
     /// This node's address as the relay sees it. `None` over a WebSocket.
     pub observed: Option<SocketAddr>,
@@ -30,14 +30,14 @@ pub struct NetworkReport {
     pub paths: Vec<PathReport>,
 }
 
-/// The test of UDP to one host.
+/// The result of probing one host over UDP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PathReport {
     /// The host.
     pub address: SocketAddr,
-    /// It is a directory service, not a member.
+    /// Whether the host is a directory service rather than a member.
     pub is_directory: bool,
-    /// What got through.
+    /// Which UDP probes were answered.
     pub udp: UdpReach,
 }

@@ -1,4 +1,4 @@
-//! Why one node does not take another.
+//! The reasons for refusing admission or a neighbor request.
 
 use std::fmt;
 
@@ -21,24 +21,24 @@ pub enum Refusal {
     Malformed,
     /// Admission took too long.
     TimedOut,
-    /// One of the two did not accept the certificate of the other.
+    /// One of the two nodes rejected the other's certificate.
     Certificate {
-        /// What is wrong with it.
+        /// Why the certificate was rejected.
         reason: CertificateRefusal,
-        /// It is this node's own.
+        /// Whether the rejected certificate is this node's.
         own: bool,
     },
-    /// The credential is right, and the application of one of the two declined:
-    /// see [`Join::admit_if`](crate::Join::admit_if).
+    /// The credential is valid, but the application on one of the two nodes declined: see
+    /// [`Join::admit_if`](crate::Join::admit_if).
     Declined,
-    /// One of the two did not accept the ticket of the other.
+    /// One of the two nodes rejected the other's ticket.
     Ticket(TicketRefusal),
-    /// One of the two has temporarily banned the other: see [`Mesh::ban`](crate::Mesh::ban).
+    /// One of the two nodes has temporarily banned the other: see [`Mesh::ban`](crate::Mesh::ban).
     Banned {
-        /// It was this node.
+        /// Whether this node imposed the ban.
         own: bool,
     },
-    /// Another node answered than the one that was dialed.
+    /// A node other than the dialed one answered.
     WrongNode(NodeId),
     /// The dialed node is this node itself, or has a copy of its key.
     Oneself,
@@ -55,17 +55,17 @@ pub enum Refusal {
     Other(String),
 }
 
-/// Why a ticket does not make its holder a member.
+/// Why a ticket was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TicketRefusal {
-    /// It has expired.
+    /// The ticket has expired.
     Expired,
-    /// A member revoked it.
+    /// A member revoked the ticket.
     Revoked,
-    /// It has reached its number of uses, or its inviter has left the mesh.
+    /// The ticket has no uses left, or its inviter has left the mesh.
     UsedUp,
-    /// Only its inviter accepts it.
+    /// Only the ticket's inviter accepts it.
     Elsewhere,
 }
 
@@ -80,21 +80,21 @@ impl fmt::Display for TicketRefusal {
     }
 }
 
-/// Why a certificate does not make its holder a member.
+/// Why a certificate was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum CertificateRefusal {
-    /// No CA of the mesh issued it.
+    /// No CA of the mesh issued the certificate.
     UnknownIssuer,
-    /// It has expired.
+    /// The certificate has expired.
     Expired,
-    /// It is not valid yet, or a clock is wrong.
+    /// The certificate is not valid yet, or a clock is wrong.
     NotYetValid,
-    /// Its CA revoked it.
+    /// The CA revoked the certificate.
     Revoked,
-    /// It is not for members, not for this name, or not for this node.
+    /// The certificate is not valid for members, for this name, or for this node.
     Unfit,
-    /// It is valid, and the application of this node does not admit its holder.
+    /// The certificate is valid, but this node's application does not admit its holder.
     Declined,
 }
 
@@ -131,7 +131,7 @@ impl fmt::Display for CertificateRefusal {
 }
 
 impl Refusal {
-    /// Why an admission ended in vain, and who said so.
+    /// Converts the reason for a failed admission, given which side refused.
     pub(crate) fn of_admission(refusal: AdmissionRefusal, by: RefusedBy) -> Self {
         if let Some(reason) = CertificateRefusal::of_admission(refusal) {
             return Self::Certificate { reason, own: by == RefusedBy::Peer };
@@ -156,7 +156,7 @@ impl Refusal {
 }
 
 impl Refusal {
-    /// Whether it was this node that did not take the other; `None` if it does not say.
+    /// Returns whether this node refused the peer, or `None` if the reason does not identify a side.
     pub(crate) const fn is_by_this_node(&self) -> Option<bool> {
         match self {
             Self::Certificate { own: false, .. }

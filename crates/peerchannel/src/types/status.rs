@@ -1,4 +1,4 @@
-//! What a node says about itself and its mesh when asked.
+//! Snapshots of a node's state, members, neighbors and counters.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -28,15 +28,15 @@ pub struct MemberInfo {
     pub addresses: Vec<SocketAddr>,
     /// Its advertised relays.
     pub relays: Vec<SocketAddr>,
-    /// It is suspended: a member without links, until it resumes or leaves.
+    /// Whether it is suspended: a member without links, until it resumes or leaves.
     pub suspended: bool,
     /// Its metadata; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
     pub metadata: Bytes,
-    /// It is this node.
+    /// Whether it is this node.
     pub own: bool,
-    /// It keeps messages on disk and serves them; see [`Join::store`](crate::Join::store).
+    /// Whether it stores messages on disk and serves them; see [`Join::store`](crate::Join::store).
     pub archive: bool,
-    /// The id of its store, if it is an archive. Archives of release 0.2.0 state none.
+    /// The id of its store, if it is an archive. Archives of release 0.2.0 advertise none.
     pub store: Option<StoreId>,
 }
 
@@ -52,12 +52,12 @@ pub struct NeighborInfo {
     pub path: Path,
     /// The link's round-trip time: the minimum of the latest few samples.
     pub rtt: Duration,
-    /// Whether the link is far: to a node drawn at random, as half of the links of a large mesh
-    /// are. The others are near: to the nodes with the shortest round trips.
+    /// Whether this is a far link, to a randomly chosen node, as half of the links in a large mesh are. The
+    /// others are near links, to the nodes with the lowest round-trip times.
     pub far: bool,
-    /// Messages that it delivered first.
+    /// The number of messages that arrived from this neighbor first.
     pub useful: u64,
-    /// Duplicate messages that it delivered.
+    /// The number of duplicate messages that arrived from this neighbor.
     pub duplicates: u64,
 }
 
@@ -67,8 +67,8 @@ pub struct NeighborInfo {
 pub struct MeshSize {
     /// Active members, including this node.
     pub members: usize,
-    /// Whether this node knows each of them. If not, it knows a sample of them, and the number
-    /// is an estimate: within 15 % in nineteen of twenty cases.
+    /// Whether this node knows every member. If not, it knows a sample, and the number is an estimate: within
+    /// 15 % in nineteen of twenty cases.
     pub complete: bool,
 }
 
@@ -78,7 +78,7 @@ pub struct MeshSize {
 pub struct ResolverInfo {
     /// The resolver, as it was given.
     pub resolver: String,
-    /// What went wrong the last time; `None` while it answers.
+    /// The error of the last attempt; `None` while the resolver answers.
     pub error: Option<String>,
     /// How many nodes its last lookup returned; `None` before its first answer.
     pub found: Option<usize>,
@@ -96,25 +96,25 @@ pub struct Status {
     pub name: MemberName,
     /// This node's epoch.
     pub epoch: Epoch,
-    /// Whether it has a neighbor.
+    /// Whether this node has a neighbor.
     pub online: bool,
-    /// Whether it is suspended; see [`Mesh::suspend`](crate::Mesh::suspend).
+    /// Whether this node is suspended; see [`Mesh::suspend`](crate::Mesh::suspend).
     pub suspended: bool,
-    /// How many members there are.
+    /// The number of members.
     pub size: MeshSize,
     /// The UDP address that the node listens on.
     pub local_address: SocketAddr,
-    /// Its advertised addresses.
+    /// This node's advertised addresses.
     pub advertised: Vec<SocketAddr>,
-    /// Its neighbors.
+    /// This node's neighbors.
     pub neighbors: Vec<NeighborInfo>,
-    /// Its resolvers.
+    /// The resolvers in use.
     pub resolvers: Vec<ResolverInfo>,
     /// The other nodes that the resolvers returned in the last lookup. Some may have crashed since.
     pub resolved: Vec<NodeId>,
-    /// The relays through which others can reach it.
+    /// The relays through which others can reach this node.
     pub relays: Vec<RelayInfo>,
-    /// The address that the NAT gateway forwards to it, if port mapping is on and succeeded.
+    /// The address that the NAT gateway forwards to this node, if port mapping is on and succeeded.
     pub mapped: Option<SocketAddr>,
 }
 
@@ -135,7 +135,8 @@ pub struct MeshStats {
     pub datagrams_dropped: u64,
     /// Panics of the propagation filter.
     pub filter_panics: u64,
-    /// Incoming requests refused as too many; see [`Channel::requests`](crate::Channel::requests).
+    /// Incoming requests refused because too many were pending; see
+    /// [`Channel::requests`](crate::Channel::requests).
     pub requests_refused: u64,
     /// Messages that running subscriptions got by catching up, because live delivery had missed them.
     pub recovered: u64,
@@ -143,7 +144,7 @@ pub struct MeshStats {
     pub admissions_refused: u64,
     /// When this node's own certificate expires, if it has one.
     pub certificate_expiry: Option<SystemTime>,
-    /// The metrics of its store, if it has one.
+    /// The metrics of this node's store, if it has one.
     pub store: Option<StoreStats>,
 }
 
@@ -157,20 +158,21 @@ pub struct Ban {
     pub left: Duration,
 }
 
-/// How many members have a message. `Display` says `reached 3 of 5`.
+/// The number of members that have a message. `Display` writes `reached 3 of 5`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reached {
-    /// Members whose nodes have it, the publisher not counted: never more than really do, if all
-    /// of them are honest. Zero while the message is not committed.
+    /// Members whose nodes have the message, excluding the publisher. It is a lower bound if all members are
+    /// honest, and zero while the message is not committed.
     pub members: usize,
-    /// Members that should have it, not counting the publisher: those that have been active since before the
-    /// query. An estimate in a mesh of more than `members_max`.
+    /// Members that should have the message, excluding the publisher: those that have been active since
+    /// before the query. An estimate in a mesh of more than `members_max`.
     pub of: usize,
 }
 
 impl Reached {
-    /// Whether every other member has it, and there is at least one: `reached 0 of 0` is not success.
+    /// Returns whether every other member has the message, and there is at least one: `reached 0 of 0` is not
+    /// success.
     #[must_use]
     pub const fn is_everybody(&self) -> bool {
         self.members > 0 && self.members >= self.of

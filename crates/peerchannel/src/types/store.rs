@@ -1,4 +1,4 @@
-//! The options of a node's message store, and why a message is not known to be on disk.
+//! The options, status and errors of a node's message store.
 
 use std::fmt;
 use std::num::{NonZeroU64, ParseIntError};
@@ -14,7 +14,7 @@ use thiserror::Error;
 use super::error::Left;
 use super::message::Printable;
 
-/// What a node keeps on disk; see [`Join::store_with`](crate::Join::store_with).
+/// The location and limits of a node's message store; see [`Join::store_with`](crate::Join::store_with).
 ///
 /// ```
 /// use std::time::Duration;
@@ -44,12 +44,13 @@ enum Place {
 }
 
 impl StoreOptions {
-    /// A store in a folder, which is created if it is missing and locked while in use.
+    /// Creates the options for a store in a folder, which is created if it is missing and locked while in
+    /// use.
     pub fn new(folder: impl AsRef<Path>) -> Self {
         Self::at(Place::Folder(folder.as_ref().to_owned()))
     }
 
-    /// A store on a custom disk, such as a [`SimulatedDisk`](crate::SimulatedDisk).
+    /// Creates the options for a store on a custom disk, such as a [`SimulatedDisk`](crate::SimulatedDisk).
     pub fn on_disk(disk: impl Disk) -> Self {
         Self::at(Place::Disk(Arc::new(disk)))
     }
@@ -73,7 +74,7 @@ impl StoreOptions {
         self
     }
 
-    /// The outbox's limit in bytes, where each message counts 256 bytes extra. Default: 1 GiB.
+    /// Sets the outbox's limit in bytes, where each message counts 256 bytes extra. Default: 1 GiB.
     pub const fn outbox_bytes(mut self, bytes: u64) -> Self {
         self.outbox_bytes = bytes;
         self
@@ -86,16 +87,17 @@ impl StoreOptions {
         }
     }
 
-    /// Has the outbox forget a retired archive, and not wait for it in this run even if it is a member.
-    /// [`Mesh::awaited_archives`](crate::Mesh::awaited_archives) gives the id. May be given repeatedly.
+    /// Makes the outbox forget a retired archive, and not wait for it in this run even if it is a member.
+    /// [`Mesh::awaited_archives`](crate::Mesh::awaited_archives) gives the id. May be called repeatedly.
+    /// Default: none.
     ///
-    /// In a channel without another archive, messages that no reachable member has are then published again.
+    /// In a channel without another archive, messages that no reachable member has are then republished.
     pub fn forget_archive(mut self, archive: StoreId) -> Self {
         self.forgotten.push(archive);
         self
     }
 
-    /// Blocks.
+    /// Opens the store. This does blocking I/O.
     pub(crate) fn open(self, mesh: MeshId) -> Result<Store, StoreError> {
         let rules = match self.rules {
             _ if !self.archives => Rules::default(),
@@ -113,19 +115,20 @@ impl StoreOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreStatus {
-    /// Its id.
+    /// The store's id.
     pub id: StoreId,
-    /// Its rules, sizes and damage, at most about a second old.
+    /// The store's rules, sizes and damage, at most about a second old.
     pub health: Health,
-    /// Why it cannot be written now.
+    /// The error that currently prevents writes, if any.
     pub failure: Option<StoreError>,
-    /// How many times it began to fail.
+    /// The number of times that the store went from working to failing.
     pub failures: u64,
     /// Commits that were written and synced.
     pub syncs: u64,
-    /// The time that they took together.
+    /// The total duration of the synced commits.
     pub sync_time: Duration,
-    /// How long it has been trying to catch up with the other live archives; zero if it has all that they listed.
+    /// How long the store has been catching up with the other live archives; zero if it has every message
+    /// that they listed.
     pub lag: Duration,
 }
 
@@ -133,19 +136,19 @@ pub struct StoreStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct StoreStats {
-    /// Bytes of its files.
+    /// The size of the store's files in bytes.
     pub disk_bytes: u64,
-    /// Free bytes on its file system; `None` on a custom disk.
+    /// Free bytes on the store's file system; `None` on a custom disk.
     pub free_bytes: Option<u64>,
-    /// Bytes that count against the limits of its rules; `None` unless it is an archive.
+    /// Bytes that count against the limits of the store's rules; `None` unless it is an archive.
     pub archived_bytes: Option<u64>,
-    /// The sum of those limits, in bytes; `None` unless it is an archive.
+    /// The sum of the rules' limits in bytes; `None` unless the store is an archive.
     pub archived_bytes_max: Option<u64>,
-    /// Whether its last write failed.
+    /// Whether the last write failed.
     pub is_failing: bool,
-    /// How many times it began to fail.
+    /// The number of times that the store went from working to failing.
     pub failures: u64,
-    /// How many times it has found damage since it was created.
+    /// The number of times that the store has found damage since it was created.
     pub damage_count: u64,
     /// Messages lost to damage and still missing.
     pub damaged_messages: u64,
@@ -155,13 +158,13 @@ pub struct StoreStats {
     pub has_unidentified_loss: bool,
     /// Commits that were written and synced.
     pub syncs: u64,
-    /// The time that they took together.
+    /// The total duration of the synced commits.
     pub sync_time: Duration,
     /// See [`StoreStatus::lag`]; `None` unless it is an archive.
     pub lag: Option<Duration>,
     /// Messages in the outbox.
     pub outbox_messages: u64,
-    /// Their bytes.
+    /// The size of the outbox's messages in bytes.
     pub outbox_bytes: u64,
     /// The outbox's limit in bytes.
     pub outbox_bytes_max: u64,
@@ -181,12 +184,12 @@ impl FromStr for StoreId {
     type Err = ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, ParseIntError> {
-        // Only the decimal parser has an error for zero.
+        // Reparse as decimal, because only that parser has an error for zero.
         u64::from_str_radix(text, 16)?.to_string().parse().map(Self)
     }
 }
 
-/// Why a message is not known to be on enough disks. It may still get there.
+/// Why a message is not confirmed by enough archives. It may still be stored later.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum StoredError {
@@ -194,13 +197,13 @@ pub enum StoredError {
     #[error("{stored} of {wanted} archives have confirmed the message: {}", shortfall(*.archives, *.wanted, .failure.as_deref()))]
     #[non_exhaustive]
     TimedOut {
-        /// How many archives have synced it.
+        /// The number of archives that have synced the message.
         stored: usize,
-        /// How many were asked for.
+        /// The number of copies requested.
         wanted: usize,
-        /// How many are known that may keep its channel, this node included.
+        /// The number of known archives that may store the channel, including this node.
         archives: usize,
-        /// Why one of them last failed, if it said so.
+        /// The last failure that an archive reported, if any.
         failure: Option<String>,
     },
     /// This node's own store failed, and no other archive is known.

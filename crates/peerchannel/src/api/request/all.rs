@@ -1,4 +1,4 @@
-//! A request to every member, and what became of it at each.
+//! Requests to all members, with an optional quorum.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{Asked, Asking, Question, Reply};
 use crate::types::RequestError;
 
-/// Members asked at a time: each may need a connection of its own (a guess).
+/// Maximum number of members queried concurrently: each may need its own connection (a guess).
 const AT_ONCE: usize = 32;
 
 /// A request to all members: set options, then `.await` their [`Replies`].
@@ -38,15 +38,15 @@ impl<T> RequestAll<T> {
         Self { question, quorum: None }
     }
 
-    /// The overall timeout; default 10 s.
+    /// Sets the overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.question.within = within;
         self
     }
 
-    /// How many replies are enough. The request then returns at once and cancels the rest, or fails with
-    /// [`RequestError::NoQuorum`] as soon as that many can no longer be reached. Default: no quorum, so it
-    /// waits for all members and does not fail if some do not answer.
+    /// Sets the number of replies that is enough. Once it is reached, the request returns and cancels the
+    /// rest. It fails with [`RequestError::NoQuorum`] as soon as the number can no longer be reached.
+    /// Default: no quorum, so it waits for all members and does not fail if some do not answer.
     pub const fn quorum(mut self, quorum: usize) -> Self {
         self.quorum = Some(quorum);
         self
@@ -67,7 +67,7 @@ async fn gather<T: Send + 'static>(
     quorum: Option<usize>,
 ) -> Result<Replies<T>, RequestError> {
     let within = question.within;
-    // Unlike an instant it bears any duration.
+    // Unlike adding to an `Instant`, `sleep` cannot overflow.
     let mut over = std::pin::pin!(sleep(within));
     let mut others = question.others().await?;
     let mut gathered = Replies { replies: Vec::new(), failures: Vec::new() };

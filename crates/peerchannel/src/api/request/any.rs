@@ -1,4 +1,4 @@
-//! A request to whoever answers first.
+//! Hedged requests: members are tried in turn, and the first reply wins.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{Asked, Asking, Question, Reply};
 use crate::types::RequestError;
 
-/// After this part of the time for everything the next member is asked as well: three that are
-/// silent must not use it up (a guess).
+/// The next member is tried after the timeout divided by this number, so that three unresponsive members
+/// cannot use up the timeout (a guess).
 const PATIENCE: u32 = 4;
 
 /// A request to any member: set options, then `.await` the first reply and its sender.
@@ -26,7 +26,7 @@ impl<T> RequestAny<T> {
         Self { question }
     }
 
-    /// The overall timeout; default 10 s.
+    /// Sets the overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.question.within = within;
         self
@@ -66,19 +66,19 @@ async fn first<T: Send + 'static>(question: Question<T>) -> Result<Reply<T>, Req
     }
 }
 
-/// How much an error tells the caller: the further the request got, the more.
+/// Ranks an error by how informative it is: the further the request got, the higher the rank.
 const fn rank(error: &RequestError) -> u8 {
     match error {
         RequestError::Nobody | RequestError::NoQuorum { .. } => 0,
         RequestError::Absent(_) | RequestError::Unsupported => 1,
         RequestError::NotTaken => 2,
-        // Unlike those above, this member may be the one that answers.
+        // Unlike in the cases above, this member may well handle such requests.
         RequestError::Unreachable(_) => 3,
         RequestError::Busy => 4,
         RequestError::Gone(_) | RequestError::TimedOut(_) => 5,
         RequestError::Unanswered => 6,
         RequestError::Failed(_) | RequestError::Invalid(_) => 7,
-        // No other member would change these.
+        // Local errors, which are the same for every member.
         RequestError::Name(_) | RequestError::TooLarge { .. } | RequestError::Left(_) => 8,
     }
 }

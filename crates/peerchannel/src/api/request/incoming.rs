@@ -1,4 +1,4 @@
-//! Requests as the answering application sees them.
+//! The responder's side of a request.
 
 use std::fmt;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use crate::types::ReplyError;
 pub struct IncomingRequest {
     /// The requester, authenticated by its key.
     pub from: NodeId,
-    /// That node's display name; empty while it is not known here.
+    /// The requester's display name; empty while it is not known here.
     pub name: MemberName,
     /// The request's payload.
     pub payload: Bytes,
@@ -30,7 +30,7 @@ pub struct IncomingRequest {
 impl IncomingRequest {
     /// Sends a reply of at most 1 MiB ([`REQUEST_MAX`]), and returns once the requester's node has it.
     ///
-    /// Dropping the future before it is sent tells the requester that there is no reply.
+    /// Dropping the future before the reply is sent notifies the requester that there is none.
     ///
     /// # Errors
     /// [`ReplyError`]. If the reply is too large, the requester is notified.
@@ -47,7 +47,7 @@ impl IncomingRequest {
     /// Fails the request with a reason, of which the requester gets up to 1 KiB as
     /// [`RequestError::Failed`](crate::RequestError::Failed).
     ///
-    /// Dropping the future before it is sent tells the requester that there is no reply.
+    /// Dropping the future before the reason is sent notifies the requester that there is no reply.
     ///
     /// # Errors
     /// [`ReplyError::Gone`].
@@ -57,7 +57,7 @@ impl IncomingRequest {
 
     /// Waits until the requester has cancelled the request or disconnected. Cancel safe.
     pub async fn cancelled(&mut self) {
-        // It says nothing more as long as it waits.
+        // The requester sends nothing after the request, so this read returns only when the stream ends.
         let _ = self.stream.read_u8().await;
     }
 }

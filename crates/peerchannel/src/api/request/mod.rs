@@ -1,10 +1,10 @@
-//! Requests: a message to a member that is answered.
+//! Requests: messages to members that expect a reply.
 //!
-//! A [`Request`] goes to one member, a [`RequestAny`] to whoever answers first, a [`RequestAll`] to
-//! everybody. The other end takes them from [`Channel::requests`](crate::Channel::requests), as many
-//! at a time as there are permits. Each travels on a byte stream of its own
-//! (`exchange.rs`; docs/protocol.md section 5.9): a long answer holds up no other, whoever is slow
-//! slows down nobody else, and who does not wait any more is known by the end of the stream.
+//! A [`Request`] goes to one member, a [`RequestAny`] to one member after another until one replies, and a
+//! [`RequestAll`] to all members. The responder reads them from
+//! [`Channel::requests`](crate::Channel::requests), with concurrency limited by permits. Each request has its
+//! own byte stream (`exchange.rs`; docs/protocol.md section 5.9), so a long reply or a slow peer blocks no
+//! other request, and closing the stream signals cancellation.
 
 mod all;
 mod any;
@@ -29,22 +29,22 @@ pub use all::{Replies, RequestAll};
 pub use any::RequestAny;
 pub use incoming::{IncomingRequest, Requests};
 
-/// How long a request may take unless told otherwise (a guess: a person gives up about then).
+/// Default request timeout (a guess: about as long as a person waits).
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// A future on the heap, as the builders need one for `.await`.
+/// The boxed future of a request builder's `IntoFuture`.
 type Asking<T> = std::pin::Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send>>;
 
-/// What a reply is made of its bytes.
+/// Decodes the payload of a reply.
 pub(crate) type Read<T> = fn(Bytes) -> Result<T, prost::DecodeError>;
 
 /// A reply and its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reply<T = Bytes> {
-    /// The member.
+    /// The member that replied.
     pub from: NodeId,
-    /// Its reply.
+    /// The body of the reply.
     pub body: T,
 }
 
@@ -62,7 +62,7 @@ impl<T> Request<T> {
         Self { member, question }
     }
 
-    /// The overall timeout; default 10 s.
+    /// Sets the overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.question.within = within;
         self
@@ -84,7 +84,7 @@ impl<T> fmt::Debug for Request<T> {
     }
 }
 
-/// What is asked, whoever it is asked.
+/// The parts of a request that do not depend on its recipient.
 pub(crate) struct Question<T> {
     channel: Channel,
     payload: Bytes,
@@ -99,13 +99,13 @@ impl Question<Bytes> {
 }
 
 impl<T> Question<T> {
-    /// The same question, whose replies are something else than bytes.
+    /// Replaces the decoder of replies.
     pub(crate) fn of<U>(self, read: Read<U>) -> Question<U> {
         let Self { channel, payload, within, .. } = self;
         Question { channel, payload, read, within }
     }
 
-    /// Asks one member, within the time for everything.
+    /// Sends the request to one member and awaits its reply, within the overall timeout.
     async fn ask(&self, member: NodeId) -> Result<T, RequestError> {
         let channel = self.channel.name().map_err(Clone::clone)?;
         let driver = self.channel.driver();
@@ -122,7 +122,7 @@ impl<T> Question<T> {
         (self.read)(reply).map_err(RequestError::Invalid)
     }
 
-    /// The other members that take part, as far as they are known here, in random order.
+    /// Returns the other known members that are alive and not suspended, in random order.
     async fn others(&self) -> Result<Vec<NodeId>, Left> {
         let members = self.channel.driver().ask(Command::Members).await?;
         let there =
@@ -133,7 +133,7 @@ impl<T> Question<T> {
     }
 }
 
-/// Asks members side by side. They are asked no more when it is dropped.
+/// Concurrent requests to several members. Dropping it cancels them.
 struct Asked<T> {
     question: Arc<Question<T>>,
     asking: tokio::task::JoinSet<(NodeId, Result<T, RequestError>)>,
@@ -149,12 +149,12 @@ impl<T: Send + 'static> Asked<T> {
         self.asking.spawn(async move { (member, question.ask(member).await) });
     }
 
-    /// The next that is over; `None` if nobody is being asked. Cancel safe.
+    /// Waits for the next request to finish; `None` if none is in flight. Cancel safe.
     async fn next(&mut self) -> Option<(NodeId, Result<T, RequestError>)> {
         loop {
             match self.asking.join_next().await? {
                 Ok(ended) => return Some(ended),
-                // `read` is ours and does not panic; a runtime that shuts down cancels.
+                // The decoder does not panic, so the task was cancelled by a runtime shutdown.
                 Err(error) => tracing::debug!(
                     target: log_target::REQUEST, %error, "a request ended without a result"
                 ),
