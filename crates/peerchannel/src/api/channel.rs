@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::codec::Codec;
 use super::published::{Published, Sent};
 use super::publisher::Publisher;
-use super::request::{Question, Request, RequestAll, RequestAny, Requests};
+use super::request::{Request, RequestAll, RequestAny, RequestSpec, Requests};
 use super::streams::Streams;
 use super::subscription::Subscription;
 use super::typed::TypedChannel;
@@ -202,7 +202,7 @@ impl Channel {
     /// [`PublishError`]; for an oversized message it gives the limit.
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
-        let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
+        let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(Published::new((accepted, None), &self.driver))
     }
 
@@ -214,7 +214,7 @@ impl Channel {
     /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
     pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
-        let accepted = self.order(payload.into(), lane, WhenBusy::Fail).await?;
+        let accepted = self.submit(payload.into(), lane, WhenBusy::Fail).await?;
         Ok(Published::new((accepted, None), &self.driver))
     }
 
@@ -303,7 +303,7 @@ impl Channel {
         hops: u32,
         payload: impl Into<Bytes> + Send,
     ) -> Result<Sent, PublishError> {
-        let accepted = self.order(payload.into(), PublishLane::Local { hops }, WhenBusy::Wait).await?;
+        let accepted = self.submit(payload.into(), PublishLane::Local { hops }, WhenBusy::Wait).await?;
         Ok(Sent::new(&accepted))
     }
 
@@ -335,7 +335,7 @@ impl Channel {
         payload: impl Into<Bytes> + Send,
     ) -> Result<Sent, PublishError> {
         let lane = PublishLane::Volatile { key: key.into(), lifetime };
-        let accepted = self.order(payload.into(), lane, WhenBusy::Wait).await?;
+        let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
         Ok(Sent::new(&accepted))
     }
 
@@ -384,7 +384,7 @@ impl Channel {
     pub fn streams(&self) -> Streams {
         let opened = match &self.name {
             Ok(name) => self.driver.listeners().accept_streams(name),
-            Err(_) => ended(),
+            Err(_) => closed_receiver(),
         };
         Streams::new(opened, self.driver.clone())
     }
@@ -422,7 +422,7 @@ impl Channel {
     /// # }
     /// ```
     pub fn request(&self, member: NodeId, payload: impl Into<Bytes>) -> Request {
-        Request::new(member, self.question(payload))
+        Request::new(member, self.request_spec(payload))
     }
 
     /// Sends a request to the known members, one after the other in random order, until one replies. Use it
@@ -432,7 +432,7 @@ impl Channel {
     /// # Errors
     /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
     pub fn request_any(&self, payload: impl Into<Bytes>) -> RequestAny {
-        RequestAny::new(self.question(payload))
+        RequestAny::new(self.request_spec(payload))
     }
 
     /// Sends a request to every other known member, 32 at a time, and returns the replies and failures. With
@@ -442,11 +442,11 @@ impl Channel {
     /// # Errors
     /// [`RequestError`](crate::RequestError): the quorum was not reached, or this node left the mesh.
     pub fn request_all(&self, payload: impl Into<Bytes>) -> RequestAll {
-        RequestAll::new(self.question(payload))
+        RequestAll::new(self.request_spec(payload))
     }
 
-    pub(crate) fn question(&self, payload: impl Into<Bytes>) -> Question<Bytes> {
-        Question::new(self.clone(), payload.into())
+    pub(crate) fn request_spec(&self, payload: impl Into<Bytes>) -> RequestSpec<Bytes> {
+        RequestSpec::new(self.clone(), payload.into())
     }
 
     /// Accepts other members' requests in this channel. Until this is called, they are refused. A later call
@@ -454,7 +454,7 @@ impl Channel {
     pub fn requests(&self) -> Requests {
         let arrived = match &self.name {
             Ok(name) => self.driver.listeners().accept_requests(name),
-            Err(_) => ended(),
+            Err(_) => closed_receiver(),
         };
         Requests::new(arrived, self.driver.clone())
     }
@@ -463,7 +463,7 @@ impl Channel {
         &self.driver
     }
 
-    async fn order(
+    async fn submit(
         &self,
         payload: Bytes,
         lane: PublishLane,
@@ -491,6 +491,6 @@ impl fmt::Debug for Channel {
 }
 
 /// Returns a closed receiver, for a channel whose name is invalid.
-fn ended<T>() -> mpsc::Receiver<T> {
+fn closed_receiver<T>() -> mpsc::Receiver<T> {
     mpsc::channel(1).1
 }

@@ -49,7 +49,7 @@ pub struct Join {
     node: Option<LocalNode>,
     options: NodeOptions,
     // The first node-level option that was set. Setting one is an error when joining on an existing node.
-    option_of_node: Option<&'static str>,
+    first_node_option: Option<&'static str>,
     password: Option<Zeroizing<String>>,
     allow_weak_password: bool,
     certificate: Option<CertificateFiles>,
@@ -75,7 +75,7 @@ impl Join {
             literal_name: false,
             node,
             options: NodeOptions::new(),
-            option_of_node: None,
+            first_node_option: None,
             password: None,
             allow_weak_password: false,
             certificate: None,
@@ -166,14 +166,14 @@ impl Join {
     /// default the node gets a new identity for each process.
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.options = self.options.identity(path);
-        self.of_node("identity")
+        self.mark_node_option("identity")
     }
 
     /// Sets the folder for the node's persistent state; see [`NodeOptions::state_folder`]. Default: beside
     /// the identity file.
     pub fn state_folder(mut self, folder: impl Into<PathBuf>) -> Self {
         self.options = self.options.state_folder(folder);
-        self.of_node("state_folder")
+        self.mark_node_option("state_folder")
     }
 
     /// Sets an identity that the program stores itself. Its epochs follow the clock: after a restart with a
@@ -181,7 +181,7 @@ impl Join {
     /// process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.options = self.options.identity_key(identity);
-        self.of_node("identity_key")
+        self.mark_node_option("identity_key")
     }
 
     /// Adds a [`Ticket`] or its text, which names the mesh and some of its nodes. The mesh's credential is
@@ -212,54 +212,54 @@ impl Join {
     /// port on all interfaces.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.options = self.options.listen(address);
-        self.of_node("listen")
+        self.mark_node_option("listen")
     }
 
     /// Replaces the operating system's socket with a custom one, such as a proxy, a tunnel or a simulated
     /// network. See [`NodeOptions::socket`]. Default: a UDP socket.
     pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
         self.options = self.options.socket(socket);
-        self.of_node("socket")
+        self.mark_node_option("socket")
     }
 
     /// Sets a custom wall clock; see [`NodeOptions::wall_clock`]. Default: the system clock.
     pub fn wall_clock(mut self, now: impl Fn() -> std::time::SystemTime + Send + Sync + 'static) -> Self {
         self.options = self.options.wall_clock(now);
-        self.of_node("wall_clock")
+        self.mark_node_option("wall_clock")
     }
 
     /// Adds an address to advertise to other nodes, such as a forwarded port. May be called repeatedly.
     /// Default: the interface addresses.
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.options = self.options.advertise(address);
-        self.of_node("advertise")
+        self.mark_node_option("advertise")
     }
 
     /// Sets the optional protocol features that this node offers; see [`NodeOptions::offer`]. Default: all.
     pub fn offer(mut self, features: Features) -> Self {
         self.options = self.options.offer(features);
-        self.of_node("offer")
+        self.mark_node_option("offer")
     }
 
     /// Sets the congestion control algorithm; see [`NodeOptions::congestion_control`]. Default:
     /// [`CongestionControl::LossTolerant`].
     pub fn congestion_control(mut self, algorithm: CongestionControl) -> Self {
         self.options = self.options.congestion_control(algorithm);
-        self.of_node("congestion_control")
+        self.mark_node_option("congestion_control")
     }
 
     /// Sets whether this node relays for members behind NATs; see [`NodeOptions::relay_for_others`]. Default:
     /// yes.
     pub fn relay_for_others(mut self, relays: bool) -> Self {
         self.options = self.options.relay_for_others(relays);
-        self.of_node("relay_for_others")
+        self.mark_node_option("relay_for_others")
     }
 
     /// Sets whether this node requests a port mapping; see [`NodeOptions::port_mapping`]. Default: no.
     #[cfg(feature = "port-mapping")]
     pub fn port_mapping(mut self, maps: bool) -> Self {
         self.options = self.options.port_mapping(maps);
-        self.of_node("port_mapping")
+        self.mark_node_option("port_mapping")
     }
 
     /// Sets this node's display name: at most 64 bytes of UTF-8, not necessarily unique. Default: none, and
@@ -323,8 +323,8 @@ impl Join {
         self
     }
 
-    fn of_node(mut self, option: &'static str) -> Self {
-        self.option_of_node.get_or_insert(option);
+    fn mark_node_option(mut self, option: &'static str) -> Self {
+        self.first_node_option.get_or_insert(option);
         self
     }
 
@@ -358,7 +358,7 @@ impl Join {
         }
         let weak_password = self.allow_weak_password && !public;
         let private = self.node.is_none();
-        let node = match (self.node, self.option_of_node) {
+        let node = match (self.node, self.first_node_option) {
             (Some(_), Some(option)) => return Err(JoinError::OptionOfNode { option }),
             (Some(node), None) => node,
             (None, _) => self.options.start().await?.local,

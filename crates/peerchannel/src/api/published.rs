@@ -32,7 +32,7 @@ pub struct Published {
 }
 
 /// Default timeout of [`Published::delivered`].
-const DELIVERED_WITHIN: Duration = Duration::from_secs(10);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 // Unwind safe for the same reason as `DriverHandle`.
 impl std::panic::UnwindSafe for Published {}
@@ -86,7 +86,7 @@ impl Published {
     /// # Errors
     /// [`DeliveryError`].
     pub async fn delivered(&self) -> Result<Reached, DeliveryError> {
-        self.delivered_within(DELIVERED_WITHIN).await
+        self.delivered_within(DELIVERY_TIMEOUT).await
     }
 
     /// Counts members like [`delivered`](Self::delivered), with a custom timeout. With zero it does not wait

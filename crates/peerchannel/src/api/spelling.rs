@@ -21,10 +21,10 @@ use crate::platform::blocking;
 use crate::types::{JoinError, StoreOptions};
 
 /// Timeout for the lookup: three queries of the LAN resolver, or a DNS answer and a dial (a guess).
-const LOOKUP: Duration = Duration::from_secs(4);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for a lookup that includes the DHT, which may take 10 s.
-const DHT_LOOKUP: Duration = Duration::from_secs(14);
+const DHT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(14);
 
 /// Sets the plan's mesh name to its written or normalized form. Returns at once if the two are equal or a
 /// ticket names the mesh.
@@ -80,7 +80,11 @@ async fn has_member(node: &LocalNode, mut lookup: Plan) -> Result<bool, JoinErro
     if lookup.resolvers.iter().all(|choice| matches!(choice, CheckedChoice::Uri(ResolverUri::None))) {
         return Ok(false);
     }
-    let limit = if lookup.resolvers.iter().any(CheckedChoice::is_public) { DHT_LOOKUP } else { LOOKUP };
+    let limit = if lookup.resolvers.iter().any(CheckedChoice::is_public) {
+        DHT_LOOKUP_TIMEOUT
+    } else {
+        LOOKUP_TIMEOUT
+    };
     let (found, mut is_found) = watch::channel(());
     lookup.rule = Some(AdmissionRule::new(move |_| {
         found.send_replace(());

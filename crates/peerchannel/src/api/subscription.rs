@@ -108,7 +108,7 @@ impl<T> Subscribed<T> {
                     None => self.receiver.try_next(),
                 },
             };
-            let is_next = next.as_ref().is_none_or(|item| self.is_news(item) && self.is_current(item));
+            let is_next = next.as_ref().is_none_or(|item| self.mark_read(item) && self.is_current(item));
             self.apply_checkpoints();
             if is_next {
                 return Poll::Ready(next);
@@ -147,6 +147,7 @@ impl<T> Subscribed<T> {
         }
     }
 
+    /// Returns `false` for a superseded value in a subscription to latest values.
     fn is_current(&mut self, item: &T) -> bool {
         let Some(Progress { registers: Some((registers, screen)), report, .. }) =
             self.progress.as_deref_mut()
@@ -158,17 +159,18 @@ impl<T> Subscribed<T> {
         is_current
     }
 
-    fn is_news(&mut self, item: &T) -> bool {
+    /// Advances the cursor past an item, and returns whether the item was unread.
+    fn mark_read(&mut self, item: &T) -> bool {
         let Some(progress) = &mut self.progress else { return true };
         if progress.reader.is_none() {
             progress.reader = progress.start.get().cloned();
         }
         let Some(reader) = &mut progress.reader else { return true };
-        let (since_ms, is_news) = (reader.cursor().since_ms, self.receiver.read(item, reader));
+        let (since_ms, is_new) = (reader.cursor().since_ms, self.receiver.read(item, reader));
         if reader.cursor().since_ms != since_ms {
             progress.report = progress.overflow.take();
         }
-        is_news
+        is_new
     }
 }
 

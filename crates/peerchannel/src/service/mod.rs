@@ -185,7 +185,7 @@ impl Proxy {
     where
         R: prost::Message + Default,
     {
-        Request::new(member, self.channel.question(envelope(method, message)).of(R::decode))
+        Request::new(member, self.channel.request_spec(envelope(method, message)).with_decoder(R::decode))
     }
 
     /// Calls a method of any member and returns the first reply; see [`Channel::request_any`].
@@ -193,7 +193,7 @@ impl Proxy {
     where
         R: prost::Message + Default,
     {
-        RequestAny::new(self.channel.question(envelope(method, message)).of(R::decode))
+        RequestAny::new(self.channel.request_spec(envelope(method, message)).with_decoder(R::decode))
     }
 
     /// Calls a method of every member and gathers the replies; see [`Channel::request_all`].
@@ -201,7 +201,7 @@ impl Proxy {
     where
         R: prost::Message + Default,
     {
-        RequestAll::new(self.channel.question(envelope(method, message)).of(R::decode))
+        RequestAll::new(self.channel.request_spec(envelope(method, message)).with_decoder(R::decode))
     }
 }
 
@@ -272,17 +272,20 @@ pub fn reply(message: &impl prost::Message) -> Bytes {
 ///
 /// A channel has one service: a later one takes over its requests.
 pub fn serve<S: Service>(channel: &Channel, service: S) -> impl Future<Output = ()> + Send + use<S> {
-    let (told, asked, driver) = (channel.subscribe(), channel.requests(), channel.driver().clone());
+    let (calls, requests, driver) = (channel.subscribe(), channel.requests(), channel.driver().clone());
     let service = Arc::new(service);
     async move {
-        tokio::join!(be_told(&*service, told, &driver), be_asked(&service, asked, &driver));
+        tokio::join!(
+            handle_one_way_calls(&*service, calls, &driver),
+            handle_requests(&service, requests, &driver)
+        );
     }
 }
 
 /// Handles one-way calls sequentially, which preserves their order.
-async fn be_told<S: Service>(service: &S, mut told: Subscription, driver: &DriverHandle) {
+async fn handle_one_way_calls<S: Service>(service: &S, mut calls: Subscription, driver: &DriverHandle) {
     let mut lookup = NameLookup::new();
-    while let Some(incoming) = told.next().await {
+    while let Some(incoming) = calls.next().await {
         let call = match incoming {
             Incoming::Message(message) => {
                 let name = lookup.name_of(driver, message.from).await;
@@ -303,11 +306,11 @@ async fn be_told<S: Service>(service: &S, mut told: Subscription, driver: &Drive
 }
 
 /// Handles requests concurrently, up to the channel's limit of pending requests.
-async fn be_asked<S: Service>(service: &Arc<S>, mut asked: Requests, driver: &DriverHandle) {
+async fn handle_requests<S: Service>(service: &Arc<S>, mut requests: Requests, driver: &DriverHandle) {
     let mut answers = JoinSet::new();
     loop {
         tokio::select! {
-            request = asked.next() => match request {
+            request = requests.next() => match request {
                 Some(request) => drop(answers.spawn(answer(service.clone(), request, driver.clone()))),
                 None => break,
             },

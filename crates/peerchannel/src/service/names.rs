@@ -15,22 +15,22 @@ use crate::driver::DriverHandle;
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The wait budget refills by the elapsed time divided by this number.
-const SHARE: u32 = 10;
+const REFILL_DIVISOR: u32 = 10;
 
 /// Polling interval. Each poll is only a table lookup.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A token bucket of the time that may be spent waiting for names.
 #[derive(Debug)]
 pub(crate) struct NameLookup {
-    left: Duration,
+    budget: Duration,
     // When `budget` was last updated.
-    at: Instant,
+    updated_at: Instant,
 }
 
 impl NameLookup {
     pub(crate) fn new() -> Self {
-        Self { left: WAIT_MAX, at: Instant::now() }
+        Self { budget: WAIT_MAX, updated_at: Instant::now() }
     }
 
     /// Returns a node's display name, or an empty one if it is not known in time. Cancel safe.
@@ -38,19 +38,19 @@ impl NameLookup {
         self.wait_for(|| driver.name_of(node)).await.unwrap_or_default()
     }
 
-    async fn wait_for<T>(&mut self, look: impl Fn() -> Option<T>) -> Option<T> {
+    async fn wait_for<T>(&mut self, poll: impl Fn() -> Option<T>) -> Option<T> {
         let begun = Instant::now();
-        self.left = WAIT_MAX.min(self.left + (begun - self.at) / SHARE);
-        self.at = begun;
+        self.budget = WAIT_MAX.min(self.budget + (begun - self.updated_at) / REFILL_DIVISOR);
+        self.updated_at = begun;
         loop {
-            let found = look();
+            let found = poll();
             let waited = begun.elapsed();
-            if found.is_some() || waited >= self.left {
-                self.left = self.left.saturating_sub(waited);
-                self.at = Instant::now();
+            if found.is_some() || waited >= self.budget {
+                self.budget = self.budget.saturating_sub(waited);
+                self.updated_at = Instant::now();
                 return found;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_stays_unknown_takes_a_tenth_of_the_time_at_most() {
+    async fn unknown_names_use_at_most_a_tenth_of_the_time() {
         let mut lookup = NameLookup::new();
         let begun = Instant::now();
         for _ in 0..1000 {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_that_comes_late_is_waited_for() {
+    async fn late_name_is_awaited() {
         let mut lookup = NameLookup::new();
         let begun = Instant::now();
         let late = Duration::from_millis(300);

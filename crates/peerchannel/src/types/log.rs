@@ -57,7 +57,7 @@ impl MeshEvent {
 
     /// Logs the event at debug level.
     pub(crate) fn log(&self) {
-        let (node, address) = self.whom();
+        let (node, address) = self.subject();
         let node = node.map(|node| display(node.short()));
         tracing::debug!(
             target: log_target::EVENTS, event = self.name(), node, address = address.map(display), "{self}"
@@ -65,7 +65,7 @@ impl MeshEvent {
     }
 
     /// Returns the node that the event concerns and its address, where known.
-    const fn whom(&self) -> (Option<NodeId>, Option<SocketAddr>) {
+    const fn subject(&self) -> (Option<NodeId>, Option<SocketAddr>) {
         match self {
             Self::NeighborUp { node, address } | Self::TurnedAway { node, address, .. } => {
                 (Some(*node), Some(*address))

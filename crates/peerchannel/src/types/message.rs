@@ -350,7 +350,8 @@ pub struct Printable<'a>(pub &'a str);
 impl fmt::Display for Printable<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rest = self.0;
-        while let Some((at, character)) = rest.char_indices().find(|(_, character)| deceives(*character)) {
+        while let Some((at, character)) = rest.char_indices().find(|(_, character)| needs_escape(*character))
+        {
             let (plain, after) = rest.split_at(at);
             write!(f, "{plain}{}", character.escape_default())?;
             rest = after.strip_prefix(character).unwrap_or_default();
@@ -360,7 +361,7 @@ impl fmt::Display for Printable<'_> {
 }
 
 /// Returns whether a character is a control character other than tab, a line separator or a bidi control.
-fn deceives(character: char) -> bool {
+fn needs_escape(character: char) -> bool {
     match character {
         '\t' => false,
         '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => true,
@@ -400,19 +401,19 @@ mod tests {
     }
 
     #[test]
-    fn a_message_reads_like_chat() {
+    fn message_displays_name_and_text() {
         assert_eq!(message("ann", "hello").to_string(), "ann: hello");
         assert_eq!(message("", "hello").to_string(), "ababababab: hello");
     }
 
     #[test]
-    fn a_message_cannot_paint_on_the_terminal_or_forge_a_line() {
+    fn display_escapes_control_characters() {
         let text = message("ann", "\u{1b}[2Jhi\nbob: yes\u{202e}").to_string();
         assert_eq!(text, "ann: \\u{1b}[2Jhi\\nbob: yes\\u{202e}");
     }
 
     #[test]
-    fn an_impossible_clock_does_no_harm() {
+    fn out_of_range_timestamp_does_not_panic() {
         assert_eq!(wall_time(5), UNIX_EPOCH + Duration::from_millis(5));
         let _ = wall_time(u64::MAX);
     }

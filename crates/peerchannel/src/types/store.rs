@@ -30,7 +30,7 @@ use super::message::Printable;
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct StoreOptions {
-    place: Place,
+    location: Location,
     rules: Rules,
     archives: bool,
     pub(crate) outbox_bytes: u64,
@@ -38,7 +38,7 @@ pub struct StoreOptions {
 }
 
 #[derive(Debug, Clone)]
-enum Place {
+enum Location {
     Folder(PathBuf),
     Disk(Arc<dyn Disk>),
 }
@@ -47,16 +47,22 @@ impl StoreOptions {
     /// Creates the options for a store in a folder, which is created if it is missing and locked while in
     /// use.
     pub fn new(folder: impl AsRef<Path>) -> Self {
-        Self::at(Place::Folder(folder.as_ref().to_owned()))
+        Self::at(Location::Folder(folder.as_ref().to_owned()))
     }
 
     /// Creates the options for a store on a custom disk, such as a [`SimulatedDisk`](crate::SimulatedDisk).
     pub fn on_disk(disk: impl Disk) -> Self {
-        Self::at(Place::Disk(Arc::new(disk)))
+        Self::at(Location::Disk(Arc::new(disk)))
     }
 
-    fn at(place: Place) -> Self {
-        Self { place, rules: Rules::default(), archives: true, outbox_bytes: 1 << 30, forgotten: Vec::new() }
+    fn at(location: Location) -> Self {
+        Self {
+            location,
+            rules: Rules::default(),
+            archives: true,
+            outbox_bytes: 1 << 30,
+            forgotten: Vec::new(),
+        }
     }
 
     /// Archives the channels that match a pattern, within limits that they share. May be given
@@ -81,9 +87,9 @@ impl StoreOptions {
     }
 
     pub(crate) fn may_block(&self) -> bool {
-        match &self.place {
-            Place::Folder(_) => true,
-            Place::Disk(disk) => disk.may_block(),
+        match &self.location {
+            Location::Folder(_) => true,
+            Location::Disk(disk) => disk.may_block(),
         }
     }
 
@@ -104,9 +110,9 @@ impl StoreOptions {
             rules if rules.is_empty() => rules.keep_all(Limits::default()),
             rules => rules,
         };
-        match self.place {
-            Place::Folder(folder) => Store::open(folder, mesh, rules),
-            Place::Disk(disk) => Store::on_disk(disk, mesh, rules),
+        match self.location {
+            Location::Folder(folder) => Store::open(folder, mesh, rules),
+            Location::Disk(disk) => Store::on_disk(disk, mesh, rules),
         }
     }
 }

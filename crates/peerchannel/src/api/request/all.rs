@@ -7,18 +7,18 @@ use bytes::Bytes;
 use peerchannel_wire::NodeId;
 use tokio::time::sleep;
 
-use super::{Asked, Asking, Question, Reply};
+use super::{InFlight, Reply, RequestFuture, RequestSpec};
 use crate::types::RequestError;
 
 /// Maximum number of members queried concurrently: each may need its own connection (a guess).
-const AT_ONCE: usize = 32;
+const CONCURRENCY_MAX: usize = 32;
 
 /// A request to all members: set options, then `.await` their [`Replies`].
 ///
 /// Created by [`Channel::request_all`](crate::Channel::request_all). Dropping the future cancels it.
 #[must_use = "a request is sent when it is awaited"]
 pub struct RequestAll<T = Bytes> {
-    question: Question<T>,
+    spec: RequestSpec<T>,
     quorum: Option<usize>,
 }
 
@@ -34,13 +34,13 @@ pub struct Replies<T = Bytes> {
 }
 
 impl<T> RequestAll<T> {
-    pub(crate) const fn new(question: Question<T>) -> Self {
-        Self { question, quorum: None }
+    pub(crate) const fn new(spec: RequestSpec<T>) -> Self {
+        Self { spec, quorum: None }
     }
 
     /// Sets the overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
-        self.question.within = within;
+        self.spec.within = within;
         self
     }
 
@@ -55,23 +55,23 @@ impl<T> RequestAll<T> {
 
 impl<T: Send + 'static> IntoFuture for RequestAll<T> {
     type Output = Result<Replies<T>, RequestError>;
-    type IntoFuture = Asking<Replies<T>>;
+    type IntoFuture = RequestFuture<Replies<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(gather(self.question, self.quorum))
+        Box::pin(gather(self.spec, self.quorum))
     }
 }
 
 async fn gather<T: Send + 'static>(
-    question: Question<T>,
+    spec: RequestSpec<T>,
     quorum: Option<usize>,
 ) -> Result<Replies<T>, RequestError> {
-    let within = question.within;
+    let within = spec.within;
     // Unlike adding to an `Instant`, `sleep` cannot overflow.
-    let mut over = std::pin::pin!(sleep(within));
-    let mut others = question.others().await?;
+    let mut deadline = std::pin::pin!(sleep(within));
+    let mut candidates = spec.candidates().await?;
     let mut gathered = Replies { replies: Vec::new(), failures: Vec::new() };
-    let mut asked = Asked::new(question);
+    let mut in_flight = InFlight::new(spec);
     let mut waiting = Vec::new();
     loop {
         let replied = gathered.replies.len();
@@ -79,25 +79,25 @@ async fn gather<T: Send + 'static>(
             return Ok(gathered);
         }
         if let Some(quorum) = quorum
-            && replied + waiting.len() + others.len() < quorum
+            && replied + waiting.len() + candidates.len() < quorum
         {
             return Err(RequestError::NoQuorum { replied, quorum });
         }
-        while asked.len() < AT_ONCE
-            && let Some(member) = others.pop()
+        while in_flight.len() < CONCURRENCY_MAX
+            && let Some(member) = candidates.pop()
         {
             waiting.push(member);
-            asked.ask(member);
+            in_flight.send(member);
         }
         let next = tokio::select! {
             biased;
-            next = asked.next() => Ok(next),
-            () = &mut over => Err(()),
+            next = in_flight.next() => Ok(next),
+            () = &mut deadline => Err(()),
         };
         match next {
-            Ok(Some((from, ended))) => {
+            Ok(Some((from, outcome))) => {
                 waiting.retain(|member| *member != from);
-                match ended {
+                match outcome {
                     Ok(body) => gathered.replies.push(Reply { from, body }),
                     Err(error) => gathered.failures.push((from, error)),
                 }
@@ -107,7 +107,7 @@ async fn gather<T: Send + 'static>(
                 if let Some(quorum) = quorum {
                     return Err(RequestError::NoQuorum { replied, quorum });
                 }
-                let late = waiting.into_iter().chain(others);
+                let late = waiting.into_iter().chain(candidates);
                 gathered.failures.extend(late.map(|member| (member, RequestError::TimedOut(within))));
                 return Ok(gathered);
             }

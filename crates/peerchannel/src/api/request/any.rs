@@ -6,62 +6,62 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{Asked, Asking, Question, Reply};
+use super::{InFlight, Reply, RequestFuture, RequestSpec};
 use crate::types::RequestError;
 
 /// The next member is tried after the timeout divided by this number, so that three unresponsive members
 /// cannot use up the timeout (a guess).
-const PATIENCE: u32 = 4;
+const HEDGE_DIVISOR: u32 = 4;
 
 /// A request to any member: set options, then `.await` the first reply and its sender.
 ///
 /// Created by [`Channel::request_any`](crate::Channel::request_any). Dropping the future cancels it.
 #[must_use = "a request is sent when it is awaited"]
 pub struct RequestAny<T = Bytes> {
-    question: Question<T>,
+    spec: RequestSpec<T>,
 }
 
 impl<T> RequestAny<T> {
-    pub(crate) const fn new(question: Question<T>) -> Self {
-        Self { question }
+    pub(crate) const fn new(spec: RequestSpec<T>) -> Self {
+        Self { spec }
     }
 
     /// Sets the overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
-        self.question.within = within;
+        self.spec.within = within;
         self
     }
 }
 
 impl<T: Send + 'static> IntoFuture for RequestAny<T> {
     type Output = Result<Reply<T>, RequestError>;
-    type IntoFuture = Asking<Reply<T>>;
+    type IntoFuture = RequestFuture<Reply<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let within = self.question.within;
+        let within = self.spec.within;
         Box::pin(async move {
-            timeout(within, first(self.question)).await.unwrap_or(Err(RequestError::TimedOut(within)))
+            timeout(within, first(self.spec)).await.unwrap_or(Err(RequestError::TimedOut(within)))
         })
     }
 }
 
-async fn first<T: Send + 'static>(question: Question<T>) -> Result<Reply<T>, RequestError> {
-    let patience = question.within / PATIENCE;
-    let mut others = question.others().await?.into_iter().peekable();
-    let mut asked = Asked::new(question);
-    let mut why = RequestError::Nobody;
+async fn first<T: Send + 'static>(spec: RequestSpec<T>) -> Result<Reply<T>, RequestError> {
+    let hedge_delay = spec.within / HEDGE_DIVISOR;
+    let mut candidates = spec.candidates().await?.into_iter().peekable();
+    let mut in_flight = InFlight::new(spec);
+    let mut best_error = RequestError::Nobody;
     loop {
-        if let Some(member) = others.next() {
-            asked.ask(member);
+        if let Some(member) = candidates.next() {
+            in_flight.send(member);
         }
-        let due = Instant::now() + patience;
+        let due = Instant::now() + hedge_delay;
         tokio::select! {
-            ended = asked.next() => match ended {
+            outcome = in_flight.next() => match outcome {
                 Some((from, Ok(body))) => return Ok(Reply { from, body }),
-                Some((_, Err(error))) => why = std::cmp::max_by_key(why, error, rank),
-                None => return Err(why),
+                Some((_, Err(error))) => best_error = std::cmp::max_by_key(best_error, error, rank),
+                None => return Err(best_error),
             },
-            () = sleep_until(due), if others.peek().is_some() => {}
+            () = sleep_until(due), if candidates.peek().is_some() => {}
         }
     }
 }

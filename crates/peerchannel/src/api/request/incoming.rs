@@ -15,7 +15,7 @@ use crate::net::{Arrived, MemberStream, Permit, REQUEST_MAX, exchange};
 use crate::types::ReplyError;
 
 /// A request from another member. The requester waits until it is answered or dropped.
-#[must_use = "whoever asked is told that nobody answers when it is dropped"]
+#[must_use = "dropping a request notifies the requester that there is no reply"]
 pub struct IncomingRequest {
     /// The requester, authenticated by its key.
     pub from: NodeId,

@@ -30,13 +30,13 @@ pub use any::RequestAny;
 pub use incoming::{IncomingRequest, Requests};
 
 /// Default request timeout (a guess: about as long as a person waits).
-const WITHIN: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The boxed future of a request builder's `IntoFuture`.
-type Asking<T> = std::pin::Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send>>;
+type RequestFuture<T> = std::pin::Pin<Box<dyn Future<Output = Result<T, RequestError>> + Send>>;
 
 /// Decodes the payload of a reply.
-pub(crate) type Read<T> = fn(Bytes) -> Result<T, prost::DecodeError>;
+pub(crate) type Decoder<T> = fn(Bytes) -> Result<T, prost::DecodeError>;
 
 /// A reply and its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,27 +54,27 @@ pub struct Reply<T = Bytes> {
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<T = Bytes> {
     member: NodeId,
-    question: Question<T>,
+    spec: RequestSpec<T>,
 }
 
 impl<T> Request<T> {
-    pub(crate) const fn new(member: NodeId, question: Question<T>) -> Self {
-        Self { member, question }
+    pub(crate) const fn new(member: NodeId, spec: RequestSpec<T>) -> Self {
+        Self { member, spec }
     }
 
     /// Sets the overall timeout; default 10 s.
     pub const fn within(mut self, within: Duration) -> Self {
-        self.question.within = within;
+        self.spec.within = within;
         self
     }
 }
 
 impl<T: Send + 'static> IntoFuture for Request<T> {
     type Output = Result<T, RequestError>;
-    type IntoFuture = Asking<T>;
+    type IntoFuture = RequestFuture<T>;
 
-    fn into_future(self) -> Asking<T> {
-        Box::pin(async move { self.question.ask(self.member).await })
+    fn into_future(self) -> RequestFuture<T> {
+        Box::pin(async move { self.spec.ask(self.member).await })
     }
 }
 
@@ -85,24 +85,24 @@ impl<T> fmt::Debug for Request<T> {
 }
 
 /// The parts of a request that do not depend on its recipient.
-pub(crate) struct Question<T> {
+pub(crate) struct RequestSpec<T> {
     channel: Channel,
     payload: Bytes,
-    read: Read<T>,
+    decode: Decoder<T>,
     within: Duration,
 }
 
-impl Question<Bytes> {
+impl RequestSpec<Bytes> {
     pub(crate) fn new(channel: Channel, payload: Bytes) -> Self {
-        Self { channel, payload, read: Ok, within: WITHIN }
+        Self { channel, payload, decode: Ok, within: DEFAULT_TIMEOUT }
     }
 }
 
-impl<T> Question<T> {
+impl<T> RequestSpec<T> {
     /// Replaces the decoder of replies.
-    pub(crate) fn of<U>(self, read: Read<U>) -> Question<U> {
+    pub(crate) fn with_decoder<U>(self, decode: Decoder<U>) -> RequestSpec<U> {
         let Self { channel, payload, within, .. } = self;
-        Question { channel, payload, read, within }
+        RequestSpec { channel, payload, decode, within }
     }
 
     /// Sends the request to one member and awaits its reply, within the overall timeout.
@@ -119,41 +119,42 @@ impl<T> Question<T> {
         };
         let reply =
             timeout(self.within, exchange).await.map_err(|_| RequestError::TimedOut(self.within))??;
-        (self.read)(reply).map_err(RequestError::Invalid)
+        (self.decode)(reply).map_err(RequestError::Invalid)
     }
 
     /// Returns the other known members that are alive and not suspended, in random order.
-    async fn others(&self) -> Result<Vec<NodeId>, Left> {
+    async fn candidates(&self) -> Result<Vec<NodeId>, Left> {
         let members = self.channel.driver().ask(Command::Members).await?;
-        let there =
+        let is_active =
             |member: &&MemberInfo| member.status == MemberStatus::Alive && !member.suspended && !member.own;
-        let mut others: Vec<NodeId> = members.iter().filter(there).map(|member| member.node).collect();
-        others.shuffle(&mut rand::rng());
-        Ok(others)
+        let mut candidates: Vec<NodeId> =
+            members.iter().filter(is_active).map(|member| member.node).collect();
+        candidates.shuffle(&mut rand::rng());
+        Ok(candidates)
     }
 }
 
 /// Concurrent requests to several members. Dropping it cancels them.
-struct Asked<T> {
-    question: Arc<Question<T>>,
-    asking: tokio::task::JoinSet<(NodeId, Result<T, RequestError>)>,
+struct InFlight<T> {
+    spec: Arc<RequestSpec<T>>,
+    tasks: tokio::task::JoinSet<(NodeId, Result<T, RequestError>)>,
 }
 
-impl<T: Send + 'static> Asked<T> {
-    fn new(question: Question<T>) -> Self {
-        Self { question: Arc::new(question), asking: tokio::task::JoinSet::new() }
+impl<T: Send + 'static> InFlight<T> {
+    fn new(spec: RequestSpec<T>) -> Self {
+        Self { spec: Arc::new(spec), tasks: tokio::task::JoinSet::new() }
     }
 
-    fn ask(&mut self, member: NodeId) {
-        let question = self.question.clone();
-        self.asking.spawn(async move { (member, question.ask(member).await) });
+    fn send(&mut self, member: NodeId) {
+        let spec = self.spec.clone();
+        self.tasks.spawn(async move { (member, spec.ask(member).await) });
     }
 
     /// Waits for the next request to finish; `None` if none is in flight. Cancel safe.
     async fn next(&mut self) -> Option<(NodeId, Result<T, RequestError>)> {
         loop {
-            match self.asking.join_next().await? {
-                Ok(ended) => return Some(ended),
+            match self.tasks.join_next().await? {
+                Ok(outcome) => return Some(outcome),
                 // The decoder does not panic, so the task was cancelled by a runtime shutdown.
                 Err(error) => tracing::debug!(
                     target: log_target::REQUEST, %error, "a request ended without a result"
@@ -163,6 +164,6 @@ impl<T: Send + 'static> Asked<T> {
     }
 
     fn len(&self) -> usize {
-        self.asking.len()
+        self.tasks.len()
     }
 }
