@@ -1,0 +1,199 @@
+//! Publishing to a channel and subscribing to it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use peerchannel_mesh::{PublishError as Rejection, VOLATILE_LIFETIME};
+use peerchannel_wire::{ChannelName, Channels};
+
+use super::Channel;
+use crate::api::{Published, Sent, Subscription};
+use crate::driver::{Accepted, PublishLane, WhenBusy};
+use crate::types::{Incomplete, PublishError};
+
+/// Publishing and subscribing.
+impl Channel {
+    /// Publishes a message to every member of the mesh. Each receives it exactly once and in this node's
+    /// order, or gets a loss report.
+    ///
+    /// Returns when the message is *accepted*: numbered, retained and queued for sending. It applies
+    /// backpressure, waiting while members that keep up (those that read 64 KiB/s, anywhere in the mesh) are
+    /// too far behind. Waiting callers are served in order. While there is no neighbor, messages are buffered
+    /// for the first one, up to `held_alone_bytes`, or with a [store](crate::Join::store) synced to its
+    /// outbox.
+    ///
+    /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
+    ///
+    /// # Errors
+    /// [`PublishError`]; for an oversized message it gives the limit.
+    pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
+        let lane = PublishLane::Reliable { key: Bytes::new() };
+        let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
+        Ok(Published::new((accepted, None), &self.driver))
+    }
+
+    /// Subscribes to the channel: yields every message from now on, in its publisher's order. Messages that
+    /// arrived within a second of the join and had no subscriber go to the first matching subscription.
+    ///
+    /// Use [`Subscription::history`] to start earlier.
+    pub fn subscribe(&self) -> Subscription {
+        let registry = self.driver.registry();
+        let receiver = match &self.name {
+            Ok(name) => registry.messages(&Channels::named(name.clone()), self.largest),
+            Err(error) => registry.failed(Incomplete::invalid_channel(error.clone())),
+        };
+        Subscription::new(receiver, self.driver.clone(), self.name.clone().map(Channels::named))
+    }
+
+    /// Publishes like [`publish`](Self::publish), but fails immediately under backpressure.
+    ///
+    /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
+    ///
+    /// # Errors
+    /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
+    pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
+        let lane = PublishLane::Reliable { key: Bytes::new() };
+        let accepted = self.submit(payload.into(), lane, WhenBusy::Fail).await?;
+        Ok(Published::new((accepted, None), &self.driver))
+    }
+
+    /// Publishes the value of a key. It is an ordinary message, but members also retain the last one of each
+    /// key for late joiners that ask for [`History::Latest`](crate::History::Latest). An empty payload
+    /// deletes the value.
+    ///
+    /// If two members set the same key, the later publish time wins. Keys have 1 to 64 bytes; an empty key
+    /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default), beyond which the
+    /// least recently changed are evicted.
+    ///
+    /// A value gets a later timestamp than the one it replaces, even if that is ahead of this node's clock.
+    /// To find such timestamps, the first call in a channel after connecting queries the archives and
+    /// neighbors, and a call within 3 s of the join waits up to that long for a neighbor.
+    /// [`stored`](Published::stored) and [`committed`](Published::committed) verify the timestamp, and
+    /// republish the value if it lost to one that existed before this call. Subscribers to all messages then
+    /// receive it twice.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// use peerchannel::History;
+    ///
+    /// let positions = mesh.channel("positions");
+    /// positions.publish_keyed("ann", "52.5,13.4").await?;
+    ///
+    /// // Somebody who joins an hour later begins with where everybody is:
+    /// let mut inbox = positions.subscribe().history(History::Latest).await?;
+    /// # let _ = inbox.next().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Cancel safe, as [`publish`](Self::publish).
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub async fn publish_keyed(
+        &self,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Published, PublishError> {
+        let (key, payload) = (key.into(), payload.into());
+        if key.is_empty() {
+            return self.publish(payload).await;
+        }
+        let key = (self.checked_name(&payload)?.clone(), key);
+        let written = self.driver.durable().writes().publish(&self.driver, key, payload).await?;
+        Ok(Published::new(written, &self.driver))
+    }
+
+    /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
+    /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`](crate::Filter) runs under that
+    /// lock, so calling this from one deadlocks.
+    ///
+    /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
+    /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
+    ///
+    /// It does not wait for the values of other members. If an existing value turns out to have a later
+    /// timestamp, this one is republished.
+    ///
+    /// # Errors
+    /// As [`publish`](Self::publish).
+    pub fn publish_now(&self, key: &Bytes, payload: &Bytes) -> Result<Option<Published>, PublishError> {
+        let channel = self.checked_name(payload)?;
+        if self.driver.durable().outbox().is_some() {
+            return Ok(None);
+        }
+        let written = if key.is_empty() {
+            self.driver.publish_now(channel, key, payload).transpose()?.map(|accepted| (accepted, None))
+        } else {
+            self.driver.durable().writes().publish_now(&self.driver, (channel, key), payload)?
+        };
+        Ok(written.map(|written| Published::new(written, &self.driver)))
+    }
+
+    /// Publishes a message only to the nodes within `hops` links, at most 64. With 0 it reaches only this
+    /// node, if echo is on. Best effort: the message is outside the reliable sequence and is not repaired.
+    /// At most 32 KiB.
+    ///
+    /// Cancel safe: if the future is dropped, the message was either sent or is not sent at all.
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    pub async fn publish_within(
+        &self,
+        hops: u32,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        let accepted = self.submit(payload.into(), PublishLane::Local { hops }, WhenBusy::Wait).await?;
+        Ok(Sent::new(&accepted))
+    }
+
+    /// Publishes a short-lived value, such as a pointer position or a meter reading: at most once, unordered
+    /// and never queued. Only the latest value of a key is delivered, and it is forwarded for at most a
+    /// second. It must fit into a datagram, about 1 KiB; keys have at most 64 bytes. Cancel safe: if the
+    /// future is dropped, the value was either sent or is not sent at all.
+    ///
+    /// # Errors
+    /// [`PublishError::DatagramTooLarge`] names the limit.
+    pub async fn publish_volatile(
+        &self,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.publish_volatile_for(VOLATILE_LIFETIME, key, payload).await
+    }
+
+    /// Publishes like [`publish_volatile`](Self::publish_volatile), with a custom lifetime.
+    ///
+    /// Cancel safe: if the future is dropped, the value was either sent or is not sent at all.
+    ///
+    /// # Errors
+    /// [`PublishError::DatagramTooLarge`] names the limit.
+    pub async fn publish_volatile_for(
+        &self,
+        lifetime: Duration,
+        key: impl Into<Bytes> + Send,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        let lane = PublishLane::Volatile { key: key.into(), lifetime };
+        let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
+        Ok(Sent::new(&accepted))
+    }
+
+    async fn submit(
+        &self,
+        payload: Bytes,
+        lane: PublishLane,
+        when_busy: WhenBusy,
+    ) -> Result<Accepted, PublishError> {
+        let channel = self.checked_name(&payload)?.clone();
+        self.driver.publish(channel, payload, lane, when_busy).await
+    }
+
+    /// Returns the channel's name, if it is valid and `payload` is within the handle's size limit.
+    fn checked_name(&self, payload: &Bytes) -> Result<&ChannelName, PublishError> {
+        let channel = self.name.as_ref().map_err(Clone::clone)?;
+        if payload.len() > self.largest {
+            return Err(Rejection::TooLarge { size: payload.len(), limit: self.largest }.into());
+        }
+        Ok(channel)
+    }
+}

@@ -1,0 +1,44 @@
+//! [`Channel`], a named topic inside a mesh. Each submodule has one group of its methods.
+
+// Rustdoc lists the methods in the order of these modules. Blank lines stop rustfmt from sorting them.
+mod broadcast;
+
+mod unicast;
+
+mod settings;
+
+use std::fmt;
+
+use peerchannel_wire::{ChannelName, NameError};
+
+use crate::driver::DriverHandle;
+
+/// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
+///
+/// Channels need no setup: a channel exists as soon as it is published or subscribed to. Names are 1 to 127
+/// bytes of UTF-8, case-sensitive. If the name is invalid, every publish fails, and subscriptions yield the
+/// cause as [`Incomplete`](crate::Incomplete) and end. [`Mesh::try_channel`](crate::Mesh::try_channel) checks the name first.
+#[derive(Clone)]
+pub struct Channel {
+    driver: DriverHandle,
+    name: Result<ChannelName, NameError>,
+    // Maximum size in bytes of a message that this handle publishes or receives.
+    largest: usize,
+}
+
+impl Channel {
+    pub(crate) const fn new(driver: DriverHandle, name: Result<ChannelName, NameError>) -> Self {
+        Self { driver, name, largest: usize::MAX }
+    }
+
+    pub(crate) const fn driver(&self) -> &DriverHandle {
+        &self.driver
+    }
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { driver, name, largest } = self;
+        f.debug_struct("Channel").field("mesh", driver).field("name", name).field("largest", largest).finish()
+    }
+}

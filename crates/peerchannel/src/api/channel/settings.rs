@@ -1,0 +1,162 @@
+//! The settings of a channel, and its typed and send-only handles.
+
+use peerchannel_mesh::{Filter, Priority};
+use peerchannel_wire::{ChannelName, NameError};
+
+use super::Channel;
+use crate::api::{Codec, Publisher, TypedChannel};
+use crate::driver::Command;
+use crate::types::Left;
+
+/// Settings and conversions.
+impl Channel {
+    /// Returns the channel's name.
+    ///
+    /// # Errors
+    /// [`NameError`] if the name is invalid.
+    pub const fn name(&self) -> Result<&ChannelName, &NameError> {
+        self.name.as_ref()
+    }
+
+    /// Sets the maximum message size of this handle, in bytes. It publishes no larger messages, and its
+    /// subscriptions report each larger one as a [`Gap`](crate::Gap) (larger volatile and local messages,
+    /// which are best effort, are skipped). Other handles of the channel are not affected. Default:
+    /// [`max_message`](crate::MeshConfig::max_message) for publishing,
+    /// [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for receiving.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) {
+    /// // Whoever publishes a film here, the chat does not have to hold it.
+    /// let inbox = mesh.channel("chat").max_message(4096).subscribe();
+    /// # }
+    /// ```
+    #[must_use]
+    pub const fn max_message(mut self, bytes: usize) -> Self {
+        self.largest = bytes;
+        self
+    }
+
+    /// Converts this handle to a typed channel, whose messages are encoded and decoded by a [`Codec`].
+    #[must_use]
+    pub const fn with_codec<T, C: Codec<T>>(self) -> TypedChannel<T, C> {
+        TypedChannel::new(self)
+    }
+
+    /// Converts this handle to a typed channel that encodes a serde type as JSON.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Reading { celsius: f32 }
+    ///
+    /// mesh.channel("attic").json().publish(&Reading { celsius: 21.5 }).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "json")]
+    #[must_use]
+    pub const fn json<T>(self) -> TypedChannel<T, crate::api::Json> {
+        TypedChannel::new(self)
+    }
+
+    /// Converts this handle to a typed channel that encodes a serde type as CBOR.
+    #[cfg(feature = "cbor")]
+    #[must_use]
+    pub const fn cbor<T>(self) -> TypedChannel<T, crate::api::Cbor> {
+        TypedChannel::new(self)
+    }
+
+    /// Returns the send-only half: a handle that can publish, but not subscribe or accept streams. The
+    /// receive-only half is a [`subscription`](Self::subscribe).
+    #[must_use]
+    pub fn publisher(&self) -> Publisher {
+        Publisher::new(self.clone())
+    }
+
+    /// Sets this channel's propagation filter for the whole node. It works like the mesh's filter
+    /// ([`Mesh::set_filter`](crate::Mesh::set_filter)), and both apply: a message is delivered here only if
+    /// both allow it, and forwarded only if both allow it.
+    ///
+    /// Returns once it is in effect.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// use peerchannel::{FilterView, Verdict};
+    ///
+    /// let chat = mesh.channel("chat");
+    /// chat.set_filter(|message: &FilterView<'_>| match message.payload.starts_with(b"[ad]") {
+    ///     true => Verdict::None,
+    ///     false => Verdict::LocalAndRemote,
+    /// })
+    /// .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
+        self.replace_filter(Some(Box::new(filter))).await
+    }
+
+    /// Removes this channel's propagation filter; the mesh's filter stays.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn clear_filter(&self) -> Result<(), Left> {
+        self.replace_filter(None).await
+    }
+
+    /// Sets the priority of this node's messages in the channel relative to its other channels, from the
+    /// next message on. [`Priority::Background`] yields to all other traffic, here and on every link to the
+    /// subscribers, except to messages above 32 KiB, with which it shares a lane. A backup thus does not
+    /// delay a chat. Each publisher sets the priority of its own messages.
+    ///
+    /// Returns once it is in effect.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// let logs = mesh.channel("logs");
+    /// logs.set_priority(peerchannel::Priority::Background).await?;
+    /// logs.publish("nobody waits for this").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn set_priority(&self, priority: Priority) -> Result<(), Left> {
+        match &self.name {
+            Ok(name) => {
+                let channel = name.clone();
+                self.driver.ask(|reply| Command::SetPriority { channel, priority, reply }).await
+            }
+            // A channel with an invalid name carries no messages.
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Makes this node a custodian of this channel, regardless of its [role](crate::Join::role). Use it in a
+    /// short-lived program that is the intended recipient of the channel's messages. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn take_custody(&self) -> Result<(), Left> {
+        let Ok(name) = &self.name else { return Ok(()) };
+        self.driver.command(Command::TakeCustody(name.clone())).await
+    }
+
+    async fn replace_filter(&self, filter: Option<Box<dyn Filter>>) -> Result<(), Left> {
+        match &self.name {
+            Ok(name) => self.driver.replace_filter(Some(name.clone()), filter).await,
+            // A channel with an invalid name carries no messages.
+            Err(_) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Requests and byte streams in a channel.
+
+use bytes::Bytes;
+use peerchannel_wire::NodeId;
+use tokio::sync::mpsc;
+
+use super::Channel;
+use crate::api::request::RequestSpec;
+use crate::api::{Request, RequestAll, RequestAny, Requests, Streams};
+use crate::driver::approach;
+use crate::net::{MemberStream, stream};
+use crate::types::StreamError;
+
+/// Requests and byte streams.
+impl Channel {
+    /// Sends a request to one member and returns its reply: at most 1 MiB each way, with a timeout of 10 s
+    /// unless [`within`](Request::within) sets another.
+    ///
+    /// The member's application must accept [`requests`](Self::requests) in this channel. It is reached as
+    /// by [`open_stream`](Self::open_stream). This node has at most 8 requests in flight per member; further
+    /// ones wait. Dropping the future cancels the request and notifies the responder.
+    ///
+    /// # Errors
+    /// [`RequestError`](crate::RequestError); its
+    /// [`may_have_arrived`](crate::RequestError::may_have_arrived) tells whether a retry could repeat the
+    /// request's effect.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> peerchannel::Result<()> {
+    /// let clock = mesh.channel("clock");
+    /// let reply = clock.request(bob, "what time is it?").await?;
+    ///
+    /// // Whoever answers first:
+    /// let reply = clock.request_any("what time is it?").await?;
+    /// println!("{} says {:?}", reply.from, reply.body);
+    ///
+    /// // Three of all members, or an error after a second:
+    /// let three = clock.request_all("what time is it?").quorum(3).within(std::time::Duration::from_secs(1)).await?;
+    ///
+    /// // And the other side, at every member that has a clock:
+    /// let mut requests = clock.requests();
+    /// while let Some(request) = requests.next().await {
+    ///     request.reply("half past ten").await.ok(); // whoever asked may have left
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn request(&self, member: NodeId, payload: impl Into<Bytes>) -> Request {
+        Request::new(member, self.request_spec(payload))
+    }
+
+    /// Sends a request to the known members, one after the other in random order, until one replies. Use it
+    /// for requests that any member can answer. The next member is tried when one fails or is silent for a
+    /// quarter of the timeout, so several may handle the request.
+    ///
+    /// # Errors
+    /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
+    pub fn request_any(&self, payload: impl Into<Bytes>) -> RequestAny {
+        RequestAny::new(self.request_spec(payload))
+    }
+
+    /// Sends a request to every other known member, 32 at a time, and returns the replies and failures. With
+    /// a [`quorum`](RequestAll::quorum) it returns as soon as that many have replied. It needs a connection
+    /// to each member, so with hundreds of members prefer publishing a message.
+    ///
+    /// # Errors
+    /// [`RequestError`](crate::RequestError): the quorum was not reached, or this node left the mesh.
+    pub fn request_all(&self, payload: impl Into<Bytes>) -> RequestAll {
+        RequestAll::new(self.request_spec(payload))
+    }
+
+    /// Accepts other members' requests in this channel. Until this is called, they are refused. A later call
+    /// replaces an earlier one.
+    pub fn requests(&self) -> Requests {
+        let arrived = match &self.name {
+            Ok(name) => self.driver.listeners().accept_requests(name),
+            Err(_) => closed_receiver(),
+        };
+        Requests::new(arrived, self.driver.clone())
+    }
+
+    /// Opens a byte stream to one member, for a file, a call or a custom protocol. Returns once the member's
+    /// application has accepted it from its [`streams`](Self::streams) of this channel.
+    ///
+    /// It uses the existing connection, or opens one. Reaching a member behind a NAT needs an introduction,
+    /// which takes a second and a few round trips through the mesh. At most 32 links and streams share a
+    /// connection.
+    ///
+    /// Cancel safe: a stream that was opened meanwhile is closed.
+    ///
+    /// # Errors
+    /// [`StreamError`].
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> Result<(), Box<dyn std::error::Error>> {
+    /// use tokio::io::AsyncWriteExt as _;
+    ///
+    /// let mut stream = mesh.channel("letters").open_stream(bob).await?;
+    /// stream.write_all(b"for you alone, however long it is").await?;
+    /// stream.finish().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
+        let channel = self.name.clone()?;
+        stream::open(approach(&self.driver.weak_commands(), member).await?, &channel).await
+    }
+
+    /// Accepts the streams that other members open to this node in this channel. Until this is called, they
+    /// are refused. A later call replaces an earlier one.
+    pub fn streams(&self) -> Streams {
+        let opened = match &self.name {
+            Ok(name) => self.driver.listeners().accept_streams(name),
+            Err(_) => closed_receiver(),
+        };
+        Streams::new(opened, self.driver.clone())
+    }
+
+    pub(crate) fn request_spec(&self, payload: impl Into<Bytes>) -> RequestSpec<Bytes> {
+        RequestSpec::new(self.clone(), payload.into())
+    }
+}
+
+/// Returns a closed receiver, for a channel whose name is invalid.
+fn closed_receiver<T>() -> mpsc::Receiver<T> {
+    mpsc::channel(1).1
+}

@@ -1,0 +1,149 @@
+//! Access control in a joined mesh: tickets, bans, passwords and certificates.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use peerchannel_security::Password;
+use peerchannel_wire::{CredentialKind, NodeId, Revocation, Ticket};
+
+use super::Mesh;
+use crate::driver::{self, Command, Invitation, MeshInfo};
+use crate::types::{Ban, BanError, ChangePasswordError, InviteError, Left, ReloadError, RevokeError};
+
+/// Access control.
+impl Mesh {
+    /// Creates a ticket: a string with the mesh name and the addresses of some nodes, signed by this node.
+    /// It does not contain the password. It expires after `lifetime`, or never without one. Cancel safe.
+    ///
+    /// # Errors
+    /// [`InviteError`] if no node has a dialable address.
+    pub async fn invite(&self, lifetime: Option<Duration>) -> Result<String, InviteError> {
+        let invitation = Invitation::Find(lifetime);
+        self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
+    }
+
+    /// Creates a ticket that admits newcomers to a password mesh without the password: they need only
+    /// [`Join::ticket`](crate::Join::ticket). Anyone who has the text can use it until `lifetime` is over, at most 30 days, or
+    /// until it is [revoked](Self::revoke_ticket).
+    ///
+    /// With `uses`, at most 1000, it admits that many nodes, each any number of times. This node counts
+    /// them, so only this node accepts the ticket, and only until it leaves. Without `uses`, every member
+    /// accepts it.
+    ///
+    /// A node that joins by ticket is a full member, and can invite others.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`InviteError`], for example if the mesh has no password or requires certificates.
+    pub async fn admit_by_ticket(
+        &self,
+        lifetime: Duration,
+        uses: Option<NonZeroU32>,
+    ) -> Result<String, InviteError> {
+        let invitation = Invitation::Join { lifetime, uses };
+        self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
+    }
+
+    /// Revokes an admitting ticket, whichever member created it. All members are notified; a partitioned
+    /// member may accept the ticket until it learns of the revocation or the ticket expires. Nodes that have
+    /// joined with it stay members. Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`RevokeError`].
+    pub async fn revoke_ticket(&self, ticket: &str) -> Result<(), RevokeError> {
+        self.revoke(&ticket.parse()?).await
+    }
+
+    /// Revokes a ticket like [`revoke_ticket`](Self::revoke_ticket), but takes it already parsed. Cancel
+    /// safe.
+    ///
+    /// # Errors
+    /// [`RevokeError`].
+    pub async fn revoke(&self, ticket: &Ticket) -> Result<(), RevokeError> {
+        let (terms, _) = ticket.grant().ok_or(RevokeError::AdmitsNobody)?;
+        let revocation = Revocation { grant: terms.id, expires_ms: terms.expires_ms };
+        Ok(self.driver.ask(|reply| Command::Revoke { revocation, reply }).await?)
+    }
+
+    /// Bans a node for a period: its links close at once, this node neither dials nor accepts it, and its
+    /// messages are not delivered here. An existing ban restarts with the new period.
+    ///
+    /// A ban is local to this node. The banned node stays a member and is notified, and other members still
+    /// receive its messages, also through this node. It can return with a new identity as long as it has the
+    /// mesh's credential: to exclude it, [change the password](Self::change_password) or revoke its
+    /// certificate.
+    ///
+    /// Bans end when this node leaves the mesh.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`BanError`], and nothing changes. At most 1024 nodes are banned at a time.
+    pub async fn ban(&self, node: NodeId, lasts: Duration) -> Result<(), BanError> {
+        Ok(self.driver.ask(|reply| Command::Ban { node, lasts, reply }).await??)
+    }
+
+    /// Lifts a ban, and returns whether there was one. Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn unban(&self, node: NodeId) -> Result<bool, Left> {
+        self.driver.ask(|reply| Command::Unban { node, reply }).await
+    }
+
+    /// Lists the nodes that this node has banned. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn bans(&self) -> Result<Vec<Ban>, Left> {
+        self.driver.ask(Command::Bans).await
+    }
+
+    /// Changes the mesh password without leaving the mesh. Every member must do so within `overlap` of the
+    /// first. During the overlap this node uses the new password and also accepts the previous one.
+    /// Afterwards every linked node must prove the new one, or loses its links.
+    ///
+    /// A second change during the overlap ends the first: only the last two passwords are accepted.
+    ///
+    /// Called with the current password, it shortens the overlap to `overlap` if that ends sooner. Zero ends
+    /// it at once, to expel a member immediately.
+    ///
+    /// Takes about 0.2 s. Dropping the future before that changes nothing.
+    ///
+    /// # Errors
+    /// [`ChangePasswordError`], and nothing changes.
+    pub async fn change_password(
+        &self,
+        password: impl AsRef<str> + Send,
+        overlap: Duration,
+    ) -> Result<(), ChangePasswordError> {
+        let MeshInfo { kind, weak_password, mesh_name, .. } = self.driver.info();
+        if !matches!(kind, CredentialKind::Password | CredentialKind::PasswordAndCertificate) {
+            return Err(ChangePasswordError::NoPassword);
+        }
+        let password = Password::new(password.as_ref())?;
+        if !weak_password {
+            password.check_strength()?;
+        }
+        let password = driver::stretch(password, mesh_name.clone(), *kind).await??;
+        Ok(self.driver.ask(|reply| Command::ChangePassword { password, overlap, reply }).await?)
+    }
+
+    /// Reloads the certificate files now rather than within the next 2 s:
+    /// see [`CertificateFiles`](crate::CertificateFiles). Has no effect in a mesh without certificates.
+    ///
+    /// Once it returns, members that the files revoke are no longer admitted. Those that are linked are
+    /// expelled right afterwards.
+    ///
+    /// Dropping the future may leave the reload to the next check, within 2 s.
+    ///
+    /// # Errors
+    /// [`ReloadError`]; the previous contents stay in effect.
+    pub async fn reload_certificates(&self) -> Result<(), ReloadError> {
+        match self.driver.ask(Command::Reloader).await? {
+            Some(reloader) => Ok(reloader.reload().await?),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Joining, suspending and leaving a mesh.
+
+use std::time::Duration;
+
+use peerchannel_wire::Ticket;
+
+use super::Mesh;
+use crate::api::Join;
+use crate::driver::Command;
+use crate::types::{LeaveError, Left};
+
+/// Joining and leaving.
+impl Mesh {
+    /// Joins a mesh by name on a new node; see [`Join`] for the options. At least one credential option is
+    /// needed.
+    ///
+    /// ```no_run
+    /// # async fn example() -> peerchannel::Result<()> {
+    /// use peerchannel::Mesh;
+    ///
+    /// let mesh = Mesh::join("kitchen").password("violet anchor tundra pickle orbit lamp").name("ann").await?;
+    /// mesh.channel("chat").publish("hello").await?;
+    /// mesh.leave().await;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn join(name: impl Into<String>) -> Join {
+        Join::new(name.into(), None)
+    }
+
+    /// Joins the mesh that a ticket names. The mesh's credential is still needed, unless the ticket was
+    /// made [to admit](Self::admit_by_ticket). A damaged ticket is reported when the join is awaited.
+    pub fn join_ticket(ticket: impl Into<String>) -> Join {
+        let text = ticket.into();
+        match text.parse::<Ticket>() {
+            Ok(_) => Self::join(text),
+            Err(_) => Self::join("unknown").ticket(text),
+        }
+    }
+
+    /// Returns whether this node has a neighbor.
+    #[must_use]
+    pub fn is_online(&self) -> bool {
+        self.driver.readiness().online
+    }
+
+    /// Waits until this node has a neighbor. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn wait_online(&self) -> Result<(), Left> {
+        self.driver.wait_for(|readiness| readiness.online).await
+    }
+
+    /// Leaves the mesh gracefully, within 2 s. It spends up to one second (`leave_timeout`) looking for a
+    /// custodian for this node's messages and those in its custody; [`events`](Self::events) report those
+    /// that no custodian took. Every handle, channel and subscription ends with it. Leaving twice is
+    /// harmless. Dropping the future does not cancel leaving.
+    pub async fn leave(&self) {
+        // The command fails only if the driver has already stopped.
+        let _ = self.driver.command(Command::Leave(None)).await;
+        self.driver.stopped().await;
+    }
+
+    /// Leaves like [`leave`](Self::leave), but looks for a custodian for up to `timeout`, even if no other
+    /// member is known, and returns the outcome. Dropping the future does not cancel leaving.
+    ///
+    /// # Errors
+    /// [`LeaveError`] if some messages reached no custodian. The node has left regardless.
+    pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
+        let _ = self.driver.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
+        self.driver.stopped().await;
+        self.driver.readiness().left_behind.into_result()
+    }
+
+    /// Suspends this node without leaving the mesh: it disconnects from every neighbor and looks for none
+    /// until [`resume`](Self::resume). Other members list it as suspended. Messages published meanwhile are
+    /// held, up to a limit. Has no effect if the node is already suspended.
+    ///
+    /// Returns once suspending has begun. If the node was online,
+    /// [`MeshEvent::Offline`](crate::MeshEvent::Offline) follows when the last link is closed.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn suspend(&self) -> Result<(), Left> {
+        self.driver.command(Command::Suspend).await
+    }
+
+    /// Resumes a suspended node. Messages published meanwhile are recovered if a member still retains them,
+    /// and reported as gaps otherwise. Has no effect if the node is not suspended.
+    ///
+    /// Returns once resuming has begun; [`wait_online`](Self::wait_online) waits for a neighbor.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn resume(&self) -> Result<(), Left> {
+        self.driver.command(Command::Resume).await
+    }
+
+    /// Queries the resolvers and tries to add a link, as after a network change.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn refresh(&self) -> Result<(), Left> {
+        self.driver.command(Command::Refresh).await
+    }
+}

@@ -1,0 +1,101 @@
+//! The members of a mesh, and this node's identity in it.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use peerchannel_wire::{Channels, Epoch, MemberName, MeshId, MeshName, NodeId};
+
+use super::Mesh;
+use crate::api::Events;
+use crate::driver::Command;
+use crate::types::{Left, MemberInfo, MeshSize, MetadataError};
+
+/// Members and presence.
+impl Mesh {
+    /// Lists the members that this node knows, including itself and those that recently left or failed.
+    /// Above `members_max` members the list is a sample, which [`size`](Self::size) reports. Right after
+    /// joining it holds only this node; [`wait_members`](Self::wait_members) waits for the others.
+    /// Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn members(&self) -> Result<Vec<MemberInfo>, Left> {
+        self.driver.ask(Command::Members).await
+    }
+
+    /// Waits until a neighbor has sent its member list, and returns the [`members`](Self::members) at that
+    /// moment. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
+        self.driver.wait_for(|readiness| readiness.members_known).await?;
+        self.members().await
+    }
+
+    /// Returns the number of members, and whether [`members`](Self::members) lists all of them.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn size(&self) -> Result<MeshSize, Left> {
+        self.driver.ask(Command::Size).await
+    }
+
+    /// Subscribes to the mesh's events. The first subscription starts at the join, later ones at the call.
+    pub fn events(&self) -> Events {
+        Events::new(self.driver.registry().events(), self.driver.clone(), Ok(Channels::All))
+    }
+
+    /// Replaces this node's metadata, such as a role, a presence text or a version. It is limited to 512
+    /// bytes, because every member stores it; members of the first release do not see it. Changes within
+    /// 100 ms are coalesced, and more than one a second may take seconds to spread.
+    ///
+    /// Other members get [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged), and find it in
+    /// [`members`](Self::members). Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`MetadataError`], and nothing changes.
+    pub async fn set_metadata(&self, metadata: impl Into<Bytes> + Send) -> Result<(), MetadataError> {
+        let metadata = metadata.into();
+        Ok(self.driver.ask(|reply| Command::SetMetadata { metadata, reply }).await??)
+    }
+
+    /// Returns the mesh's name.
+    #[must_use]
+    pub fn mesh_name(&self) -> &MeshName {
+        &self.driver.info().mesh_name
+    }
+
+    /// Returns the mesh id, which is derived from the mesh's name and kind of credential.
+    #[must_use]
+    pub fn mesh_id(&self) -> MeshId {
+        self.driver.info().mesh
+    }
+
+    /// Returns this node's id.
+    #[must_use]
+    pub fn node_id(&self) -> NodeId {
+        self.driver.info().node
+    }
+
+    /// Returns this node's display name.
+    #[must_use]
+    pub fn name(&self) -> &MemberName {
+        &self.driver.info().name
+    }
+
+    /// Returns the epoch of this node's join. It increases with
+    /// [`MeshEvent::Rejoined`](crate::MeshEvent::Rejoined).
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        *self.driver.info().epoch.borrow()
+    }
+
+    /// Returns the UDP address that this node listens on.
+    #[must_use]
+    pub fn local_address(&self) -> SocketAddr {
+        self.driver.info().local_address
+    }
+}

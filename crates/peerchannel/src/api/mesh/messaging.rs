@@ -1,0 +1,107 @@
+//! Channels, subscriptions, direct messages and filters of a mesh.
+
+use bytes::Bytes;
+use peerchannel_mesh::Filter;
+use peerchannel_wire::{ChannelName, ChannelPattern, Channels, NameError, NodeId, PatternError};
+use tokio::sync::oneshot;
+
+use super::Mesh;
+use crate::api::{Channel, Directs, Subscription, TypedChannel};
+use crate::driver::Command;
+use crate::types::{DirectError, Left};
+
+/// Sending and receiving messages.
+impl Mesh {
+    /// Returns a channel of this mesh by name: 1 to 127 bytes of UTF-8, case-sensitive. Nothing is sent, and
+    /// the channel need not exist. With an invalid name every publish fails, so use
+    /// [`try_channel`](Self::try_channel) for names from outside the program. Subscribers and listeners
+    /// match the name in any Unicode normalization form.
+    #[must_use]
+    pub fn channel(&self, name: impl AsRef<str>) -> Channel {
+        Channel::new(self.driver.clone(), ChannelName::new(name.as_ref()))
+    }
+
+    /// Returns a channel of this mesh after validating its name.
+    ///
+    /// # Errors
+    /// [`NameError`] if the name is invalid.
+    pub fn try_channel(&self, name: impl AsRef<str>) -> Result<Channel, NameError> {
+        Ok(Channel::new(self.driver.clone(), Ok(ChannelName::new(name.as_ref())?)))
+    }
+
+    /// Returns a typed channel that carries protobuf messages of one type.
+    #[must_use]
+    pub fn channel_of<T: prost::Message + Default>(&self, name: impl AsRef<str>) -> TypedChannel<T> {
+        TypedChannel::new(self.channel(name))
+    }
+
+    /// Subscribes to the messages of every channel; see [`Channel::subscribe`].
+    pub fn subscribe_all(&self) -> Subscription {
+        Subscription::new(
+            self.driver.registry().messages(&Channels::All, usize::MAX),
+            self.driver.clone(),
+            Ok(Channels::All),
+        )
+    }
+
+    /// Subscribes to the channels that match a pattern with MQTT's wildcards; see [`ChannelPattern`].
+    /// [History](Subscription::history), latest values and cursors work as for one channel.
+    ///
+    /// ```no_run
+    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
+    /// let mut readings = mesh.subscribe_matching("sensors/+/temperature")?;
+    /// while let Some(reading) = readings.next().await.and_then(peerchannel::Incoming::message) {
+    ///     println!("{}: {}", reading.channel, reading.text());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`PatternError`] says what is wrong with the pattern.
+    pub fn subscribe_matching(&self, pattern: impl AsRef<str>) -> Result<Subscription, PatternError> {
+        let channels = Channels::Matching(ChannelPattern::new(pattern.as_ref())?);
+        let receiver = self.driver.registry().messages(&channels, usize::MAX);
+        Ok(Subscription::new(receiver, self.driver.clone(), Ok(channels)))
+    }
+
+    /// Sends a message of at most 32 KiB to one member, and waits until its node has acknowledged it. A
+    /// member behind a NAT is reached by an introduction through the mesh. Dropping the future does not
+    /// recall the message.
+    ///
+    /// # Errors
+    /// [`DirectError`], whose cause indicates whether the message may have arrived anyway.
+    pub async fn send_direct(&self, to: NodeId, payload: impl Into<Bytes> + Send) -> Result<(), DirectError> {
+        let (reply, answer) = oneshot::channel();
+        self.driver.command(Command::Direct { to, payload: payload.into(), reply }).await?;
+        answer.await.map_err(|_| Left)?
+    }
+
+    /// Subscribes to direct messages to this node.
+    pub fn directs(&self) -> Directs {
+        Directs::new(self.driver.registry().directs(), self.driver.clone(), Ok(Channels::All))
+    }
+
+    /// Sets the propagation filter, which decides once per message whether it is delivered here and whether
+    /// it is forwarded. Without a filter, every message is delivered and forwarded. A channel may have an
+    /// additional filter ([`Channel::set_filter`]).
+    ///
+    /// Returns once the filter is in effect for everything published later. The filter blocks the mesh and
+    /// its publishers while it runs, so it must not publish or wait for a task that does.
+    ///
+    /// Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
+        self.driver.replace_filter(None, Some(Box::new(filter))).await
+    }
+
+    /// Removes the propagation filter. Cancel safe: it takes full effect or none.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn clear_filter(&self) -> Result<(), Left> {
+        self.driver.replace_filter(None, None).await
+    }
+}

@@ -1,0 +1,79 @@
+//! The state of a mesh's message store, links and counters.
+
+use peerchannel_store::{StoreError, Usage};
+use peerchannel_wire::NodeId;
+
+use super::Mesh;
+use crate::api::Inspector;
+use crate::driver::Command;
+use crate::types::{Left, MeshStats, NetworkReport, Status};
+
+/// The message store and diagnostics.
+impl Mesh {
+    /// Waits until the [outbox](crate::Join::store) is empty: each of its messages has reached a custodian, and also
+    /// an archive if the mesh has one for the channel. Returns at once without a store. Messages that are
+    /// deferred to a later run are not awaited; [`store_usage`](Self::store_usage) counts them. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`]. The next run sends the remaining messages.
+    pub async fn flush_outbox(&self) -> Result<(), Left> {
+        let durable = self.driver.durable();
+        match durable.outbox() {
+            Some(outbox) => outbox.flushed(durable.host()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the archives that the [outbox](crate::Join::store) is waiting for. If one is retired, pass it to
+    /// [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
+    #[must_use]
+    pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
+        self.driver.durable().awaited_archives()
+    }
+
+    /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store. Cancel safe.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store cannot be read, or the mesh was left.
+    pub async fn store_usage(&self) -> Result<Option<Usage>, StoreError> {
+        self.driver.durable().usage().await
+    }
+
+    /// Returns the size and health of this node's [store](crate::Join::store), or `None` without a store.
+    #[must_use]
+    pub fn store_status(&self) -> Option<crate::types::StoreStatus> {
+        self.driver.durable().status()
+    }
+
+    /// Returns this node's links, addresses and resolvers. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn status(&self) -> Result<Status, Left> {
+        self.driver.ask(Command::Status).await
+    }
+
+    /// Returns the counters since the mesh was joined. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn stats(&self) -> Result<MeshStats, Left> {
+        self.driver.ask(Command::Stats).await
+    }
+
+    /// Returns a reader of a member's links and counters; the member may be this node. No request is sent
+    /// until a report is read.
+    #[must_use]
+    pub fn inspect(&self, member: NodeId) -> Inspector {
+        Inspector::new(self.driver.clone(), member)
+    }
+
+    /// Tests UDP to the mesh's directory services, relays and a few members, and classifies the NAT in front
+    /// of this node. Takes about 2 s if one of them is silent. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Left`].
+    pub async fn probe_network(&self) -> Result<NetworkReport, Left> {
+        Ok(self.driver.ask(Command::ProbeNetwork).await?.run().await)
+    }
+}
