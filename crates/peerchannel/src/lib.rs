@@ -3,10 +3,11 @@
 //! A **node** joins a **mesh** by its name and password. There is no server: nodes find each other on the
 //! local network, through a ticket, or through a directory, and keep links to a few **neighbors**. What one
 //! member publishes in a **channel** reaches every other member exactly once and in the publisher's order,
-//! or the member gets a report of exactly what it missed.
+//! or the member gets a loss report.
 //!
 //! This example runs two nodes in one process, which find each other by address. For machines on one LAN,
-//! omit the `listen` and `resolver` lines.
+//! omit the `listen` and `resolver` options. `docs/tutorial.md` in the repository builds a larger program
+//! step by step.
 //!
 //! ```
 //! use peerchannel::{Mesh, Result};
@@ -14,18 +15,18 @@
 //! # #[tokio::main]
 //! # async fn main() -> Result<()> {
 //! let password = "violet anchor tundra pickle orbit lamp"; // six random words
-//! let here = "127.0.0.1:0".parse().expect("an address");
+//! let loopback = "127.0.0.1:0".parse().expect("an address");
+//! let join = || Mesh::join("kitchen").password(password).listen(loopback);
 //!
-//! let ann = Mesh::join("kitchen").password(password).name("ann").listen(here).await?;
-//! let near_ann = format!("static:{}", ann.local_address());
-//! let bob = Mesh::join("kitchen").password(password).name("bob").listen(here).resolver(near_ann).await?;
+//! let ann = join().name("ann").resolver("none").await?;
+//! let bob = join().name("bob").resolver(format!("static:{}", ann.local_address())).await?;
 //!
 //! let mut inbox = bob.channel("chat").subscribe();
-//! ann.channel("chat").publish("the tea is ready").await?; // held until a neighbor is there
+//! ann.channel("chat").publish("the tea is ready").await?; // buffered until Ann has a neighbor
 //! if let Some(incoming) = inbox.next().await {
 //!     assert_eq!(incoming.to_string(), "ann: the tea is ready");
 //! }
-//! bob.leave().await; // says goodbye; dropping the handles would look like a crash
+//! bob.leave().await; // dropping the handles instead would look like a crash
 //! # Ok(())
 //! # }
 //! ```
@@ -36,8 +37,8 @@
 //!   progress.
 //! * [`Channel`]: [`publish`](Channel::publish) and [`subscribe`](Channel::subscribe).
 //!   [`Published::committed`] waits until the message survives this node, and [`Published::delivered`]
-//!   counts the members that have it. Hop-limited messages ([`publish_within`](Channel::publish_within)) and
-//!   short-lived values ([`publish_volatile`](Channel::publish_volatile)) have their own lanes.
+//!   counts the members that have it. Hop-limited messages ([`Channel::publish_hop_limited`]) and
+//!   short-lived values ([`Channel::publish_volatile`]) have their own lanes.
 //!   [`Mesh::channel_of`] is for protobuf messages.
 //! * [`Subscription::history`](Subscribed::history): a subscription can start with the last messages, or
 //!   resume where an earlier one ended, even in a previous run of the program.
@@ -54,6 +55,20 @@
 //! * A [`Filter`] decides what this node delivers and forwards, for the mesh or for a
 //!   [channel](Channel::set_filter). A custom [`Resolver`](resolver::Resolver) adds another way to discover
 //!   nodes.
+//!
+//! # Finding a type
+//! The crate root documents the types that most programs need. The others are in these modules, and most can
+//! also be imported from the root.
+//!
+//! | Task | Modules |
+//! |---|---|
+//! | Publish and subscribe | [`channel`], [`typed`], [`filter`], [`store`] |
+//! | Call or message one member | [`request`], [`direct`], [`service`] |
+//! | Find and admit members | [`membership`], [`resolver`], [`security`] |
+//! | Configure and monitor | [`options`], [`diagnostics`], [`error`] |
+//!
+//! The root's `BanRejection`, `PublishRejection` and `DirectFailure` are deprecated names of
+//! [`error::BanRejectReason`], [`error::PublishRejectReason`] and [`error::DirectFailureReason`].
 //!
 //! # Guarantees
 //! * **Loss is visible.** A subscription yields [`Incoming::Gap`] for messages that can no longer be
@@ -74,9 +89,10 @@
 //!   ends all tasks of the mesh. [`Mesh::leave`] leaves gracefully, within 2 s.
 //!
 //! # Architecture
-//! One task per mesh, the *driver*, owns a pure state machine (`peerchannel-mesh`) that makes every decision
-//! about neighbors and messages. The driver feeds it inputs, executes its outputs over QUIC
-//! (`peerchannel-transport`, `peerchannel-security`, `peerchannel-resolver`), and never awaits a neighbor.
+//! One task per mesh, the *driver*, owns a pure state machine (`peerchannel-mesh`) that manages neighbors and
+//! live delivery. The driver feeds it inputs, executes its outputs over QUIC (`peerchannel-transport`,
+//! `peerchannel-security`, `peerchannel-resolver`), and never awaits a neighbor. Streamed history, archive
+//! synchronization and the outbox are async code beside it.
 
 // The layers, lowest first. Each imports only those before it, which `cargo xtask tidy` checks.
 mod types;
@@ -93,57 +109,150 @@ mod api;
 
 pub mod service;
 
-#[cfg(feature = "cbor")]
-pub use api::Cbor;
-#[cfg(feature = "json")]
-pub use api::Json;
-pub use api::{
-    Channel, Codec, Directs, Events, IncomingRequest, Inspector, Join, Mesh, Node, NodeOptions, Protobuf,
-    Published, Publisher, Replies, Reply, Request, RequestAll, RequestAny, Requests, Sent, Streams,
-    Subscribed, Subscription, TypedChannel, TypedIncoming, TypedSubscription,
-};
-pub use driver::CertificateFiles;
-pub use net::{MemberStream, REQUEST_MAX};
-pub use platform::{Contacts, ContactsError};
-pub use types::{
-    Ban, BanError, CertificateFileError, CertificateRefusal, ChangePasswordError, CommitError, Config,
-    DeliveryError, DiagnosticsError, Direct, DirectError, Error, Gap, HistoryError, Incoming, IncomingDirect,
-    Incomplete, InviteError, JoinError, Lane, LeaveError, Left, MemberInfo, MeshEvent, MeshSize, MeshStats,
-    Message, MetadataError, NeighborInfo, NetworkReport, PathReport, Printable, PublishError, Reached,
-    Refusal, RelayInfo, ReloadError, ReplyError, RequestError, ResolverInfo, Result, RevokeError, StartError,
-    Status, StoreId, StoreOptions, StoredError, StreamError, TicketRefusal, neighbor_loss_text,
-};
+// The types that most programs need. Every other type is documented in a topic module.
+pub use api::{Channel, Join, Mesh, Node, NodeOptions, Published, Subscribed, Subscription};
+pub use types::{Config, Error, Gap, Incoming, Incomplete, MeshEvent, Message, Result};
 
 pub use bytes::Bytes;
-pub use peerchannel_mesh::{
-    BanError as BanRejection, Config as MeshConfig, ConfigError, DirectError as DirectFailure, Filter,
-    FilterView, GapReason, History, IncompleteReason, LinkLoss, MemberLoss, MetadataTooLong, NeighborLoss,
-    Origination, Priority, PublishError as PublishRejection, Role, Stats, TooManyCounts, Verdict,
-};
-pub use peerchannel_nat::{NatKind, UdpReach};
-pub use peerchannel_security::{
-    Applicant, CertificateError, CertificateFault, GrantError, Identity, IdentityError, PasswordError,
-    StretchError, Text, TextEncoding, TextError, X509File, exposed_mode,
-};
-pub use peerchannel_store::{Disk, Limits, SimulatedDisk, StoreError, Usage as StoreUsage};
-pub use peerchannel_transport::{BindError, CongestionControl, DatagramSocket, Path};
-pub use peerchannel_wire::{
-    ChannelName, ChannelPattern, Channels, Cursor, Diagnostics, DisconnectReason, Epoch, Features,
-    LinkDiagnostics, MemberName, MemberStatus, MeshId, MeshName, NameError, NodeId, ParseCursorError,
-    ParseNodeIdError, ParseTicketError, PathKind, PatternError, Sequence, Ticket, TicketError,
-};
+pub use peerchannel_mesh::History;
+pub use peerchannel_wire::{Cursor, NodeId};
 pub use prost;
 
-/// Monitoring of a node's [store](Join::store), and an operator's tools for its folder.
+/// Channel names and patterns, and the details of published and received messages.
+///
+/// Start with [`Channel`].
+pub mod channel {
+    pub use peerchannel_mesh::{GapReason, IncompleteReason, Priority};
+    pub use peerchannel_wire::{ChannelName, ChannelPattern, Channels, Sequence};
+
+    pub use crate::api::{Publisher, Sent};
+    pub use crate::types::{Lane, Printable, Reached};
+}
+
+/// Channels that carry values of one type, and their codecs.
+///
+/// Start with [`Mesh::channel_of`] for protobuf, or [`Channel::with_codec`].
+pub mod typed {
+    #[cfg(feature = "cbor")]
+    pub use crate::api::Cbor;
+    #[cfg(feature = "json")]
+    pub use crate::api::Json;
+    pub use crate::api::{Codec, Protobuf, TypedChannel, TypedIncoming, TypedSubscription};
+}
+
+/// Requests to one, any or all members, and their replies.
+///
+/// Start with [`Channel::request`] and [`Channel::requests`].
+pub mod request {
+    pub use crate::api::{IncomingRequest, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+    pub use crate::net::REQUEST_MAX;
+}
+
+/// Direct messages and byte streams between two members.
+///
+/// Start with [`Mesh::send_direct`] or [`Channel::open_stream`].
+pub mod direct {
+    pub use crate::api::{Directs, Streams};
+    pub use crate::net::MemberStream;
+    pub use crate::types::{Direct, IncomingDirect};
+}
+
+/// Propagation filters, which decide whether this node delivers and forwards a message.
+///
+/// Start with [`Mesh::set_filter`].
+pub mod filter {
+    pub use peerchannel_mesh::{Filter, FilterView, Origination, Verdict};
+}
+
+/// Meshes and their members: names, roles and presence.
+///
+/// Start with [`Mesh::members`] and [`Mesh::events`].
+pub mod membership {
+    pub use peerchannel_mesh::{MemberLoss, Role};
+    pub use peerchannel_wire::{Epoch, MemberName, MemberStatus, MeshId, MeshName};
+
+    pub use crate::api::Events;
+    pub use crate::platform::Contacts;
+    pub use crate::types::{MemberInfo, MeshSize};
+}
+
+/// Identities, tickets, certificates, bans, and the reasons for refusing a node.
+///
+/// Start with [`Join::identity`], [`Mesh::invite`] or [`Join::certificate`].
+pub mod security {
+    pub use peerchannel_security::{
+        Applicant, CertificateFault, Identity, Text, TextEncoding, X509File, exposed_mode,
+    };
+    pub use peerchannel_wire::Ticket;
+
+    pub use crate::driver::CertificateFiles;
+    pub use crate::types::{Ban, CertificateRefusal, Refusal, TicketRefusal};
+}
+
+/// Protocol and transport settings, for [`Config`] and [`NodeOptions`].
+pub mod options {
+    pub use peerchannel_mesh::Config as MeshConfig;
+    pub use peerchannel_transport::{CongestionControl, DatagramSocket};
+    pub use peerchannel_wire::Features;
+}
+
+/// Reports on links, NATs and counters, of this node and of other members.
+///
+/// Start with [`Mesh::status`], [`Mesh::stats`] or [`Mesh::inspect`].
+pub mod diagnostics {
+    pub use peerchannel_mesh::{LinkLoss, NeighborLoss, Stats};
+    pub use peerchannel_nat::{NatKind, UdpReach};
+    pub use peerchannel_transport::Path;
+    pub use peerchannel_wire::{Diagnostics, DisconnectReason, LinkDiagnostics, PathKind};
+
+    pub use crate::api::Inspector;
+    pub use crate::types::{
+        MeshStats, NeighborInfo, NetworkReport, PathReport, RelayInfo, ResolverInfo, Status,
+        neighbor_loss_text,
+    };
+}
+
+/// The error types of all operations, and the causes that they wrap.
+///
+/// Each operation has its own type, such as [`PublishError`] for [`Channel::publish`]. Most convert into
+/// [`Error`], so that a program can use `?` throughout. A type whose name ends in `Reason` is the cause
+/// inside one variant, as in `PublishError::Rejected(PublishRejectReason::Busy)`.
+pub mod error {
+    pub use peerchannel_mesh::{
+        BanError as BanRejectReason, ConfigError, DirectError as DirectFailureReason, MetadataTooLong,
+        PublishError as PublishRejectReason, TooManyCounts,
+    };
+    pub use peerchannel_security::{
+        CertificateError, GrantError, IdentityError, PasswordError, StretchError, TextError,
+    };
+    pub use peerchannel_store::StoreError;
+    pub use peerchannel_transport::BindError;
+    pub use peerchannel_wire::{
+        NameError, ParseCursorError, ParseNodeIdError, ParseTicketError, PatternError, TicketError,
+    };
+
+    pub use crate::platform::ContactsError;
+    pub use crate::types::{
+        BanError, CertificateFileError, ChangePasswordError, CommitError, DeliveryError, DiagnosticsError,
+        DirectError, HistoryError, InviteError, JoinError, LeaveError, Left, MetadataError, PublishError,
+        ReloadError, ReplyError, RequestError, RevokeError, StartError, StoredError, StreamError,
+    };
+}
+
+/// The on-disk message store: its options, its status, and an operator's tools for its folder.
+///
+/// Start with [`Join::store`].
 pub mod store {
     #[cfg(not(peerchannel_omit = "store"))]
     pub use peerchannel_store::{
         ChannelUsage, Contents, Progress, StoreFolder, StoredMessage, Tally, Verification,
     };
-    pub use peerchannel_store::{Damage, Health, Loss, RuleUsage};
+    pub use peerchannel_store::{
+        Damage, Disk, Health, Limits, Loss, RuleUsage, SimulatedDisk, Usage as StoreUsage,
+    };
     pub use peerchannel_wire::{ArchiveDiagnostics, ArchiveFailure, RuleDiagnostics, StreamId, StreamRange};
 
-    pub use crate::types::{StoreStats, StoreStatus};
+    pub use crate::types::{StoreId, StoreOptions, StoreStats, StoreStatus};
 }
 
 /// Resolvers, which find the first addresses of a mesh, and the trait for writing a custom one.
@@ -153,3 +262,61 @@ pub mod resolver {
         parse_resolver_uri,
     };
 }
+
+// Earlier releases exported these names from the root. Export new names from their topic module only.
+#[doc(no_inline)]
+pub use channel::{
+    ChannelName, ChannelPattern, Channels, GapReason, IncompleteReason, Lane, Printable, Priority, Publisher,
+    Reached, Sent, Sequence,
+};
+#[doc(no_inline)]
+pub use diagnostics::{
+    Diagnostics, DisconnectReason, Inspector, LinkDiagnostics, LinkLoss, MeshStats, NatKind, NeighborInfo,
+    NeighborLoss, NetworkReport, Path, PathKind, PathReport, RelayInfo, ResolverInfo, Stats, Status,
+    UdpReach, neighbor_loss_text,
+};
+#[doc(no_inline)]
+pub use direct::{Direct, Directs, IncomingDirect, MemberStream, Streams};
+#[doc(no_inline)]
+pub use error::{
+    BanError, BindError, CertificateError, CertificateFileError, ChangePasswordError, CommitError,
+    ConfigError, ContactsError, DeliveryError, DiagnosticsError, DirectError, GrantError, HistoryError,
+    IdentityError, InviteError, JoinError, LeaveError, Left, MetadataError, MetadataTooLong, NameError,
+    ParseCursorError, ParseNodeIdError, ParseTicketError, PasswordError, PatternError, PublishError,
+    ReloadError, ReplyError, RequestError, RevokeError, StartError, StoreError, StoredError, StreamError,
+    StretchError, TextError, TicketError, TooManyCounts,
+};
+#[doc(no_inline)]
+pub use filter::{Filter, FilterView, Origination, Verdict};
+#[doc(no_inline)]
+pub use membership::{
+    Contacts, Epoch, Events, MemberInfo, MemberLoss, MemberName, MemberStatus, MeshId, MeshName, MeshSize,
+    Role,
+};
+#[doc(no_inline)]
+pub use options::{CongestionControl, DatagramSocket, Features, MeshConfig};
+#[doc(no_inline)]
+pub use request::{IncomingRequest, REQUEST_MAX, Replies, Reply, Request, RequestAll, RequestAny, Requests};
+#[doc(no_inline)]
+pub use security::{
+    Applicant, Ban, CertificateFault, CertificateFiles, CertificateRefusal, Identity, Refusal, Text,
+    TextEncoding, Ticket, TicketRefusal, X509File, exposed_mode,
+};
+#[doc(no_inline)]
+pub use store::{Disk, Limits, SimulatedDisk, StoreId, StoreOptions, StoreUsage};
+#[cfg(feature = "cbor")]
+#[doc(no_inline)]
+pub use typed::Cbor;
+#[cfg(feature = "json")]
+#[doc(no_inline)]
+pub use typed::Json;
+#[doc(no_inline)]
+pub use typed::{Codec, Protobuf, TypedChannel, TypedIncoming, TypedSubscription};
+
+// Deprecated names. `#[deprecated]` has no effect on a re-export, and a deprecated type alias would break
+// imports of variants, such as `use peerchannel::DirectFailure::*`.
+#[doc(no_inline)]
+pub use error::{
+    BanRejectReason as BanRejection, DirectFailureReason as DirectFailure,
+    PublishRejectReason as PublishRejection,
+};

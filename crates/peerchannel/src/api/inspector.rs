@@ -18,16 +18,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// It keeps a stream to the member open between reports, so polling costs one round trip. The member
 /// answers at most four times a second on each stream. Like every handle, it keeps the mesh joined.
 ///
-/// ```no_run
-/// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-/// for member in mesh.wait_members().await? {
-///     match mesh.inspect(member.node).report().await {
-///         Ok(report) => println!("{}: {} links", member.node.short(), report.links.len()),
-///         Err(error) => println!("{}: {error}", member.node.short()),
-///     }
+/// # Examples
+/// ```
+#[doc = doctest_setup!(ann, bob)]
+/// for member in ann.wait_members().await? {
+///     let report = ann.inspect(member.node).report().await?;
+///     assert_eq!(report.links.len(), 1);
 /// }
-/// # Ok(())
-/// # }
+/// # Ok(()) }
 /// ```
 pub struct Inspector {
     driver: DriverHandle,

@@ -27,20 +27,24 @@ use crate::types::{Config, JoinError, StoreOptions};
 /// every other option has a default. The join succeeds even if no other node is found: the node keeps
 /// searching until it leaves, and reports its progress as [`MeshEvent`](crate::MeshEvent)s.
 ///
+/// In the examples, `loopback` is `127.0.0.1:0`, and `ann` is a member of the open mesh "kitchen". On a LAN,
+/// omit [`listen`](Self::listen) and [`resolver`](Self::resolver).
+///
 /// # Errors
 /// Awaiting it fails with [`JoinError`] if an option is missing, invalid or in conflict with another, or the
 /// node cannot start.
 ///
-/// # Example
-/// ```no_run
-/// # async fn example() -> peerchannel::Result<()> {
+/// # Examples
+/// ```
+#[doc = doctest_setup!()]
 /// let mesh = peerchannel::Mesh::join("kitchen")
 ///     .password("violet anchor tundra pickle orbit lamp")
 ///     .name("ann")
-///     .resolver("static:192.0.2.7:4000")
+///     .listen(loopback)
+///     .resolver("none")
 ///     .await?;
-/// # Ok(())
-/// # }
+/// assert_eq!(mesh.name().as_str(), "ann");
+/// # Ok(()) }
 /// ```
 #[must_use = "a join does nothing until it is awaited"]
 pub struct Join {
@@ -102,6 +106,18 @@ impl Join {
     /// Sets the mesh password, which is normalized by RFC 8265 and not trimmed. Nodes with different
     /// passwords refuse each other, and the handshake allows no offline guessing. A password with an
     /// estimated strength below 40 bits is rejected: use six random words. Default: none.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// use peerchannel::error::JoinError;
+    ///
+    /// let join = || Mesh::join("kitchen").listen(loopback).resolver("none");
+    /// assert!(join().password("violet anchor tundra pickle orbit lamp").await.is_ok());
+    /// assert!(matches!(join().password("secret").await, Err(JoinError::Password(_))));
+    /// # Ok(()) }
+    /// ```
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.password = Some(Zeroizing::new(password.into()));
         self
@@ -120,14 +136,29 @@ impl Join {
     /// Combined with [`password`](Self::password), both are required. A password, certificates and both give
     /// three separate meshes of the same name. Default: none.
     ///
-    /// ```no_run
-    /// # async fn example() -> peerchannel::Result<()> {
-    /// use peerchannel::{CertificateFiles, Mesh};
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// # let folder = tempfile::tempdir()?;
+    /// # let (ca_key, key) = (rcgen::KeyPair::generate()?, rcgen::KeyPair::generate()?);
+    /// # let mut ca = rcgen::CertificateParams::default();
+    /// # ca.distinguished_name.push(rcgen::DnType::CommonName, "plant CA");
+    /// # ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    /// # let ca = rcgen::CertifiedIssuer::self_signed(ca, ca_key)?;
+    /// # let mut leaf = rcgen::CertificateParams::new(["ann".to_owned()])?;
+    /// # leaf.distinguished_name.push(rcgen::DnType::CommonName, "ann");
+    /// # let folder = folder.path();
+    /// # std::fs::write(folder.join("ca.pem"), ca.pem())?;
+    /// # std::fs::write(folder.join("ann.pem"), leaf.signed_by(&key, &ca)?.pem())?;
+    /// # std::fs::write(folder.join("ann.key"), key.serialize_pem())?;
+    /// use peerchannel::security::CertificateFiles;
     ///
-    /// let files = CertificateFiles::new("ca.pem", "ann.pem", "ann.key").revocations("crl.pem");
-    /// let mesh = Mesh::join("plant").certificate(files).await?;
-    /// # Ok(())
-    /// # }
+    /// let [ca, certificate, key] = ["ca.pem", "ann.pem", "ann.key"].map(|file| folder.join(file));
+    /// let files = CertificateFiles::new(ca, certificate, key);
+    /// let mesh = Mesh::join("plant").certificate(files).listen(loopback).resolver("none").await?;
+    /// assert_eq!(mesh.name().as_str(), "ann");
+    /// # Ok(()) }
     /// ```
     pub fn certificate(mut self, files: CertificateFiles) -> Self {
         self.certificate = Some(files);
@@ -141,14 +172,20 @@ impl Join {
     ///
     /// It is called during each admission, so it must be fast. A panic counts as `false`.
     ///
-    /// ```no_run
-    /// # async fn example(files: peerchannel::CertificateFiles) -> peerchannel::Result<()> {
-    /// let mesh = peerchannel::Mesh::join("plant")
-    ///     .certificate(files)
-    ///     .admit_if(|who| who.name.as_ref().is_some_and(|name| name.as_str().ends_with(".plant.example")))
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// let trusted = ann.node_id();
+    /// let bob = Mesh::join("kitchen")
+    ///     .open()
+    ///     .admit_if(move |applicant| applicant.node == trusted)
+    ///     .listen(loopback)
+    ///     .resolver(format!("static:{}", ann.local_address()))
     ///     .await?;
-    /// # Ok(())
-    /// # }
+    /// bob.wait_online().await?;
+    /// assert_eq!(bob.status().await?.neighbors[0].node, trusted);
+    /// # Ok(()) }
     /// ```
     pub fn admit_if(mut self, admits: impl Fn(&Applicant) -> bool + Send + Sync + 'static) -> Self {
         self.rule = Some(AdmissionRule::new(admits));
@@ -157,6 +194,16 @@ impl Join {
 
     /// Joins a mesh without a credential: anyone who knows its name can join. It is separate from a password
     /// mesh of the same name.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// let join = || Mesh::join("kitchen").listen(loopback).resolver("none");
+    /// assert!(join().open().await.is_ok());
+    /// assert!(join().await.is_err(), "there is no default credential");
+    /// # Ok(()) }
+    /// ```
     pub fn open(mut self) -> Self {
         self.open = true;
         self
@@ -164,6 +211,18 @@ impl Join {
 
     /// Loads the node's identity from a file, which is created if it is missing and locked while in use. By
     /// default the node gets a new identity for each process.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// # let folder = tempfile::tempdir()?;
+    /// let file = folder.path().join("ann.key");
+    /// let mesh = Mesh::join("kitchen").open().listen(loopback).resolver("none").identity(&file).await?;
+    /// assert!(file.exists()); // the next run has the same node id
+    /// # mesh.leave().await;
+    /// # Ok(()) }
+    /// ```
     pub fn identity(mut self, path: impl Into<PathBuf>) -> Self {
         self.options = self.options.identity(path);
         self.mark_node_option("identity")
@@ -179,6 +238,17 @@ impl Join {
     /// Sets an identity that the program stores itself. Its epochs follow the clock: after a restart with a
     /// clock that was set back, the node rejoins above the known epoch. Default: a new identity for each
     /// process.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// let identity = peerchannel::security::Identity::generate();
+    /// let id = identity.node_id();
+    /// let mesh = Mesh::join("lab").open().listen(loopback).resolver("none").identity_key(identity).await?;
+    /// assert_eq!(mesh.node_id(), id);
+    /// # Ok(()) }
+    /// ```
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.options = self.options.identity_key(identity);
         self.mark_node_option("identity_key")
@@ -187,6 +257,16 @@ impl Join {
     /// Adds a [`Ticket`] or its text, which names the mesh and some of its nodes. The mesh's credential is
     /// still needed, unless the ticket was made [to admit](Mesh::admit_by_ticket). May be called repeatedly.
     /// Default: none.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// let ticket = ann.invite(None).await?;
+    /// let bob = Mesh::join("kitchen").open().listen(loopback).ticket(ticket).await?;
+    /// assert_eq!(bob.wait_members().await?.len(), 2);
+    /// # Ok(()) }
+    /// ```
     pub fn ticket(mut self, ticket: impl Into<String>) -> Self {
         self.resolvers.push(ResolverChoice::Ticket(ticket.into()));
         self
@@ -197,6 +277,16 @@ impl Join {
     /// first node whose address is known; with the cargo features of these names also
     /// `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the BitTorrent DHT. May be called repeatedly, and all
     /// resolvers are queried. The default is `lan`, or only the tickets if any were given.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// let at_ann = format!("static:{}", ann.local_address());
+    /// let bob = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann).await?;
+    /// assert_eq!(bob.wait_members().await?.len(), 2);
+    /// # Ok(()) }
+    /// ```
     pub fn resolver(mut self, uri: impl Into<String>) -> Self {
         self.resolvers.push(ResolverChoice::Uri(uri.into()));
         self
@@ -210,6 +300,15 @@ impl Join {
 
     /// Sets the UDP address to listen on, such as `127.0.0.1:4000`; port 0 picks a free port. Default: a free
     /// port on all interfaces.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// let mesh = Mesh::join("kitchen").open().listen("127.0.0.1:0".parse()?).resolver("none").await?;
+    /// assert_ne!(mesh.local_address().port(), 0);
+    /// # Ok(()) }
+    /// ```
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.options = self.options.listen(address);
         self.mark_node_option("listen")
@@ -278,6 +377,17 @@ impl Join {
     }
 
     /// Sets the node's configuration for this mesh. Default: [`Config::default`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// let mut config = peerchannel::Config::default();
+    /// config.mesh.max_message = 4096;
+    /// let mesh = Mesh::join("kitchen").open().listen(loopback).resolver("none").config(config).await?;
+    /// assert!(mesh.channel("chat").publish(vec![0; 5000]).await.is_err());
+    /// # Ok(()) }
+    /// ```
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -285,6 +395,19 @@ impl Join {
 
     /// Sets whether this node's messages are also delivered to its own subscriptions. Default: as in the
     /// configuration, where it is off.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::{Incoming, Mesh};
+    /// let mesh = Mesh::join("kitchen").open().listen(loopback).resolver("none").echo(true).await?;
+    /// let mut inbox = mesh.channel("chat").subscribe();
+    /// mesh.channel("chat").publish("hello").await?;
+    ///
+    /// let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert!(message.own);
+    /// # Ok(()) }
+    /// ```
     pub fn echo(mut self, echo: bool) -> Self {
         self.echo = Some(echo);
         self
@@ -293,6 +416,20 @@ impl Join {
     /// Sets whether other members may rely on this node to retain their messages. A short-lived program that
     /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian while it
     /// subscribes, answers requests or accepts streams.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use std::time::Duration;
+    /// # use peerchannel::Mesh;
+    /// use peerchannel::membership::Role;
+    ///
+    /// let at_ann = format!("static:{}", ann.local_address());
+    /// let job = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann).role(Role::Transient).await?;
+    /// job.channel("log").publish("backup done").await?;
+    /// assert!(job.leave_within(Duration::from_secs(30)).await.is_ok());
+    /// # Ok(()) }
+    /// ```
     pub fn role(mut self, role: Role) -> Self {
         self.role = role;
         self
@@ -306,11 +443,15 @@ impl Join {
     /// message published without a neighbor is synced before `publish` returns, and is sent once by this run
     /// or a later one. A [`Role::Transient`] has only the outbox.
     ///
-    /// ```no_run
-    /// # async fn example(password: &str) -> peerchannel::Result<()> {
-    /// let mesh = peerchannel::Mesh::join("plant").password(password).store("plant-archive").await?;
-    /// # Ok(())
-    /// # }
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use peerchannel::Mesh;
+    /// # let folder = tempfile::tempdir()?;
+    /// let archive = Mesh::join("kitchen").open().listen(loopback).resolver("none").store(&folder).await?;
+    /// assert!(archive.store_status().is_some());
+    /// # archive.leave().await;
+    /// # Ok(()) }
     /// ```
     pub fn store(self, folder: impl AsRef<Path>) -> Self {
         self.store_with(StoreOptions::new(folder))

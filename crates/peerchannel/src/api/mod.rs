@@ -8,6 +8,9 @@
 //!   [`Published`] holds only a weak sender.
 //! * The core is reached only through that handle.
 
+#[macro_use]
+mod doctest;
+
 mod channel;
 mod codec;
 mod inspector;

@@ -61,6 +61,19 @@ impl Published {
     ///
     /// # Errors
     /// [`CommitError::Left`] if this node left the mesh first.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// ann.channel("chat").publish("good night").await?.committed().await?;
+    /// drop(ann); // even a crash cannot lose the message now
+    ///
+    /// let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(message.text(), "good night");
+    /// # Ok(()) }
+    /// ```
     pub async fn committed(&self) -> Result<(), CommitError> {
         self.write.as_ref().inspect(|write| write.note_awaited());
         committed(&self.accepted).await.map_err(|Left| CommitError::Left)?;
@@ -71,20 +84,20 @@ impl Published {
 
     /// Waits up to 10 s until every member has the message, and returns how many do.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// let published = mesh.channel("chat").publish("hello").await?;
-    /// println!("{}", published.delivered().await?); // reached 12 of 12
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// This queries the members, at a cost of about 90 bytes each. Members have messages in order, so for a
     /// series it is enough to ask about the last. See [`delivered_within`](Self::delivered_within).
     /// Cancel safe.
     ///
     /// # Errors
     /// [`DeliveryError`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let reached = ann.channel("chat").publish("hello").await?.delivered().await?;
+    /// assert_eq!(reached.to_string(), "reached 1 of 1");
+    /// # Ok(()) }
+    /// ```
     pub async fn delivered(&self) -> Result<Reached, DeliveryError> {
         self.delivered_within(DELIVERY_TIMEOUT).await
     }
@@ -118,15 +131,23 @@ impl Published {
     ///
     /// For throughput, publish many messages and await their receipts afterwards: they share syncs.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// mesh.channel("orders").publish("2 teapots").await?.stored(2).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// # Errors
     /// [`StoredError`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// # let folder = tempfile::tempdir()?;
+    /// let at_ann = format!("static:{}", ann.local_address());
+    /// let archive = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann).store(&folder).await?;
+    /// # ann.wait_members().await?;
+    ///
+    /// ann.channel("orders").publish("2 teapots").await?.stored(1).await?;
+    /// assert!(archive.store_status().expect("a store").syncs > 0);
+    /// # archive.leave().await;
+    /// # Ok(()) }
+    /// ```
     pub async fn stored(&self, copies: usize) -> Result<(), StoredError> {
         self.stored_within(copies, Duration::MAX).await
     }
@@ -135,6 +156,19 @@ impl Published {
     ///
     /// # Errors
     /// [`StoredError::TimedOut`] reports how many archives have confirmed, and what is known of the others.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use std::time::Duration;
+    /// use peerchannel::error::StoredError;
+    ///
+    /// // This mesh has no archive.
+    /// let published = ann.channel("orders").publish("2 teapots").await?;
+    /// let outcome = published.stored_within(1, Duration::from_millis(50)).await;
+    /// assert!(matches!(outcome, Err(StoredError::TimedOut { stored: 0, .. })));
+    /// # Ok(()) }
+    /// ```
     pub async fn stored_within(&self, copies: usize, within: Duration) -> Result<(), StoredError> {
         let durable = self.durable.upgrade().ok_or(Left)?;
         let (began, write) = (Instant::now(), self.write.as_ref().filter(|_| copies > 0));

@@ -59,16 +59,29 @@ impl Publisher {
         self.channel.publish_keyed(key, payload).await
     }
 
-    /// See [`Channel::publish_within`].
+    /// See [`Channel::publish_hop_limited`].
     ///
     /// # Errors
     /// [`PublishError`].
+    pub async fn publish_hop_limited(
+        &self,
+        hops: u32,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.channel.publish_hop_limited(hops, payload).await
+    }
+
+    /// Publishes a hop-limited message; see [`publish_hop_limited`](Self::publish_hop_limited).
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    #[deprecated(since = "0.3.0", note = "renamed to `publish_hop_limited`")]
     pub async fn publish_within(
         &self,
         hops: u32,
         payload: impl Into<Bytes> + Send,
     ) -> Result<Sent, PublishError> {
-        self.channel.publish_within(hops, payload).await
+        self.publish_hop_limited(hops, payload).await
     }
 
     /// See [`Channel::publish_volatile_for`].

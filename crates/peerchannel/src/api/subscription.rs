@@ -77,11 +77,34 @@ impl<T> Subscribed<T> {
     /// Waits for the next item; `None` once this node has left the mesh and everything was read.
     ///
     /// Cancel safe: dropping the future loses nothing.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// for text in ["one", "two"] {
+    ///     ann.channel("chat").publish(text).await?;
+    /// }
+    /// for text in ["one", "two"] {
+    ///     let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    ///     assert_eq!(message.text(), text);
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn next(&mut self) -> Option<T> {
         poll_fn(|context| self.poll(Some(context))).await
     }
 
     /// Returns the next item if one is ready.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// let mut inbox = ann.channel("chat").subscribe();
+    /// assert_eq!(inbox.try_next(), None);
+    /// # Ok(()) }
+    /// ```
     pub fn try_next(&mut self) -> Option<T> {
         match self.poll(None) {
             Poll::Ready(next) => next,
@@ -186,13 +209,19 @@ impl Subscribed<Incoming> {
     /// it hold messages that this node's filter does not propagate, which become gaps.
     /// [`try_next`](Self::try_next) may return `None` while the queue is being refilled.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) {
-    /// let mut orders = mesh.channel("orders").subscribe().lossless();
-    /// while let Some(order) = orders.next().await {
-    ///     println!("{order}");
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut orders = bob.channel("orders").subscribe().lossless();
+    /// for number in 0..100 {
+    ///     ann.channel("orders").publish(number.to_string()).await?;
     /// }
-    /// # }
+    /// for number in 0..100 {
+    ///     let order = orders.next().await.and_then(Incoming::message).expect("a message");
+    ///     assert_eq!(order.text(), number.to_string());
+    /// }
+    /// # Ok(()) }
     /// ```
     pub fn lossless(self) -> Self {
         self.driver.registry().make_lossless(&self.receiver);
@@ -201,8 +230,18 @@ impl Subscribed<Incoming> {
 
     /// Accepts no new messages: the subscription yields those that arrived so far, then ends.
     ///
-    /// Drain a lossless subscription this way before leaving the mesh, which frees retention. A stream that is
-    /// waiting for an archive ends with [`Incoming::Incomplete`] instead.
+    /// Drain a lossless subscription this way before leaving the mesh, which frees retention. A stream that
+    /// is waiting for an archive ends with [`Incoming::Incomplete`] instead.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut orders = bob.channel("orders").subscribe();
+    /// orders.close();
+    /// ann.channel("orders").publish("too late").await?.committed().await?;
+    /// assert_eq!(orders.next().await, None);
+    /// # Ok(()) }
+    /// ```
     pub fn close(&mut self) {
         self.receiver.drain();
         if let Some(prelude) = self.progress.as_mut().and_then(|progress| progress.prelude.as_mut()) {
@@ -212,25 +251,6 @@ impl Subscribed<Incoming> {
 
     /// Starts a subscription to a channel or a pattern in the past: with the last messages, with those of a
     /// period, or after those that an earlier subscription read, even in a previous run of the program.
-    ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// use peerchannel::History;
-    ///
-    /// let mut inbox = mesh.channel("orders").subscribe().history(History::Last(50)).await?;
-    /// while let Some(incoming) = inbox.next().await {
-    ///     println!("{incoming}"); // fifty old ones, then what comes
-    ///     if let Some(cursor) = inbox.cursor() {
-    ///         std::fs::write("orders.cursor", cursor.to_string())?;
-    ///     }
-    /// }
-    ///
-    /// // After a restart:
-    /// let cursor = std::fs::read_to_string("orders.cursor")?.parse().expect("what was written");
-    /// let inbox = mesh.channel("orders").subscribe().history(History::From(cursor)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     ///
     /// History is streamed at the reader's pace from the [archives](crate::Join::store) and the neighbors,
     /// however long it is. Each stream is in order, and
@@ -262,6 +282,23 @@ impl Subscribed<Incoming> {
     ///
     /// # Errors
     /// [`HistoryError`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// use peerchannel::History;
+    ///
+    /// for order in ["tea", "coffee", "cocoa"] {
+    ///     ann.channel("orders").publish(order).await?.committed().await?;
+    /// }
+    ///
+    /// let mut orders = bob.channel("orders").subscribe().history(History::Last(2)).await?;
+    /// let order = orders.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(order.text(), "coffee");
+    /// assert!(order.history);
+    /// # Ok(()) }
+    /// ```
     pub async fn history(self, history: History) -> Result<Self, HistoryError> {
         self.begin(history, false).await
     }
@@ -269,21 +306,27 @@ impl Subscribed<Incoming> {
     /// Resumes a subscription that began with [`History::Latest`]. Like [`History::From`], but it leaves out
     /// superseded values, and yields the latest value of each changed key even if its message has expired.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh, saved: Option<peerchannel::Cursor>) -> peerchannel::Result<()> {
-    /// let valves = mesh.channel("valves").subscribe();
-    /// let valves = match saved {
-    ///     Some(cursor) => valves.resume_latest(cursor).await?,
-    ///     None => valves.history(peerchannel::History::Latest).await?,
-    /// };
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// Dropping the future drops the subscription.
     ///
     /// # Errors
     /// [`HistoryError`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::{History, Incoming};
+    /// let valves = ann.channel("valves");
+    /// valves.publish_keyed("boiler", "closed").await?.committed().await?;
+    /// let mut inbox = bob.channel("valves").subscribe().history(History::Latest).await?;
+    /// while inbox.next_in_history().await.is_some() {}
+    /// let cursor = inbox.cursor().expect("all values were read");
+    ///
+    /// valves.publish_keyed("boiler", "open").await?.committed().await?;
+    /// let mut inbox = bob.channel("valves").subscribe().resume_latest(cursor).await?;
+    /// let value = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(value.text(), "open");
+    /// # Ok(()) }
+    /// ```
     pub async fn resume_latest(self, cursor: Cursor) -> Result<Self, HistoryError> {
         self.begin(History::From(cursor), true).await
     }
@@ -332,10 +375,22 @@ impl Subscribed<Incoming> {
         Ok(Self { receiver, driver, channels: Ok(channels), progress: Some(Box::new(progress)) })
     }
 
-    /// Waits for the next item of the [`history`](Self::history); `None` once all of it was read, or if there is
-    /// none. [`next`](Self::next) then continues with live messages.
+    /// Waits for the next item of the [`history`](Self::history); `None` once all of it was read, or if there
+    /// is none. [`next`](Self::next) then continues with live messages.
     ///
     /// Messages that arrive while the history is read may be included. Cancel safe.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::History;
+    /// ann.channel("orders").publish("tea").await?.committed().await?;
+    ///
+    /// let mut orders = bob.channel("orders").subscribe().history(History::Last(50)).await?;
+    /// assert!(orders.next_in_history().await.is_some());
+    /// assert!(orders.next_in_history().await.is_none());
+    /// # Ok(()) }
+    /// ```
     pub async fn next_in_history(&mut self) -> Option<Incoming> {
         poll_fn(|context| {
             if !self.is_in_history() {
@@ -363,6 +418,24 @@ impl Subscribed<Incoming> {
     /// `None` for a subscription that did not start with [`history`](Self::history), or is still waiting for
     /// it; `History::Last(0)` starts with no messages and has a cursor. With [`History::Latest`] there is
     /// none until the last value was read, so a program that stops earlier starts again with all of them.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::{History, Incoming};
+    /// for order in ["tea", "coffee"] {
+    ///     ann.channel("orders").publish(order).await?.committed().await?;
+    /// }
+    /// let mut orders = bob.channel("orders").subscribe().history(History::Last(50)).await?;
+    /// orders.next().await; // tea
+    /// let saved = orders.cursor().expect("the history has begun").to_string();
+    ///
+    /// // Later, possibly after a restart:
+    /// let mut orders = bob.channel("orders").subscribe().history(History::From(saved.parse()?)).await?;
+    /// let order = orders.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(order.text(), "coffee");
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         let progress = self.progress.as_ref()?;

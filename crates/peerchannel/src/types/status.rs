@@ -140,7 +140,8 @@ pub struct MeshStats {
     pub requests_refused: u64,
     /// Messages that running subscriptions got by catching up, because live delivery had missed them.
     pub recovered: u64,
-    /// Incoming admissions that ended in a refusal; see [`MeshEvent::TurnedAway`](crate::MeshEvent::TurnedAway).
+    /// Incoming admissions that ended in a refusal; see
+    /// [`MeshEvent::TurnedAway`](crate::MeshEvent::TurnedAway).
     pub admissions_refused: u64,
     /// When this node's own certificate expires, if it has one.
     pub certificate_expiry: Option<SystemTime>,

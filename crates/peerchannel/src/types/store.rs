@@ -176,7 +176,8 @@ pub struct StoreStats {
     pub outbox_bytes_max: u64,
 }
 
-/// Identifies an archive by its store, across restarts and identities. Its text form is 16 hexadecimal digits.
+/// Identifies an archive by its store, across restarts and identities. Its text form is 16 hexadecimal
+/// digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId(pub(crate) NonZeroU64);
 

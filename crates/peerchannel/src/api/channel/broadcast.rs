@@ -26,6 +26,19 @@ impl Channel {
     ///
     /// # Errors
     /// [`PublishError`]; for an oversized message it gives the limit.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// let published = ann.channel("chat").publish("the tea is ready").await?;
+    ///
+    /// let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(message.text(), "the tea is ready");
+    /// assert_eq!(message.sequence, published.sequence);
+    /// # Ok(()) }
+    /// ```
     pub async fn publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.submit(payload.into(), lane, WhenBusy::Wait).await?;
@@ -36,6 +49,22 @@ impl Channel {
     /// arrived within a second of the join and had no subscriber go to the first matching subscription.
     ///
     /// Use [`Subscription::history`] to start earlier.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::Incoming;
+    ///
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// ann.channel("chat").publish("hello").await?;
+    ///
+    /// match inbox.next().await {
+    ///     Some(Incoming::Message(message)) => assert_eq!(message.from, ann.node_id()),
+    ///     Some(loss) => eprintln!("{loss}"),
+    ///     None => eprintln!("this node left the mesh"),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn subscribe(&self) -> Subscription {
         let registry = self.driver.registry();
         let receiver = match &self.name {
@@ -51,6 +80,19 @@ impl Channel {
     ///
     /// # Errors
     /// [`PublishError::Rejected`] with `Busy` where `publish` would wait.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::error::{PublishError, PublishRejectReason};
+    ///
+    /// match ann.channel("samples").try_publish("21").await {
+    ///     Ok(published) => assert_eq!(published.sequence.get(), 1),
+    ///     Err(PublishError::Rejected(PublishRejectReason::Busy)) => eprintln!("skipping a sample"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn try_publish(&self, payload: impl Into<Bytes> + Send) -> Result<Published, PublishError> {
         let lane = PublishLane::Reliable { key: Bytes::new() };
         let accepted = self.submit(payload.into(), lane, WhenBusy::Fail).await?;
@@ -72,24 +114,28 @@ impl Channel {
     /// republish the value if it lost to one that existed before this call. Subscribers to all messages then
     /// receive it twice.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// use peerchannel::History;
-    ///
-    /// let positions = mesh.channel("positions");
-    /// positions.publish_keyed("ann", "52.5,13.4").await?;
-    ///
-    /// // Somebody who joins an hour later begins with where everybody is:
-    /// let mut inbox = positions.subscribe().history(History::Latest).await?;
-    /// # let _ = inbox.next().await;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// Cancel safe, as [`publish`](Self::publish).
     ///
     /// # Errors
     /// As [`publish`](Self::publish).
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// use peerchannel::History;
+    ///
+    /// let valves = ann.channel("valves");
+    /// valves.publish_keyed("boiler", "closed").await?;
+    /// valves.publish_keyed("boiler", "open").await?.committed().await?;
+    ///
+    /// // A later subscription starts with the current value of each key.
+    /// let mut inbox = bob.channel("valves").subscribe().history(History::Latest).await?;
+    /// let value = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(value.key, "boiler");
+    /// assert_eq!(value.payload, "open");
+    /// # Ok(()) }
+    /// ```
     pub async fn publish_keyed(
         &self,
         key: impl Into<Bytes> + Send,
@@ -105,8 +151,8 @@ impl Channel {
     }
 
     /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
-    /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`](crate::Filter) runs under that
-    /// lock, so calling this from one deadlocks.
+    /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`](crate::Filter)
+    /// runs under that lock, so calling this from one deadlocks.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
@@ -137,13 +183,38 @@ impl Channel {
     ///
     /// # Errors
     /// [`PublishError`].
-    pub async fn publish_within(
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut inbox = bob.channel("nearby").subscribe();
+    /// ann.channel("nearby").publish_hop_limited(1, "for neighbors only").await?;
+    ///
+    /// let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!((message.hops, message.hops_left), (1, Some(0)));
+    /// # Ok(()) }
+    /// ```
+    pub async fn publish_hop_limited(
         &self,
         hops: u32,
         payload: impl Into<Bytes> + Send,
     ) -> Result<Sent, PublishError> {
         let accepted = self.submit(payload.into(), PublishLane::Local { hops }, WhenBusy::Wait).await?;
         Ok(Sent::new(&accepted))
+    }
+
+    /// Publishes a hop-limited message; see [`publish_hop_limited`](Self::publish_hop_limited).
+    ///
+    /// # Errors
+    /// [`PublishError`].
+    #[deprecated(since = "0.3.0", note = "renamed to `publish_hop_limited`")]
+    pub async fn publish_within(
+        &self,
+        hops: u32,
+        payload: impl Into<Bytes> + Send,
+    ) -> Result<Sent, PublishError> {
+        self.publish_hop_limited(hops, payload).await
     }
 
     /// Publishes a short-lived value, such as a pointer position or a meter reading: at most once, unordered
@@ -153,6 +224,25 @@ impl Channel {
     ///
     /// # Errors
     /// [`PublishError::DatagramTooLarge`] names the limit.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use std::time::Duration;
+    /// # use peerchannel::Incoming;
+    /// let mut pointers = bob.channel("pointers").subscribe();
+    ///
+    /// // Any one update may be lost, so the position is sent periodically.
+    /// let mut ticks = tokio::time::interval(Duration::from_millis(20));
+    /// let update = loop {
+    ///     tokio::select! {
+    ///         _ = ticks.tick() => { ann.channel("pointers").publish_volatile("ann", "120,45").await?; }
+    ///         update = pointers.next() => break update.and_then(Incoming::message).expect("a message"),
+    ///     }
+    /// };
+    /// assert_eq!(update.text(), "120,45");
+    /// # Ok(()) }
+    /// ```
     pub async fn publish_volatile(
         &self,
         key: impl Into<Bytes> + Send,

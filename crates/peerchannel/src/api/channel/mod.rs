@@ -13,11 +13,14 @@ use peerchannel_wire::{ChannelName, NameError};
 
 use crate::driver::DriverHandle;
 
-/// A named path inside a mesh. Cheap to clone; counts as a handle of the mesh.
+/// A named topic inside a mesh. Cheap to clone; counts as a handle of the mesh.
 ///
 /// Channels need no setup: a channel exists as soon as it is published or subscribed to. Names are 1 to 127
 /// bytes of UTF-8, case-sensitive. If the name is invalid, every publish fails, and subscriptions yield the
-/// cause as [`Incomplete`](crate::Incomplete) and end. [`Mesh::try_channel`](crate::Mesh::try_channel) checks the name first.
+/// cause as [`Incomplete`](crate::Incomplete) and end. [`Mesh::try_channel`](crate::Mesh::try_channel) checks
+/// the name first.
+///
+/// In the examples, `ann` and `bob` are the [`Mesh`](crate::Mesh) handles of two members.
 #[derive(Clone)]
 pub struct Channel {
     driver: DriverHandle,

@@ -24,11 +24,14 @@ impl Channel {
     /// [`max_message`](crate::MeshConfig::max_message) for publishing,
     /// [`hold_back_bytes`](crate::MeshConfig::hold_back_bytes) for receiving.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) {
-    /// // Whoever publishes a film here, the chat does not have to hold it.
-    /// let inbox = mesh.channel("chat").max_message(4096).subscribe();
-    /// # }
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut inbox = bob.channel("chat").max_message(4096).subscribe();
+    /// ann.channel("chat").publish(vec![0; 5000]).await?;
+    /// assert!(matches!(inbox.next().await, Some(Incoming::Gap(_))));
+    /// # Ok(()) }
     /// ```
     #[must_use]
     pub const fn max_message(mut self, bytes: usize) -> Self {
@@ -44,14 +47,20 @@ impl Channel {
 
     /// Converts this handle to a typed channel that encodes a serde type as JSON.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// #[derive(serde::Serialize, serde::Deserialize)]
-    /// struct Reading { celsius: f32 }
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::typed::TypedIncoming;
     ///
-    /// mesh.channel("attic").json().publish(&Reading { celsius: 21.5 }).await?;
-    /// # Ok(())
-    /// # }
+    /// #[derive(serde::Serialize, serde::Deserialize)]
+    /// struct Order {
+    ///     cups: u32,
+    /// }
+    ///
+    /// let mut orders = bob.channel("orders").json::<Order>().subscribe();
+    /// ann.channel("orders").json().publish(&Order { cups: 2 }).await?;
+    /// assert!(matches!(orders.next().await, Some(TypedIncoming::Message { body: Order { cups: 2 }, .. })));
+    /// # Ok(()) }
     /// ```
     #[cfg(feature = "json")]
     #[must_use]
@@ -68,6 +77,15 @@ impl Channel {
 
     /// Returns the send-only half: a handle that can publish, but not subscribe or accept streams. The
     /// receive-only half is a [`subscription`](Self::subscribe).
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let log = ann.channel("log").publisher();
+    /// let published = tokio::spawn(async move { log.publish("started").await }).await??;
+    /// assert_eq!(published.sequence.get(), 1);
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn publisher(&self) -> Publisher {
         Publisher::new(self.clone())
@@ -79,24 +97,29 @@ impl Channel {
     ///
     /// Returns once it is in effect.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// use peerchannel::{FilterView, Verdict};
-    ///
-    /// let chat = mesh.channel("chat");
-    /// chat.set_filter(|message: &FilterView<'_>| match message.payload.starts_with(b"[ad]") {
-    ///     true => Verdict::None,
-    ///     false => Verdict::LocalAndRemote,
-    /// })
-    /// .await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// use peerchannel::filter::{FilterView, Verdict};
+    ///
+    /// let no_ads = |message: &FilterView<'_>| {
+    ///     if message.payload.starts_with(b"[ad]") { Verdict::Remote } else { Verdict::LocalAndRemote }
+    /// };
+    /// bob.channel("chat").set_filter(no_ads).await?;
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// ann.channel("chat").publish("[ad] buy more tea").await?;
+    /// ann.channel("chat").publish("hello").await?;
+    ///
+    /// let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(message.text(), "hello");
+    /// # Ok(()) }
+    /// ```
     pub async fn set_filter(&self, filter: impl Filter + 'static) -> Result<(), Left> {
         self.replace_filter(Some(Box::new(filter))).await
     }
@@ -118,19 +141,21 @@ impl Channel {
     ///
     /// Returns once it is in effect.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh) -> peerchannel::Result<()> {
-    /// let logs = mesh.channel("logs");
-    /// logs.set_priority(peerchannel::Priority::Background).await?;
-    /// logs.publish("nobody waits for this").await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
     /// Cancel safe: it takes full effect or none.
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::channel::Priority;
+    ///
+    /// let backups = ann.channel("backups");
+    /// backups.set_priority(Priority::Background).await?;
+    /// backups.publish(vec![0; 10_000]).await?.committed().await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn set_priority(&self, priority: Priority) -> Result<(), Left> {
         match &self.name {
             Ok(name) => {

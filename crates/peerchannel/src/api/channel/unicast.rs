@@ -25,25 +25,19 @@ impl Channel {
     /// [`may_have_arrived`](crate::RequestError::may_have_arrived) tells whether a retry could repeat the
     /// request's effect.
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> peerchannel::Result<()> {
-    /// let clock = mesh.channel("clock");
-    /// let reply = clock.request(bob, "what time is it?").await?;
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut requests = bob.channel("clock").requests();
+    /// tokio::spawn(async move {
+    ///     while let Some(request) = requests.next().await {
+    ///         request.reply("half past ten").await.ok();
+    ///     }
+    /// });
     ///
-    /// // Whoever answers first:
-    /// let reply = clock.request_any("what time is it?").await?;
-    /// println!("{} says {:?}", reply.from, reply.body);
-    ///
-    /// // Three of all members, or an error after a second:
-    /// let three = clock.request_all("what time is it?").quorum(3).within(std::time::Duration::from_secs(1)).await?;
-    ///
-    /// // And the other side, at every member that has a clock:
-    /// let mut requests = clock.requests();
-    /// while let Some(request) = requests.next().await {
-    ///     request.reply("half past ten").await.ok(); // whoever asked may have left
-    /// }
-    /// # Ok(())
-    /// # }
+    /// let reply = ann.channel("clock").request(bob.node_id(), "what time is it?").await?;
+    /// assert_eq!(reply, "half past ten");
+    /// # Ok(()) }
     /// ```
     pub fn request(&self, member: NodeId, payload: impl Into<Bytes>) -> Request {
         Request::new(member, self.request_spec(payload))
@@ -55,6 +49,15 @@ impl Channel {
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError): the most informative one, if all fail.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob, responder)]
+    /// let reply = ann.channel("clock").request_any("what time is it?").await?;
+    /// assert_eq!(reply.from, bob.node_id());
+    /// assert_eq!(reply.body, "half past ten");
+    /// # Ok(()) }
+    /// ```
     pub fn request_any(&self, payload: impl Into<Bytes>) -> RequestAny {
         RequestAny::new(self.request_spec(payload))
     }
@@ -65,12 +68,36 @@ impl Channel {
     ///
     /// # Errors
     /// [`RequestError`](crate::RequestError): the quorum was not reached, or this node left the mesh.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob, responder)]
+    /// let outcome = ann.channel("clock").request_all("what time is it?").await?;
+    /// assert_eq!(outcome.replies.len(), 1);
+    /// assert!(outcome.failures.is_empty());
+    /// # Ok(()) }
+    /// ```
     pub fn request_all(&self, payload: impl Into<Bytes>) -> RequestAll {
         RequestAll::new(self.request_spec(payload))
     }
 
     /// Accepts other members' requests in this channel. Until this is called, they are refused. A later call
     /// replaces an earlier one.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut requests = bob.channel("shout").requests();
+    /// tokio::spawn(async move {
+    ///     while let Some(request) = requests.next().await {
+    ///         let upper = request.payload.to_ascii_uppercase();
+    ///         request.reply(upper).await.ok(); // fails if the requester has cancelled
+    ///     }
+    /// });
+    ///
+    /// assert_eq!(ann.channel("shout").request(bob.node_id(), "tea").await?, "TEA");
+    /// # Ok(()) }
+    /// ```
     pub fn requests(&self) -> Requests {
         let arrived = match &self.name {
             Ok(name) => self.driver.listeners().accept_requests(name),
@@ -91,15 +118,22 @@ impl Channel {
     /// # Errors
     /// [`StreamError`].
     ///
-    /// ```no_run
-    /// # async fn example(mesh: peerchannel::Mesh, bob: peerchannel::NodeId) -> Result<(), Box<dyn std::error::Error>> {
-    /// use tokio::io::AsyncWriteExt as _;
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
     ///
-    /// let mut stream = mesh.channel("letters").open_stream(bob).await?;
-    /// stream.write_all(b"for you alone, however long it is").await?;
+    /// let mut streams = bob.channel("letters").streams();
+    /// let reader = tokio::spawn(async move {
+    ///     let mut letter = String::new();
+    ///     streams.next().await.expect("a stream").read_to_string(&mut letter).await.map(|_| letter)
+    /// });
+    ///
+    /// let mut stream = ann.channel("letters").open_stream(bob.node_id()).await?;
+    /// stream.write_all(b"Dear Bob").await?;
     /// stream.finish().await?;
-    /// # Ok(())
-    /// # }
+    /// assert_eq!(reader.await??, "Dear Bob");
+    /// # Ok(()) }
     /// ```
     pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
         let channel = self.name.clone()?;

@@ -17,14 +17,26 @@ impl Mesh {
     ///
     /// # Errors
     /// [`InviteError`] if no node has a dialable address.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use std::time::Duration;
+    /// use peerchannel::security::Ticket;
+    ///
+    /// let text = ann.invite(Some(Duration::from_secs(3600))).await?;
+    /// let ticket: Ticket = text.parse()?;
+    /// assert_eq!(ticket.facts().mesh.as_str(), "kitchen");
+    /// # Ok(()) }
+    /// ```
     pub async fn invite(&self, lifetime: Option<Duration>) -> Result<String, InviteError> {
         let invitation = Invitation::Find(lifetime);
         self.driver.ask(|reply| Command::Invite { invitation, reply }).await?
     }
 
     /// Creates a ticket that admits newcomers to a password mesh without the password: they need only
-    /// [`Join::ticket`](crate::Join::ticket). Anyone who has the text can use it until `lifetime` is over, at most 30 days, or
-    /// until it is [revoked](Self::revoke_ticket).
+    /// [`Join::ticket`](crate::Join::ticket). Anyone who has the text can use it until `lifetime` is over, at
+    /// most 30 days, or until it is [revoked](Self::revoke_ticket).
     ///
     /// With `uses`, at most 1000, it admits that many nodes, each any number of times. This node counts
     /// them, so only this node accepts the ticket, and only until it leaves. Without `uses`, every member
@@ -36,6 +48,21 @@ impl Mesh {
     ///
     /// # Errors
     /// [`InviteError`], for example if the mesh has no password or requires certificates.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use std::time::Duration;
+    /// # use peerchannel::Mesh;
+    /// # let password = "violet anchor tundra pickle orbit lamp";
+    /// let ann = Mesh::join("kitchen").password(password).listen(loopback).resolver("none").await?;
+    /// let ticket = ann.admit_by_ticket(Duration::from_secs(600), None).await?;
+    ///
+    /// // Bob does not know the password.
+    /// let bob = Mesh::join_ticket(ticket).listen(loopback).await?;
+    /// assert_eq!(bob.wait_members().await?.len(), 2);
+    /// # Ok(()) }
+    /// ```
     pub async fn admit_by_ticket(
         &self,
         lifetime: Duration,
@@ -51,6 +78,23 @@ impl Mesh {
     ///
     /// # Errors
     /// [`RevokeError`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use std::time::Duration;
+    /// # use peerchannel::{Mesh, MeshEvent};
+    /// # let password = "violet anchor tundra pickle orbit lamp";
+    /// # let ann = Mesh::join("kitchen").password(password).listen(loopback).resolver("none").await?;
+    /// let ticket = ann.admit_by_ticket(Duration::from_secs(600), None).await?;
+    /// ann.revoke_ticket(&ticket).await?;
+    ///
+    /// let bob = Mesh::join_ticket(ticket).listen(loopback).await?;
+    /// let mut events = bob.events();
+    /// while !matches!(events.next().await, Some(MeshEvent::Refused { .. })) {}
+    /// assert!(!bob.is_online());
+    /// # Ok(()) }
+    /// ```
     pub async fn revoke_ticket(&self, ticket: &str) -> Result<(), RevokeError> {
         self.revoke(&ticket.parse()?).await
     }
@@ -80,6 +124,16 @@ impl Mesh {
     ///
     /// # Errors
     /// [`BanError`], and nothing changes. At most 1024 nodes are banned at a time.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use std::time::Duration;
+    /// ann.ban(bob.node_id(), Duration::from_secs(60)).await?;
+    /// assert_eq!(ann.bans().await?[0].node, bob.node_id());
+    /// assert!(ann.unban(bob.node_id()).await?);
+    /// # Ok(()) }
+    /// ```
     pub async fn ban(&self, node: NodeId, lasts: Duration) -> Result<(), BanError> {
         Ok(self.driver.ask(|reply| Command::Ban { node, lasts, reply }).await??)
     }
@@ -113,6 +167,20 @@ impl Mesh {
     ///
     /// # Errors
     /// [`ChangePasswordError`], and nothing changes.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
+    /// # use std::time::Duration;
+    /// # use peerchannel::{Mesh, MeshEvent};
+    /// # let password = "violet anchor tundra pickle orbit lamp";
+    /// # let ann = Mesh::join("kitchen").password(password).listen(loopback).resolver("none").await?;
+    /// let mut events = ann.events();
+    /// let overlap = Duration::from_secs(600);
+    /// ann.change_password("walnut ferry cobalt meadow signal drum", overlap).await?;
+    /// assert_eq!(events.next().await, Some(MeshEvent::PasswordChanged { overlap }));
+    /// # Ok(()) }
+    /// ```
     pub async fn change_password(
         &self,
         password: impl AsRef<str> + Send,

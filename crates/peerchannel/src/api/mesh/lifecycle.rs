@@ -14,15 +14,15 @@ impl Mesh {
     /// Joins a mesh by name on a new node; see [`Join`] for the options. At least one credential option is
     /// needed.
     ///
-    /// ```no_run
-    /// # async fn example() -> peerchannel::Result<()> {
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!()]
     /// use peerchannel::Mesh;
     ///
-    /// let mesh = Mesh::join("kitchen").password("violet anchor tundra pickle orbit lamp").name("ann").await?;
-    /// mesh.channel("chat").publish("hello").await?;
+    /// let mesh = Mesh::join("kitchen").open().name("ann").listen(loopback).resolver("none").await?;
+    /// assert_eq!(mesh.mesh_name().as_str(), "kitchen");
     /// mesh.leave().await;
-    /// # Ok(())
-    /// # }
+    /// # Ok(()) }
     /// ```
     pub fn join(name: impl Into<String>) -> Join {
         Join::new(name.into(), None)
@@ -30,6 +30,18 @@ impl Mesh {
 
     /// Joins the mesh that a ticket names. The mesh's credential is still needed, unless the ticket was
     /// made [to admit](Self::admit_by_ticket). A damaged ticket is reported when the join is awaited.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// let ticket = ann.invite(None).await?;
+    ///
+    /// let bob = Mesh::join_ticket(ticket).open().listen(loopback).await?;
+    /// bob.wait_online().await?;
+    /// assert_eq!(bob.mesh_id(), ann.mesh_id());
+    /// # Ok(()) }
+    /// ```
     pub fn join_ticket(ticket: impl Into<String>) -> Join {
         let text = ticket.into();
         match text.parse::<Ticket>() {
@@ -48,6 +60,19 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// assert!(!ann.is_online());
+    /// let at_ann = format!("static:{}", ann.local_address());
+    /// let bob = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann).await?;
+    ///
+    /// ann.wait_online().await?;
+    /// assert!(ann.is_online());
+    /// # Ok(()) }
+    /// ```
     pub async fn wait_online(&self) -> Result<(), Left> {
         self.driver.wait_for(|readiness| readiness.online).await
     }
@@ -56,6 +81,16 @@ impl Mesh {
     /// custodian for this node's messages and those in its custody; [`events`](Self::events) report those
     /// that no custodian took. Every handle, channel and subscription ends with it. Leaving twice is
     /// harmless. Dropping the future does not cancel leaving.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// bob.leave().await;
+    /// assert_eq!(inbox.next().await, None);
+    /// assert!(bob.members().await.is_err());
+    /// # Ok(()) }
+    /// ```
     pub async fn leave(&self) {
         // The command fails only if the driver has already stopped.
         let _ = self.driver.command(Command::Leave(None)).await;
@@ -67,6 +102,17 @@ impl Mesh {
     ///
     /// # Errors
     /// [`LeaveError`] if some messages reached no custodian. The node has left regardless.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use std::time::Duration;
+    /// // Ann is alone, so no custodian can take her message.
+    /// ann.channel("chat").publish("hello?").await?;
+    /// let error = ann.leave_within(Duration::from_millis(50)).await.unwrap_err();
+    /// assert_eq!(error.uncommitted, 1);
+    /// # Ok(()) }
+    /// ```
     pub async fn leave_within(&self, timeout: Duration) -> Result<(), LeaveError> {
         let _ = self.driver.command(Command::Leave(Some(timeout.min(peerchannel_mesh::TIME_MAX)))).await;
         self.driver.stopped().await;
@@ -84,6 +130,14 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// bob.suspend().await?;
+    /// assert!(bob.status().await?.suspended);
+    /// # Ok(()) }
+    /// ```
     pub async fn suspend(&self) -> Result<(), Left> {
         self.driver.command(Command::Suspend).await
     }
@@ -97,6 +151,22 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use peerchannel::Incoming;
+    /// let mut inbox = bob.channel("chat").subscribe();
+    /// # let mut events = bob.events();
+    /// bob.suspend().await?;
+    /// # while events.next().await != Some(peerchannel::MeshEvent::Offline) {}
+    /// ann.channel("chat").publish("while you were away").await?;
+    ///
+    /// bob.resume().await?;
+    /// let message = inbox.next().await.and_then(Incoming::message).expect("a message");
+    /// assert_eq!(message.text(), "while you were away");
+    /// # Ok(()) }
+    /// ```
     pub async fn resume(&self) -> Result<(), Left> {
         self.driver.command(Command::Resume).await
     }

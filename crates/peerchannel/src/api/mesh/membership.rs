@@ -19,6 +19,15 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let members = ann.members().await?;
+    /// let other = members.iter().find(|member| !member.own).expect("another member");
+    /// assert_eq!(other.name.as_str(), "bob");
+    /// # Ok(()) }
+    /// ```
     pub async fn members(&self) -> Result<Vec<MemberInfo>, Left> {
         self.driver.ask(Command::Members).await
     }
@@ -28,6 +37,16 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::Mesh;
+    /// let at_ann = format!("static:{}", ann.local_address());
+    /// let bob = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann).await?;
+    /// assert_eq!(bob.wait_members().await?.len(), 2);
+    /// # Ok(()) }
+    /// ```
     pub async fn wait_members(&self) -> Result<Vec<MemberInfo>, Left> {
         self.driver.wait_for(|readiness| readiness.members_known).await?;
         self.members().await
@@ -39,11 +58,36 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let size = ann.size().await?;
+    /// assert_eq!(size.members, 2);
+    /// assert!(size.complete);
+    /// # Ok(()) }
+    /// ```
     pub async fn size(&self) -> Result<MeshSize, Left> {
         self.driver.ask(Command::Size).await
     }
 
     /// Subscribes to the mesh's events. The first subscription starts at the join, later ones at the call.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::MeshEvent;
+    ///
+    /// let mut events = ann.events();
+    /// bob.leave().await;
+    /// while let Some(event) = events.next().await {
+    ///     if let MeshEvent::MemberDown { node, .. } = event {
+    ///         assert_eq!(node, bob.node_id());
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub fn events(&self) -> Events {
         Events::new(self.driver.registry().events(), self.driver.clone(), Ok(Channels::All))
     }
@@ -57,6 +101,22 @@ impl Mesh {
     ///
     /// # Errors
     /// [`MetadataError`], and nothing changes.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::MeshEvent;
+    ///
+    /// let mut events = ann.events();
+    /// bob.set_metadata("at lunch").await?;
+    /// while let Some(event) = events.next().await {
+    ///     if let MeshEvent::MemberChanged { metadata, .. } = event {
+    ///         assert_eq!(metadata, "at lunch");
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn set_metadata(&self, metadata: impl Into<Bytes> + Send) -> Result<(), MetadataError> {
         let metadata = metadata.into();
         Ok(self.driver.ask(|reply| Command::SetMetadata { metadata, reply }).await??)

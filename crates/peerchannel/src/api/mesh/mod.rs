@@ -21,6 +21,9 @@ use crate::driver::DriverHandle;
 ///
 /// Cheap to clone. Dropping the last handle (including channels and subscriptions) leaves abruptly, which
 /// other members detect as a crash. [`leave`](Self::leave) leaves gracefully.
+///
+/// In the examples, `ann` and `bob` are the handles of two members of one mesh, and `loopback` is
+/// `127.0.0.1:0`.
 #[derive(Clone)]
 pub struct Mesh {
     driver: DriverHandle,

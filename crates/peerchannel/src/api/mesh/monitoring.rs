@@ -10,12 +10,32 @@ use crate::types::{Left, MeshStats, NetworkReport, Status};
 
 /// The message store and diagnostics.
 impl Mesh {
-    /// Waits until the [outbox](crate::Join::store) is empty: each of its messages has reached a custodian, and also
-    /// an archive if the mesh has one for the channel. Returns at once without a store. Messages that are
-    /// deferred to a later run are not awaited; [`store_usage`](Self::store_usage) counts them. Cancel safe.
+    /// Waits until the [outbox](crate::Join::store) is empty: each of its messages has reached a custodian,
+    /// and also an archive if the mesh has one for the channel. Returns at once without a store. Messages
+    /// that are deferred to a later run are not awaited; [`store_usage`](Self::store_usage) counts them.
+    /// Cancel safe.
     ///
     /// # Errors
     /// [`Left`]. The next run sends the remaining messages.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann)]
+    /// # use peerchannel::{Incoming, Mesh};
+    /// # let folder = tempfile::tempdir()?;
+    /// use peerchannel::membership::Role;
+    ///
+    /// let mut readings = ann.channel("readings").subscribe();
+    /// let at_ann = format!("static:{}", ann.local_address());
+    /// let join = Mesh::join("kitchen").open().listen(loopback).resolver(at_ann);
+    /// let sensor = join.role(Role::Transient).store(&folder).await?;
+    ///
+    /// sensor.channel("readings").publish("21").await?;
+    /// sensor.flush_outbox().await?;
+    /// sensor.leave().await;
+    /// assert_eq!(readings.next().await.and_then(Incoming::message).expect("a message").text(), "21");
+    /// # Ok(()) }
+    /// ```
     pub async fn flush_outbox(&self) -> Result<(), Left> {
         let durable = self.driver.durable();
         match durable.outbox() {
@@ -24,14 +44,15 @@ impl Mesh {
         }
     }
 
-    /// Returns the archives that the [outbox](crate::Join::store) is waiting for. If one is retired, pass it to
-    /// [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
+    /// Returns the archives that the [outbox](crate::Join::store) is waiting for. If one is retired, pass it
+    /// to [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
     #[must_use]
     pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
         self.driver.durable().awaited_archives()
     }
 
-    /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store. Cancel safe.
+    /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store. Cancel
+    /// safe.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read, or the mesh was left.
@@ -49,6 +70,15 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let status = ann.status().await?;
+    /// assert!(status.online);
+    /// assert_eq!(status.neighbors[0].node, bob.node_id());
+    /// # Ok(()) }
+    /// ```
     pub async fn status(&self) -> Result<Status, Left> {
         self.driver.ask(Command::Status).await
     }
@@ -57,12 +87,28 @@ impl Mesh {
     ///
     /// # Errors
     /// [`Left`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// ann.channel("chat").publish(vec![0; 1000]).await?.committed().await?;
+    /// assert!(bob.stats().await?.bytes_in > 1000);
+    /// # Ok(()) }
+    /// ```
     pub async fn stats(&self) -> Result<MeshStats, Left> {
         self.driver.ask(Command::Stats).await
     }
 
     /// Returns a reader of a member's links and counters; the member may be this node. No request is sent
     /// until a report is read.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let report = ann.inspect(bob.node_id()).report().await?;
+    /// assert_eq!(report.links.len(), 1);
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn inspect(&self, member: NodeId) -> Inspector {
         Inspector::new(self.driver.clone(), member)

@@ -39,6 +39,17 @@ impl<T> RequestAll<T> {
     }
 
     /// Sets the overall timeout; default 10 s.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use std::time::Duration;
+    /// let _never_read = bob.channel("clock").requests();
+    /// let request = ann.channel("clock").request_all("what time is it?");
+    /// let outcome = request.within(Duration::from_millis(50)).await?;
+    /// assert!(outcome.replies.is_empty());
+    /// # Ok(()) }
+    /// ```
     pub const fn within(mut self, within: Duration) -> Self {
         self.spec.within = within;
         self
@@ -47,6 +58,18 @@ impl<T> RequestAll<T> {
     /// Sets the number of replies that is enough. Once it is reached, the request returns and cancels the
     /// rest. It fails with [`RequestError::NoQuorum`] as soon as the number can no longer be reached.
     /// Default: no quorum, so it waits for all members and does not fail if some do not answer.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob, responder)]
+    /// use peerchannel::error::RequestError;
+    ///
+    /// // Bob is the only other member.
+    /// let clock = ann.channel("clock");
+    /// assert_eq!(clock.request_all("time?").quorum(1).await?.replies.len(), 1);
+    /// assert!(matches!(clock.request_all("time?").quorum(2).await, Err(RequestError::NoQuorum { .. })));
+    /// # Ok(()) }
+    /// ```
     pub const fn quorum(mut self, quorum: usize) -> Self {
         self.quorum = Some(quorum);
         self

@@ -27,6 +27,16 @@ impl<T> RequestAny<T> {
     }
 
     /// Sets the overall timeout; default 10 s.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob, responder)]
+    /// # use std::time::Duration;
+    /// let request = ann.channel("clock").request_any("what time is it?");
+    /// let reply = request.within(Duration::from_secs(30)).await?;
+    /// assert_eq!(reply.body, "half past ten");
+    /// # Ok(()) }
+    /// ```
     pub const fn within(mut self, within: Duration) -> Self {
         self.spec.within = within;
         self

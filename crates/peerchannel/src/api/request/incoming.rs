@@ -34,6 +34,19 @@ impl IncomingRequest {
     ///
     /// # Errors
     /// [`ReplyError`]. If the reply is too large, the requester is notified.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut requests = bob.channel("orders").requests();
+    /// let pending = tokio::spawn(ann.channel("orders").request(bob.node_id(), "tea").into_future());
+    ///
+    /// let request = requests.next().await.expect("a request");
+    /// assert_eq!(request.from, ann.node_id());
+    /// request.reply("coming up").await?;
+    /// assert_eq!(pending.await??, "coming up");
+    /// # Ok(()) }
+    /// ```
     pub async fn reply(mut self, reply: impl Into<Bytes> + Send) -> Result<(), ReplyError> {
         let reply = reply.into();
         if reply.len() > REQUEST_MAX {
@@ -51,11 +64,36 @@ impl IncomingRequest {
     ///
     /// # Errors
     /// [`ReplyError::Gone`].
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// use peerchannel::error::RequestError;
+    ///
+    /// let mut requests = bob.channel("orders").requests();
+    /// let pending = tokio::spawn(ann.channel("orders").request(bob.node_id(), "tea").into_future());
+    ///
+    /// requests.next().await.expect("a request").fail("sold out").await?;
+    /// assert_eq!(pending.await?, Err(RequestError::Failed("sold out".into())));
+    /// # Ok(()) }
+    /// ```
     pub async fn fail(mut self, reason: impl AsRef<str> + Send) -> Result<(), ReplyError> {
         Ok(exchange::reply(&mut self.stream, Err(reason.as_ref())).await?)
     }
 
     /// Waits until the requester has cancelled the request or disconnected. Cancel safe.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// let mut requests = bob.channel("orders").requests();
+    /// let pending = tokio::spawn(ann.channel("orders").request(bob.node_id(), "tea").into_future());
+    /// let mut request = requests.next().await.expect("a request");
+    ///
+    /// pending.abort();
+    /// request.cancelled().await; // select on this while computing a slow reply
+    /// # Ok(()) }
+    /// ```
     pub async fn cancelled(&mut self) {
         // The requester sends nothing after the request, so this read returns only when the stream ends.
         let _ = self.stream.read_u8().await;

@@ -63,6 +63,19 @@ impl<T> Request<T> {
     }
 
     /// Sets the overall timeout; default 10 s.
+    ///
+    /// # Examples
+    /// ```
+    #[doc = doctest_setup!(ann, bob)]
+    /// # use std::time::Duration;
+    /// use peerchannel::error::RequestError;
+    ///
+    /// let _never_read = bob.channel("clock").requests();
+    /// let request = ann.channel("clock").request(bob.node_id(), "what time is it?");
+    /// let outcome = request.within(Duration::from_millis(50)).await;
+    /// assert!(matches!(outcome, Err(RequestError::TimedOut(_))));
+    /// # Ok(()) }
+    /// ```
     pub const fn within(mut self, within: Duration) -> Self {
         self.spec.within = within;
         self

@@ -1,0 +1,46 @@
+//! The hidden setup of the API's documentation examples.
+
+/// Expands to the hidden first lines of an example, which must end with `# Ok(()) }`.
+///
+/// Every form opens an async `main` and defines `loopback`, an address with port 0. With `ann`, that member
+/// has joined the open mesh "kitchen". With `ann, bob`, two custodians are linked and know each other. With
+/// `responder` as well, Bob answers every request in the channel "clock".
+macro_rules! doctest_setup {
+    () => {
+        concat!(
+            "# #[tokio::main(flavor = \"current_thread\")]\n",
+            "# async fn main() -> Result<(), Box<dyn std::error::Error>> {\n",
+            // The doctest runner has no timeout, so a lost message would hang it.
+            "# let watchdog = tokio::time::sleep(std::time::Duration::from_secs(60));\n",
+            "# tokio::spawn(async { watchdog.await; eprintln!(\"timed out\"); std::process::exit(1) });\n",
+            "# let loopback: std::net::SocketAddr = \"127.0.0.1:0\".parse()?;",
+        )
+    };
+    (ann) => {
+        concat!(
+            doctest_setup!(),
+            "\n# let join = |name| peerchannel::Mesh::join(\"kitchen\").open().name(name).listen(loopback);",
+            "\n# let ann = join(\"ann\").role(peerchannel::Role::Custodian).resolver(\"none\").await?;",
+        )
+    };
+    (ann, bob) => {
+        concat!(
+            doctest_setup!(ann),
+            "\n# let bob = join(\"bob\").role(peerchannel::Role::Custodian);",
+            "\n# let bob = bob.resolver(format!(\"static:{}\", ann.local_address())).await?;",
+            "\n# ann.wait_members().await?;",
+            "\n# bob.wait_members().await?;",
+        )
+    };
+    (ann, bob, responder) => {
+        concat!(
+            doctest_setup!(ann, bob),
+            "\n# let mut requests = bob.channel(\"clock\").requests();",
+            "\n# tokio::spawn(async move {",
+            "\n#     while let Some(request) = requests.next().await {",
+            "\n#         request.reply(\"half past ten\").await.ok();",
+            "\n#     }",
+            "\n# });",
+        )
+    };
+}
