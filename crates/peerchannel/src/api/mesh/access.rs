@@ -99,8 +99,8 @@ impl Mesh {
         self.revoke(&ticket.parse()?).await
     }
 
-    /// Revokes a ticket like [`revoke_ticket`](Self::revoke_ticket), but takes it already parsed. Cancel
-    /// safe.
+    /// Revokes a ticket like [`revoke_ticket`](Self::revoke_ticket), but takes it already parsed.
+    /// Cancel safe.
     ///
     /// # Errors
     /// [`RevokeError`].

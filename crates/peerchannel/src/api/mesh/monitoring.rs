@@ -51,8 +51,8 @@ impl Mesh {
         self.driver.durable().awaited_archives()
     }
 
-    /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store. Cancel
-    /// safe.
+    /// Returns how much this node's [store](crate::Join::store) holds, or `None` without a store.
+    /// Cancel safe.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read, or the mesh was left.
