@@ -1,6 +1,6 @@
-//! Keeps the top-level modules of a crate in dependency order.
+//! Keeps the top-level modules of a crate, and the parts of a large module, in dependency order.
 //!
-//! A module may refer to itself and to the modules before it in [`CRATES`]. Paths are read from
+//! A module may refer to itself and to the modules before it in [`LAYOUTS`]. Paths are read from
 //! tokens rather than from a syntax tree, so `use` trees, inline paths and macro arguments are all
 //! covered, while comments and doc links are not. A path must name the module that owns the item:
 //! root re-exports, and globs or aliases of the root, are rejected because they hide that module.
@@ -11,27 +11,31 @@ use syn::Item;
 use super::sources::is_test_module;
 use super::{Finding, Source};
 
-/// The layout of one crate.
+/// The layout of one crate, or of one module with layers of its own.
 struct Layout {
-    /// The source folder, relative to the root and with a trailing slash.
+    /// The crate's source folder, relative to the repository and with a trailing slash.
     src: &'static str,
-    /// Every top-level module, lowest first.
+    /// The path of the module whose children are ordered, called the root below. Empty for the crate root.
+    root: &'static [&'static str],
+    /// Every child of the root, lowest first.
     layers: &'static [&'static str],
-    /// Types that only one top-level module and `lib.rs` may mention, as `(type, module)`.
+    /// Types that only one child and the root's own file may mention, as `(type, module)`.
     confined: &'static [(&'static str, &'static str)],
-    /// The most `.rs` files directly in `src`, including `lib.rs`.
+    /// The most `.rs` files directly in the root's folder, including the root's own file.
     loose_files_max: usize,
 }
 
-const CRATES: &[Layout] = &[
+const LAYOUTS: &[Layout] = &[
     Layout {
         src: "crates/peerchannel/src/",
+        root: &[],
         layers: &["types", "platform", "dispatch", "net", "driver", "api", "service", "resolver", "store"],
         confined: &[],
         loose_files_max: 1,
     },
     Layout {
         src: "crates/mesh/src/",
+        root: &[],
         layers: &[
             // Public value types.
             "time",
@@ -61,45 +65,61 @@ const CRATES: &[Layout] = &[
         confined: &[("Node", "node")],
         loose_files_max: 12,
     },
+    Layout {
+        src: "crates/mesh/src/",
+        root: &["broadcast"],
+        layers: &[
+            "env",
+            "uncertified",
+            "stream",
+            "baseline",
+            "chunked",
+            "tree",
+            "stripes",
+            "repair",
+            "dispatch",
+        ],
+        confined: &[("Broadcast", "dispatch")],
+        loose_files_max: 4,
+    },
 ];
 
 /// This file, for findings about the table.
 const TABLE: &str = "xtask/src/tidy/layers.rs";
 
 pub(crate) fn check(files: &[Source]) -> Vec<Finding> {
-    CRATES.iter().flat_map(|layout| layout.check(files)).collect()
+    LAYOUTS.iter().flat_map(|layout| layout.check(files)).collect()
 }
 
 impl Layout {
     fn check(&self, files: &[Source]) -> Vec<Finding> {
         let mut findings = self.check_table(files);
-        let mut loose_files = 0;
+        let (folder, mut loose_files) = (self.folder(), 0);
         for file in files {
-            let Some(path) = file.name.strip_prefix(self.src).and_then(|name| name.strip_suffix(".rs"))
-            else {
+            let Some(path) = file.name.strip_prefix(&folder).and_then(|name| name.strip_suffix(".rs")) else {
                 continue;
             };
             loose_files += usize::from(!path.contains('/'));
             // The `syntax` rule reports files that do not parse.
             let Ok(tokens) = file.text.parse() else { continue };
-            let module = match path.strip_suffix("/mod").unwrap_or(path) {
-                "lib" => Vec::new(),
-                path => path.split('/').map(str::to_owned).collect(),
-            };
+            let mut module: Vec<_> = self.root.iter().map(|name| (*name).to_owned()).collect();
+            if file.name != self.root_file() {
+                module.extend(path.strip_suffix("/mod").unwrap_or(path).split('/').map(str::to_owned));
+            }
             Scan { layout: self, file, findings: &mut findings }.tokens(tokens, &module, Scope::Code);
         }
         if loose_files > self.loose_files_max {
             let max = self.loose_files_max;
             let advice =
                 format!("{loose_files} `.rs` files, at most {max}: move some into a module's folder");
-            findings.push(Finding { file: self.src.to_owned(), line: 0, rule: "loose files", advice });
+            findings.push(Finding { file: folder, line: 0, rule: "loose files", advice });
         }
         findings
     }
 
-    /// Compares the table with the modules that `lib.rs` declares.
+    /// Compares the table with the modules that the root declares.
     fn check_table(&self, files: &[Source]) -> Vec<Finding> {
-        let root = format!("{}lib.rs", self.src);
+        let root = self.root_file();
         let parsed = files.iter().find(|file| file.name == root).map(|file| syn::parse_file(&file.text));
         let items = parsed.and_then(Result::ok).map_or_else(Vec::new, |file| file.items);
         let declared: Vec<_> = items
@@ -125,6 +145,14 @@ impl Layout {
             advice: format!("remove `{layer}`: {root} declares no such module"),
         });
         unlisted.chain(stale).collect()
+    }
+
+    fn folder(&self) -> String {
+        self.root.iter().fold(self.src.to_owned(), |folder, name| folder + name + "/")
+    }
+
+    fn root_file(&self) -> String {
+        self.folder() + if self.root.is_empty() { "lib.rs" } else { "mod.rs" }
     }
 
     fn rank(&self, module: &str) -> Option<usize> {
@@ -158,6 +186,7 @@ impl Scope {
 impl Scan<'_> {
     fn tokens(&mut self, tokens: TokenStream, module: &[String], scope: Scope) {
         let tokens: Vec<_> = tokens.into_iter().collect();
+        let own = module.get(self.layout.root.len()).map_or("", String::as_str);
         for (index, token) in tokens.iter().enumerate() {
             let (before, rest) = tokens.split_at(index);
             match (before, token) {
@@ -165,18 +194,20 @@ impl Scan<'_> {
                     self.tokens(body.stream(), &[module, &[name.to_string()]].concat(), Scope::Code);
                 }
                 (_, TokenTree::Group(group)) => self.tokens(group.stream(), module, Scope::after(before)),
-                // The crate root may refer to everything. An unlisted module is reported once.
-                _ if module.first().is_none_or(|own| self.layout.rank(own).is_none()) => {}
-                _ if starts_relative_path(before, rest) => self.path(rest, module.len(), &module[0]),
+                // The root may refer to everything. An unlisted module is reported once.
+                _ if self.layout.rank(own).is_none() => {}
+                _ if starts_relative_path(before, rest) => self.path(rest, module.len(), own),
                 _ if scope == Scope::Variants || ends_with_type_prefix(before) => {}
-                _ => self.confined_type(token, &module[0]),
+                _ => self.confined_type(token, own),
             }
         }
     }
 
-    /// Follows a path or `use` tree that starts `depth` modules below the root, inside `own`.
+    /// Follows a path or `use` tree that starts `depth` modules below the crate root, inside `own`.
+    /// Paths that lead outside the layout's root are ignored.
     fn path(&mut self, tokens: &[TokenTree], depth: usize, own: &str) {
         let Some((first, rest)) = tokens.split_first() else { return };
+        let root = self.layout.root;
         let depth = match first {
             TokenTree::Group(tree) if tree.delimiter() == Delimiter::Brace => {
                 let tree: Vec<_> = tree.stream().into_iter().collect();
@@ -188,17 +219,18 @@ impl Scan<'_> {
             _ if is(first, "crate") => 0,
             _ if is(first, "super") => depth.saturating_sub(1),
             _ if is(first, "self") => depth,
-            _ if depth == 0 => return self.root_item(first, own),
+            _ if depth == root.len() => return self.root_item(first, own),
+            _ if root.get(depth).is_some_and(|name| is(first, name)) => depth + 1,
             _ => return,
         };
         match after_separator(rest) {
             Some(rest) => self.path(rest, depth, own),
-            None if depth == 0 => self.root_item(first, own),
+            None if depth == root.len() => self.root_item(first, own),
             None => {}
         }
     }
 
-    /// Checks a reference from `own` to a name in the crate root.
+    /// Checks a reference from `own` to a name in the root.
     fn root_item(&mut self, name: &TokenTree, own: &str) {
         match self.layout.rank(&name.to_string()) {
             None => {
@@ -216,7 +248,10 @@ impl Scan<'_> {
     fn confined_type(&mut self, token: &TokenTree, own: &str) {
         for (name, owner) in self.layout.confined {
             if is(token, name) && own != *owner {
-                let advice = format!("only `{owner}/` and lib.rs may implement or mention `{name}`");
+                let advice = format!(
+                    "only `{owner}/` and {} may implement or mention `{name}`",
+                    self.layout.root_file()
+                );
                 self.report(token, "confined type", advice);
             }
         }
@@ -272,6 +307,7 @@ mod tests {
 
     const LAYOUT: Layout = Layout {
         src: "src/",
+        root: &[],
         layers: &["config", "links", "overlay", "node"],
         confined: &[("Node", "node")],
         loose_files_max: 12,
@@ -386,6 +422,36 @@ mod tests {
         check("overlay/mod.rs", "enum Key<T> { A, Node(T) } fn f() { Key::Node(1); Self::Node(2); }", &[]);
         check("overlay/mod.rs", "enum Key { Core(Node) }", &["confined type"]);
         check("overlay/mod.rs", "enum Key {} struct A { core: Node }", &["confined type"]);
+    }
+
+    #[test]
+    fn parts_of_a_module_are_ordered_too() {
+        const PARTS: Layout = Layout {
+            src: "src/",
+            root: &["overlay"],
+            layers: &["view", "swap", "dispatch"],
+            confined: &[("Overlay", "dispatch")],
+            loose_files_max: 2,
+        };
+        let root = "mod dispatch; mod swap; mod view; pub(crate) use self::dispatch::Overlay;";
+        for (name, code, expected) in [
+            ("overlay/swap/a.rs", "use crate::{links::Link, overlay::view::View};", &[][..]),
+            ("overlay/swap/a.rs", "use super::{dispatch, super::view, super::super::links};", &[]),
+            ("overlay/dispatch/a.rs", "impl Overlay {}", &[]),
+            ("node/a.rs", "use crate::overlay::Overlay;", &[]),
+            ("overlay/view.rs", "use crate::overlay::swap::Swap;", &["layer order"]),
+            ("overlay/view.rs", "use super::swap::Swap;", &["layer order"]),
+            ("overlay/view/a.rs", "use super::super::super::{overlay::{swap}};", &["layer order"]),
+            ("overlay/view/a.rs", "use crate::overlay::Swap;", &["root import"]),
+            ("overlay/view/a.rs", "use crate::overlay as parts;", &["root import"]),
+            ("overlay/view/a.rs", "impl Overlay {}", &["confined type"]),
+            ("overlay/mod.rs", "mod dispatch; mod other; mod swap; mod view;", &["layer table"]),
+        ] {
+            let files = [(name, code), ("overlay/mod.rs", root)]
+                .map(|(name, text)| Source { name: format!("src/{name}"), text: text.into() });
+            let rules: Vec<_> = PARTS.check(&files).iter().map(|finding| finding.rule).collect();
+            assert_eq!(rules, expected, "{name}: {code}");
+        }
     }
 
     #[test]

@@ -13,11 +13,13 @@ use peerchannel_wire::{
     ChannelName, ControlFrame, Extension, Features, Flood, NodeId, Sequence, StreamId, StreamRange,
 };
 
-use super::repair::search::ANSWER_MIN;
-use super::{Broadcast, Env};
-use crate::context::Timer;
+use crate::broadcast::chunked::ChunkTransfers;
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::{PULL_TIMEOUT_MIN, StreamTable};
+use crate::broadcast::tree::Plumtree;
+use crate::context::{Depth, Timer};
 use crate::input::LinkId;
-use crate::links::{Link, Links};
+use crate::links::{Link, Links, PerLink};
 use crate::time::Time;
 
 /// How long a stream waits for a forwarder: twice what a batch takes at the least rate.
@@ -121,27 +123,25 @@ impl Notices {
     }
 }
 
-impl Broadcast {
-    /// Sends an own batch to its forwarder, and to the neighbors without the feature.
-    pub(super) fn send_striped(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood, forwarder: LinkId) {
-        let messages = StreamRange::new(flood.stream.clone(), flood.batch.first(), flood.batch.last());
-        let Some((messages, via)) = messages.zip(env.links.get(forwarder)) else { return };
-        if let Some(tree) = flood.route.tree(env.cx.me.node) {
-            self.use_tree(env.cx, now, tree, messages.clone());
-        }
-        env.cx.stats.batches_striped += 1;
-        let notice = Extension::Stripe { messages, forwarder: via.peer };
-        for id in env.links.flooding_ids() {
-            env.links.send_extension(env.cx, id, &notice);
-            if id == forwarder || !env.links.supports(id, Features::STRIPES) {
-                self.push_stripe(env, now, id, flood);
-            }
-        }
-    }
+/// The parts that [`Striping`] sends batches through.
+pub(crate) struct StripingParts<'a> {
+    pub(crate) streams: &'a mut StreamTable,
+    pub(crate) chunks: &'a mut ChunkTransfers,
+    pub(crate) tree: &'a mut Plumtree,
+}
 
-    pub(crate) fn on_stripe(
+/// The stripe notices of all neighbors, and the forwarding of striped batches.
+#[derive(Debug, Default)]
+pub(crate) struct Striping {
+    notices: PerLink<Notices>,
+}
+
+impl Striping {
+    /// Records which forwarder a batch comes from, and forwards or pulls the batch if it overtook this notice.
+    pub(crate) fn on_notice(
         &mut self,
         env: &mut Env<'_>,
+        parts: &mut StripingParts<'_>,
         now: Time,
         from: LinkId,
         messages: StreamRange,
@@ -149,57 +149,55 @@ impl Broadcast {
     ) {
         let (stream, first, last) = (messages.stream().clone(), messages.first(), messages.last());
         let Some(link) = env.links.get(from) else { return };
-        if link.peer != stream.origin {
-            return env.cx.report_violation(from, "a stripe of another publisher's stream");
-        }
-        self.note_source(env, now, from, &stream, (first, last), false);
-        let Some(inbound) = self.streams.get_mut(&stream).filter(|_| link.epoch == Some(stream.epoch)) else {
+        let Some(inbound) = parts.streams.get_mut(&stream).filter(|_| link.epoch == Some(stream.epoch))
+        else {
             return;
         };
-        let Some(before) = inbound.flow.note_striped(first, last) else { return };
-        let notices = &mut self.peers.of_mut(link).notices;
-        let unstriped = before.max(inbound.contiguous).next();
+        let Some(before) = inbound.flow_mut().note_striped(first, last) else { return };
+        let notices = self.notices.of_mut(link);
+        let unstriped = before.max(inbound.contiguous()).next();
         if unstriped < first {
             let direct =
                 Stripe { first: unstriped, last: first.previous(), from: Some(from), role: Role::Direct };
-            notices.add(&stream.channel, direct, inbound.contiguous);
+            notices.add(&stream.channel, direct, inbound.contiguous());
         }
         let via = env.links.flooding().find(|via| {
             via.peer == forwarder && via.features.contains(Features::STRIPES) && notices.trusts(now, via.id)
         });
         let role = if forwarder == env.cx.me.node { Role::Forward } else { Role::Receive };
         let stripe = Stripe { first, last, from: Some(via.map_or(from, |via| via.id)), role };
-        notices.add(&stream.channel, stripe, inbound.contiguous);
+        notices.add(&stream.channel, stripe, inbound.contiguous());
         if role == Role::Forward {
             // The batch may have overtaken its notice.
             if let Some(kept) = env.store.find(&stream, first) {
                 let flood = Flood { stream, hops: kept.hops, route: kept.route, batch: kept.batch.clone() };
-                self.forward_striped(env, now, &flood, &[]);
+                self.forward_striped(env, parts, now, &flood, &[]);
             }
-        } else if !inbound.has_all(first, last) && !inbound.verifying.contains_key(&first) {
+        } else if !inbound.has_all(first, last) && !inbound.is_verifying(first) {
             // The forwarder's announcement may have overtaken the notice too.
             let source = via.map_or(from, |via| via.id);
-            if inbound.sources.has(source, last) {
+            if inbound.sources().has(source, last) {
                 env.cx.send_control(source, ControlFrame::Pull(vec![messages]));
             }
         }
     }
 
     /// Forwards a batch if this node is its forwarder. Returns whether it is striped, and so takes no tree.
-    pub(super) fn forward_striped(
+    pub(crate) fn forward_striped(
         &mut self,
         env: &mut Env<'_>,
+        parts: &mut StripingParts<'_>,
         now: Time,
         flood: &Flood,
         have: &[LinkId],
     ) -> bool {
         let (stream, first) = (&flood.stream, flood.batch.first());
-        if !self.is_striped(stream, first) {
+        if !parts.streams.is_striped(stream, first) {
             return false;
         }
-        let role = match self.striping_publisher(env.links, stream, first) {
+        let role = match parts.streams.striping_publisher(env.links, stream, first) {
             Some(publisher) => {
-                let stripe = self.peers.by_id(publisher).notices.find(&stream.channel, first);
+                let stripe = self.notices.by_id(publisher).find(&stream.channel, first);
                 let whole = |stripe: &Stripe| (stripe.first, stripe.last) == (first, flood.batch.last());
                 stripe.filter(whole).map_or(Role::Direct, |stripe| stripe.role)
             }
@@ -214,22 +212,27 @@ impl Broadcast {
                     && link.features.contains(Features::STRIPES)
             };
             for id in env.links.flooding().filter(lacks).map(|link| link.id).collect::<Vec<_>>() {
-                self.push_stripe(env, now, id, flood);
+                push_stripe(env, parts, now, id, flood);
             }
         }
         role != Role::Direct
     }
 
     /// A congested sender announces batches instead of pushing them: pulls those that are awaited from it.
-    pub(super) fn pull_announced_stripes(&self, env: &mut Env<'_>, from: LinkId, range: &StreamRange) {
+    pub(crate) fn pull_announced_stripes(
+        &self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        from: LinkId,
+        range: &StreamRange,
+    ) {
         let stream = range.stream();
-        let publisher = self.striping_publisher(env.links, stream, range.first());
-        let Some((publisher, inbound)) =
-            publisher.and_then(|id| env.links.get(id)).zip(self.streams.get(stream))
+        let publisher = streams.striping_publisher(env.links, stream, range.first());
+        let Some((publisher, inbound)) = publisher.and_then(|id| env.links.get(id)).zip(streams.get(stream))
         else {
             return;
         };
-        let announced = self.peers.of(publisher).notices.awaited_from(from, range).take(POSITIONS_MAX);
+        let announced = self.notices.of(publisher).awaited_from(from, range).take(POSITIONS_MAX);
         let missing = announced.filter(|(first, last)| !inbound.has_all(*first, *last));
         let ranges: Vec<_> =
             missing.filter_map(|(first, last)| StreamRange::new(stream.clone(), first, last)).collect();
@@ -240,23 +243,27 @@ impl Broadcast {
 
     /// Removes the awaited stripes from the holes of a stream. If they include the first missing message,
     /// nothing is pulled yet: returns `false`, and sets the repair timer.
-    pub(super) fn skip_awaited_stripes(
+    pub(crate) fn skip_awaited_stripes(
         &mut self,
         env: &mut Env<'_>,
+        streams: &StreamTable,
         now: Time,
         stream: &StreamId,
         holes: &mut Vec<(Sequence, Sequence)>,
     ) -> bool {
         let Some(&(missing, _)) = holes.first() else { return true };
-        let publisher = self.striping_publisher(env.links, stream, missing).and_then(|id| env.links.get(id));
-        let repair = self.streams.get(stream).and_then(|inbound| inbound.repair.as_ref());
-        let Some((publisher, since)) = publisher.zip(repair.map(|repair| repair.since)) else { return true };
-        let notices = &mut self.peers.of_mut(publisher).notices;
+        let publisher =
+            streams.striping_publisher(env.links, stream, missing).and_then(|id| env.links.get(id));
+        let repair = streams.get(stream).and_then(|inbound| inbound.repair());
+        let Some((publisher, since)) = publisher.zip(repair.map(|repair| repair.since())) else {
+            return true;
+        };
+        let notices = self.notices.of_mut(publisher);
         if let Some(from) =
             notices.find(&stream.channel, missing).and_then(|stripe| stripe.awaited_on(env.links))
         {
             if now.since(since) < STRIPE_TIMEOUT {
-                env.cx.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
+                env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
                 return false;
             }
             notices.time_out(now, from);
@@ -266,28 +273,71 @@ impl Broadcast {
         true
     }
 
-    /// Pushes a batch, or announces it at once: a pending announcement holds only one range of a stream.
-    fn push_stripe(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, flood: &Flood) {
-        self.push(env, now, id, flood);
-        self.send_announce(env, id);
+    pub(crate) fn remove_link(&mut self, id: LinkId) {
+        self.notices.remove(id);
     }
 
-    /// Whether the publisher has striped this message or a later one. Its path says nothing about the tree.
-    pub(super) fn is_striped(&self, stream: &StreamId, sequence: Sequence) -> bool {
-        self.streams.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
-    }
-
-    /// The link to the publisher, if [`is_striped`](Self::is_striped).
-    pub(super) fn striping_publisher(
-        &self,
-        links: &Links,
-        stream: &StreamId,
-        sequence: Sequence,
-    ) -> Option<LinkId> {
-        if !self.is_striped(stream, sequence) {
-            return None;
+    /// Panics in a debug build if notices have outlived their link.
+    pub(crate) fn check(&self, links: &Links, depth: Depth) {
+        if depth == Depth::Full {
+            self.notices.check(links);
         }
-        let is_publisher = |link: &&Link| link.peer == stream.origin && link.epoch == Some(stream.epoch);
-        links.iter().filter(is_publisher).find(|link| link.is_present()).map(|link| link.id)
+    }
+}
+/// Sends an own batch to its forwarder, and to the neighbors without the feature.
+pub(crate) fn send_striped(
+    env: &mut Env<'_>,
+    parts: &mut StripingParts<'_>,
+    now: Time,
+    flood: &Flood,
+    forwarder: LinkId,
+) {
+    let messages = StreamRange::new(flood.stream.clone(), flood.batch.first(), flood.batch.last());
+    let Some((messages, via)) = messages.zip(env.links.get(forwarder)) else { return };
+    if let Some(tree) = flood.route.tree(env.cx.me.node) {
+        parts.tree.note_tree_use(env.cx, now, tree, messages.clone());
+    }
+    env.cx.stats.batches_striped += 1;
+    let notice = Extension::Stripe { messages, forwarder: via.peer };
+    for id in env.links.flooding_ids() {
+        env.links.send_extension(env.cx, id, &notice);
+        if id == forwarder || !env.links.supports(id, Features::STRIPES) {
+            push_stripe(env, parts, now, id, flood);
+        }
+    }
+}
+
+/// Pushes a batch, or announces it at once: a pending announcement holds only one range of a stream.
+fn push_stripe(env: &mut Env<'_>, parts: &mut StripingParts<'_>, now: Time, id: LinkId, flood: &Flood) {
+    parts.tree.push(env, parts.chunks, now, id, flood);
+    parts.tree.flush_ihave(env, parts.streams, id);
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::Route;
+
+    use super::*;
+    use crate::broadcast::env::tests::{Lower, flood, seq};
+    use crate::broadcast::stream::Evidence;
+
+    #[test]
+    fn only_the_named_forwarder_relays_a_stripe() {
+        for (forwarder, expected) in [(0, vec![2, 3]), (2, vec![])] {
+            let mut lower = Lower::new();
+            let parts = &mut StripingParts {
+                streams: &mut StreamTable::new(&lower.cx.config),
+                chunks: &mut ChunkTransfers::default(),
+                tree: &mut Plumtree::default(),
+            };
+            let (mut striping, stream, now) = (Striping::default(), lower.stream(1), Time::ZERO);
+            parts.streams.follow(&stream, Sequence::ZERO, Evidence::Received, now).unwrap();
+            let messages = StreamRange::new(stream.clone(), seq(1), seq(1)).unwrap();
+            let forwarder = NodeId::from_bytes([forwarder; 32]);
+            striping.on_notice(&mut lower.env(), parts, now, LinkId(1), messages, forwarder);
+            let batch = flood(&stream, 1, 1, Route::OwnTree);
+            assert!(striping.forward_striped(&mut lower.env(), parts, now, &batch, &[LinkId(1)]));
+            assert_eq!(lower.data_links(), expected);
+        }
     }
 }

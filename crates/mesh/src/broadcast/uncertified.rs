@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Flood, NodeId};
 
-use super::{Broadcast, BroadcastEvent, Env};
 use crate::input::LinkId;
-use crate::membership::Certification;
 use crate::time::Time;
 
 /// Bytes of messages that may wait for the certificates of their origins. A guess: a hundred
@@ -21,7 +19,7 @@ const WAITING_MAX: Duration = Duration::from_secs(10);
 
 /// The batches that wait.
 #[derive(Debug, Default)]
-pub(crate) struct Uncertified {
+pub(crate) struct UncertifiedBatches {
     // Invariant: the oldest first.
     waiting: VecDeque<Waiting>,
     // Invariant: the sum of their sizes.
@@ -42,79 +40,65 @@ impl Waiting {
     }
 }
 
-impl Uncertified {
-    fn wait(&mut self, waiting: Waiting) -> bool {
-        self.forget_late(waiting.since);
+impl UncertifiedBatches {
+    /// Buffers a batch. Returns `false` if batches had to be dropped to stay within the limit.
+    pub(crate) fn push(&mut self, now: Time, from: LinkId, flood: Flood) -> bool {
+        self.expire(now);
+        let waiting = Waiting { since: now, from, flood };
         self.waiting_bytes += waiting.size();
         self.waiting.push_back(waiting);
         let fits = self.waiting_bytes <= WAITING_BYTES_MAX;
-        while self.waiting_bytes > WAITING_BYTES_MAX && self.forget_oldest() {}
+        while self.waiting_bytes > WAITING_BYTES_MAX && self.drop_oldest() {}
         fits
     }
 
-    fn forget_oldest(&mut self) -> bool {
+    fn drop_oldest(&mut self) -> bool {
         let oldest = self.waiting.pop_front();
         self.waiting_bytes -= oldest.as_ref().map_or(0, Waiting::size);
         oldest.is_some()
     }
 
-    fn take_waiting(&mut self, node: NodeId) -> Vec<Waiting> {
+    /// Removes and returns the batches of a publisher, each with the link that it arrived on.
+    pub(crate) fn take_from(&mut self, node: NodeId) -> Vec<(LinkId, Flood)> {
         let all = std::mem::take(&mut self.waiting).into_iter();
         let (ready, rest): (Vec<_>, Vec<_>) = all.partition(|waiting| waiting.flood.stream.origin == node);
         self.waiting = rest.into();
-        self.count_waiting();
-        ready
+        self.recount_bytes();
+        ready.into_iter().map(|waiting| (waiting.from, waiting.flood)).collect()
     }
 
-    fn forget_late(&mut self, now: Time) {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(crate) fn expire(&mut self, now: Time) {
         while self.waiting.front().is_some_and(|oldest| now.since(oldest.since) >= WAITING_MAX) {
-            self.forget_oldest();
+            self.drop_oldest();
         }
     }
 
-    fn count_waiting(&mut self) {
+    fn recount_bytes(&mut self) {
         self.waiting_bytes = self.waiting.iter().map(Waiting::size).sum();
     }
 }
 
-impl Broadcast {
-    /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
-    pub(super) fn is_unheard(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
-        let certification = env.membership.certification(env.cx, origin);
-        if certification == Certification::Unknown {
-            self.events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
-        }
-        certification != Certification::Accepted
-    }
+#[cfg(test)]
+mod tests {
+    use peerchannel_wire::Route;
 
-    /// Keeps a batch whose origin has shown no certificate yet.
-    pub(super) fn keep_unheard(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
-        if env.membership.certificates().has_expelled(flood.stream.origin) {
-            return;
-        }
-        if !self.uncertified.wait(Waiting { since: now, from, flood }) {
-            env.cx.overloaded("messages of members without a certificate");
-        }
-    }
+    use super::*;
+    use crate::broadcast::env::tests::{Lower, flood};
 
-    /// A publisher's certificate was accepted: its waiting batches are processed.
-    pub(crate) fn release_uncertified(&mut self, env: &mut Env<'_>, now: Time, origin: NodeId) {
-        if self.uncertified.waiting.is_empty() || env.membership.members().get(origin).is_none() {
-            return;
+    #[test]
+    fn oldest_batches_are_dropped_by_size_and_age() {
+        let stream = Lower::new().stream(1);
+        let mut buffer = UncertifiedBatches::default();
+        for link in 1..=3 {
+            let batch = flood(&stream, link, WAITING_BYTES_MAX / 3, Route::AllLinks);
+            assert_eq!(buffer.push(Time::ZERO + Duration::from_secs(link), LinkId(link), batch), link < 3);
         }
-        for Waiting { from, flood, .. } in self.uncertified.take_waiting(origin) {
-            // Digests recover what came over a link that is gone.
-            if env.links.get(from).is_some() {
-                self.on_flood(env, now, from, flood);
-            }
-        }
-    }
-
-    pub(crate) fn discard_uncertified(&mut self, origin: NodeId) {
-        self.uncertified.take_waiting(origin);
-    }
-
-    pub(super) fn expire_uncertified(&mut self, now: Time) {
-        self.uncertified.forget_late(now);
+        buffer.expire(Time::ZERO + Duration::from_secs(2) + WAITING_MAX);
+        let left: Vec<_> = buffer.take_from(stream.origin).into_iter().map(|(link, _)| link).collect();
+        assert_eq!((left, buffer.waiting_bytes), (vec![LinkId(3)], 0));
     }
 }

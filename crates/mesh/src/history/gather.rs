@@ -129,7 +129,7 @@ impl Histories {
         fetch.begin(now, wall_ms, env.broadcast.streams().standing(&channel));
         let part = part_of(fetch);
         let (ranges, ends) = self.list_history(env, now, &channel, part);
-        let all = !env.broadcast.has_skipped();
+        let all = !env.broadcast.streams().has_skipped();
         let complete = self.complete_since_ms.saturating_add(CLOCKS_DIFFER_MS);
         let Some(fetch) = self.fetches.get_mut(&token) else { return };
         if env.store.is_truncated(&channel, part, &ranges) {
@@ -498,7 +498,10 @@ impl Histories {
             );
         }
         fetch.leave_out(|stream| {
-            env.broadcast.streams().get(stream).is_some_and(|inbound| inbound.proven && !inbound.is_past)
+            env.broadcast
+                .streams()
+                .get(stream)
+                .is_some_and(|inbound| inbound.is_proven() && !inbound.is_past())
         });
         let stream = |(origin, epoch): Key| StreamId { origin, epoch, channel: channel.clone() };
         let (units, read) = fetch.assemble(|of: Key, key, payload, hops| {

@@ -71,7 +71,7 @@ impl Histories {
         channel: &ChannelName,
         part: HistoryPart,
     ) -> (Vec<StreamRange>, Vec<Position>) {
-        let (mut ranges, ends) = env.broadcast.retained_history(env.store, channel, part);
+        let (mut ranges, ends) = env.broadcast.streams().retained_history(env.store, channel, part);
         if let HistoryPart::Since { ms, ends: true } = part {
             // The request allows for clock skew. Half of that margin goes to timelines, which date late.
             let since = env.cx.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
@@ -79,10 +79,14 @@ impl Histories {
                 .broadcast
                 .streams()
                 .iter()
-                .filter(|(stream, inbound)| stream.channel == *channel && inbound.proven)
+                .filter(|(stream, inbound)| stream.channel == *channel && inbound.is_proven())
                 .filter(|(stream, _)| env.store.next_after(stream, Sequence::ZERO).is_none())
                 .filter_map(|(stream, inbound)| {
-                    StreamRange::new(stream.clone(), inbound.timeline.before(since).next(), inbound.stood())
+                    StreamRange::new(
+                        stream.clone(),
+                        inbound.timeline().before(since).next(),
+                        inbound.processed(),
+                    )
                 });
             ranges.extend(evicted.take(LISTED_MAX.saturating_sub(ranges.len())));
         }
@@ -128,16 +132,16 @@ impl Histories {
             let value = if first == last { env.store.value(&stream, first) } else { None };
             let Some(retained) = value.or_else(|| env.store.find(&stream, first)) else {
                 // The application would wait for the past before it gets what comes.
-                let reads = env.broadcast.is_of_interest(&stream.channel);
-                let skipped = |inbound: &Inbound| inbound.was_spared(first);
+                let reads = env.broadcast.is_subscribed(&stream.channel);
+                let skipped = |inbound: &Inbound| inbound.was_skipped(first);
                 if !reads && env.broadcast.streams().get(&stream).is_some_and(skipped) {
-                    env.broadcast.fetch_for_another(&mut broadcast_env!(env), now, &stream, first);
+                    env.broadcast.fetch_skipped(&mut broadcast_env!(env), now, &stream, first);
                     return answer.later.extend(named(first, last));
                 }
                 let end = env.store.next_after(&stream, first).map_or(last, Sequence::previous).min(last);
                 let inbound = env.broadcast.streams().get(&stream);
                 let barred = inbound.and_then(|inbound| inbound.barred_through(first));
-                let had = env.broadcast.had_through(env.cx, &stream);
+                let had = env.broadcast.streams().position_of(env.cx, &stream);
                 let end = match barred {
                     Some(through) => {
                         let end = end.min(through);
@@ -145,7 +149,7 @@ impl Histories {
                         end
                     }
                     // It is on its way here too.
-                    None if first > had && env.broadcast.follows(env.cx, &stream) => {
+                    None if first > had && env.broadcast.streams().follows(env.cx, &stream) => {
                         return answer.later.extend(named(first, last));
                     }
                     None => {

@@ -106,7 +106,7 @@ impl Node {
             }
             BroadcastEvent::DigestSent(link) => self.links.measure(&mut self.cx, now, link),
             BroadcastEvent::BaselineWanted => {
-                self.overlay.set_awaits_baseline(self.broadcast.looks_for_baseline());
+                self.overlay.set_awaits_baseline(self.broadcast.awaits_baseline());
             }
             BroadcastEvent::BaselineComplete { from } => {
                 if self.broadcast.fix_baseline(&mut self.cx) {

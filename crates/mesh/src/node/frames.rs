@@ -72,7 +72,7 @@ impl Node {
                 self.broadcast.on_digest(&mut broadcast_env!(self), now, id, ranges);
             }
             ControlFrame::Announce(ranges) => {
-                self.broadcast.on_announce(&mut broadcast_env!(self), now, id, &ranges);
+                self.broadcast.on_ihave(&mut broadcast_env!(self), now, id, &ranges);
             }
             ControlFrame::Pull(ranges) => self.broadcast.on_pull(&mut broadcast_env!(self), now, id, ranges),
             ControlFrame::Gone(ranges) => {
@@ -95,7 +95,7 @@ impl Node {
                 self.broadcast.on_tree_probes(&mut broadcast_env!(self), now, id, probes);
             }
             ControlFrame::Graft(trees) => self.broadcast.on_graft(&mut broadcast_env!(self), now, id, &trees),
-            ControlFrame::Cut(trees) => self.broadcast.on_cut(&mut broadcast_env!(self), now, id, &trees),
+            ControlFrame::Cut(trees) => self.broadcast.on_prune(&mut broadcast_env!(self), now, id, &trees),
             ControlFrame::HistoryAsk(ask) => {
                 self.history.on_history_ask(&mut history_env!(self), now, id, &ask);
             }
@@ -257,7 +257,7 @@ impl Node {
 
     /// A lane takes messages again.
     fn on_drained(&mut self, now: Time, id: LinkId, lane: Lane) {
-        self.broadcast.send_announce(&mut broadcast_env!(self), id);
+        self.broadcast.flush_ihave(&mut broadcast_env!(self), id);
         self.broadcast.serve(&mut broadcast_env!(self), now, id);
         if lane == Lane::Bulk {
             self.broadcast.serve_chunks(&mut broadcast_env!(self), now, id);

@@ -107,9 +107,9 @@ impl Node {
             self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
         }
         self.overlay.pause_after(&overlay_env!(self), now, peer, disconnect.reason);
-        self.broadcast.lose_edges(&mut broadcast_env!(self), now, id);
+        self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);
         self.publish.lose_calls(&mut publish_env!(self), now, id);
-        self.broadcast.forget_uploads(&mut broadcast_env!(self), now, id);
+        self.broadcast.cancel_uploads(&mut broadcast_env!(self), now, id);
         self.direct.on_disconnect(&mut direct_env!(self), now, id, disconnect.reason);
         if !pending {
             self.end_draining(now, id);
@@ -164,7 +164,7 @@ impl Node {
         self.links.discard(&mut self.cx, id);
         self.cx.pacing.forget_link(id);
         self.policy.forget_link(id);
-        self.broadcast.forget_link(id);
+        self.broadcast.remove_link(id);
         self.epochs.forget_link(id);
         self.publish.forget_link(id);
         self.membership.on_member_unlinked(&mut membership_env!(self), now, id, &closed);
@@ -205,9 +205,9 @@ impl Node {
             self.overlay.on_isolated(&mut self.cx, now);
         }
         self.cx.pacing.forget_link(id);
-        self.broadcast.lose_edges(&mut broadcast_env!(self), now, id);
+        self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);
         self.publish.lose_calls(&mut publish_env!(self), now, id);
-        self.broadcast.lose_chunks(&mut broadcast_env!(self), now, id);
+        self.broadcast.reassign_chunks(&mut broadcast_env!(self), now, id);
         self.publish.recompute_confirmed(&mut publish_env!(self));
         self.publish.custodians_changed(&mut self.cx, now);
         self.overlay.maintain_soon(&mut self.cx, now);

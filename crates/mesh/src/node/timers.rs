@@ -43,12 +43,14 @@ impl Node {
                     self.broadcast.send_digest(&mut broadcast_env!(self), now, link);
                     self.membership.compare_members_if_due(&mut membership_env!(self), now, link);
                 }
-                Timer::Announce(link) => self.broadcast.send_announce(&mut broadcast_env!(self), link),
+                Timer::Announce(link) => self.broadcast.flush_ihave(&mut broadcast_env!(self), link),
                 Timer::Serve(link) => {
                     self.broadcast.serve(&mut broadcast_env!(self), now, link);
                     self.broadcast.serve_chunks(&mut broadcast_env!(self), now, link);
                 }
-                Timer::Repair(stream) => self.broadcast.repair(&mut broadcast_env!(self), now, &stream),
+                Timer::Repair(stream) => {
+                    self.broadcast.on_repair_timeout(&mut broadcast_env!(self), now, &stream)
+                }
                 Timer::Suspect(node) => {
                     self.membership.on_suspicion_deadline(&mut membership_env!(self), now, node);
                 }
@@ -62,7 +64,7 @@ impl Node {
                 Timer::Calls => self.publish.tend_calls(&mut publish_env!(self), now),
                 Timer::Lag => self.publish.check_lag(&mut publish_env!(self), now),
                 Timer::Pacing => self.cx.pacing.flush(&mut self.cx.outputs),
-                Timer::Chunks => self.broadcast.tend_chunks(&mut broadcast_env!(self), now),
+                Timer::Chunks => self.broadcast.on_chunk_timeout(&mut broadcast_env!(self), now),
                 Timer::Bans => self.end_bans(now),
                 Timer::Waiting => self.publish.send_waiting(&mut publish_env!(self), now),
                 Timer::Renew => self.broadcast.renew_trees(&mut broadcast_env!(self), now),
@@ -106,7 +108,7 @@ impl Node {
         }
         self.membership.forget_tombstones(now);
         self.policy.expire_backoffs(now);
-        self.broadcast.forget_streams(&mut broadcast_env!(self), now);
+        self.broadcast.expire(&mut broadcast_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self));
         self.cx.timers.set(Timer::Forget, now + FORGET_INTERVAL);

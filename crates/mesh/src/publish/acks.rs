@@ -76,7 +76,7 @@ impl Publisher {
         if let Some(link) = publisher
             && let Some(inbound) = env.broadcast.streams().get(stream)
         {
-            let position = Position { stream: stream.clone(), contiguous: inbound.contiguous };
+            let position = Position { stream: stream.clone(), contiguous: inbound.contiguous() };
             let frame = self.acknowledge(env, link.id, vec![position]);
             env.cx.send_control(link.id, frame);
         }
@@ -102,7 +102,7 @@ impl Publisher {
             .streams()
             .of_origin(link.peer)
             .filter(|(stream, _)| Some(stream.epoch) == link.epoch)
-            .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous })
+            .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.contiguous() })
             .collect();
         env.cx.pacing.cancel_ack_listing(id);
         for chunk in positions.chunks(peerchannel_wire::limits::POSITIONS_MAX) {
@@ -270,7 +270,7 @@ impl Publisher {
 /// What a neighbor has acknowledged in an own channel. `None` if it may never do so.
 fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
     let acked = env.broadcast.acked_by(link.id, channel);
-    let refused =
-        acked == Sequence::ZERO && env.broadcast.may_refuse(env.cx, link, env.cx.me.node, env.cx.me.epoch);
+    let refused = acked == Sequence::ZERO
+        && env.broadcast.streams().exceeds_legacy_limit(env.cx, link, env.cx.me.node, env.cx.me.epoch);
     (!refused).then_some(acked)
 }

@@ -41,7 +41,7 @@ impl Publisher {
             env.broadcast
                 .streams()
                 .of_origin(**origin)
-                .any(|(_, inbound)| now.since(inbound.progress) < BUSY_FOR)
+                .any(|(_, inbound)| now.since(inbound.progress()) < BUSY_FOR)
         };
         let others = env.store.origins_with(env.cx.config.retention_bytes / 64).filter(is_busy).count();
         self.publishing.active_publishers = ActivePublishers { others, counted: Some(now) };

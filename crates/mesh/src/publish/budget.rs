@@ -16,7 +16,7 @@ use peerchannel_wire::{ChannelName, DataLane, Flood};
 use super::outgoing::BATCH_COST_MIN;
 use super::window::Priority;
 use super::{Env, Publisher};
-use crate::broadcast::takes_turns;
+use crate::broadcast::is_sent_in_chunks;
 use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
 use crate::time::Time;
@@ -82,7 +82,7 @@ impl SendBudget {
 
     /// Notes a batch that is about to be sent.
     pub(super) fn note_sent(&mut self, flood: &Flood) {
-        if !takes_turns(flood.batch.payload_bytes()) {
+        if !is_sent_in_chunks(flood.batch.payload_bytes()) {
             let lane = if flood.is_bulk() { DataLane::Bulk } else { DataLane::Interactive };
             self.of_mut(lane).ordered += flood.batch.encoded().len();
         }
@@ -158,7 +158,7 @@ impl Publisher {
     /// What the next batch of a channel takes at most. `None` if there is none, or it is chunked.
     pub(super) fn next_cost(&self, channel: &ChannelName) -> Option<Cost> {
         let outgoing = self.publishing.channels.get(channel)?;
-        let size = outgoing.next_size().filter(|size| !takes_turns(*size))?;
+        let size = outgoing.next_size().filter(|size| !is_sent_in_chunks(*size))?;
         if size > INTERACTIVE_BODY_MAX {
             return Some(Cost { lane: DataLane::Bulk, bytes: size });
         }

@@ -305,7 +305,7 @@ impl Publisher {
             {
                 let load = publishing.release(&idle);
                 publishing.orphaned[load.priority as usize] += load.unreached;
-                env.broadcast.forget_acked(env.links, &idle);
+                env.broadcast.remove_acks(env.links, &idle);
             }
             publishing.open(channel);
         }
@@ -323,7 +323,7 @@ impl Publisher {
             outgoing.idle_sweeps = outgoing.idle_sweeps.saturating_add(1);
             if outgoing.idle_sweeps > IDLE_SWEEPS && outgoing.spread.reached == outgoing.spread.called {
                 self.publishing.release(&channel);
-                env.broadcast.forget_acked(env.links, &channel);
+                env.broadcast.remove_acks(env.links, &channel);
             }
         }
         self.tell_ready(env);

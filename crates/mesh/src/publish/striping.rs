@@ -20,7 +20,7 @@ use peerchannel_wire::limits::BATCH_BYTES_MAX;
 use peerchannel_wire::{Batch, ChannelName, Features, Sequence};
 
 use super::{Env, Publisher};
-use crate::broadcast::{STRIPE_TIMEOUT, takes_turns};
+use crate::broadcast::{STRIPE_TIMEOUT, is_sent_in_chunks};
 use crate::context::Leaving;
 use crate::input::LinkId;
 use crate::links::{Link, Links};
@@ -239,7 +239,9 @@ impl Publisher {
         channel: &ChannelName,
     ) -> Option<Time> {
         let outgoing = self.publishing.channels.get_mut(channel)?;
-        if outgoing.striping.in_flight_bytes < WINDOW_MIN || outgoing.next_size().is_none_or(takes_turns) {
+        if outgoing.striping.in_flight_bytes < WINDOW_MIN
+            || outgoing.next_size().is_none_or(is_sent_in_chunks)
+        {
             return None;
         }
         let round = round_time(env.links);
@@ -277,7 +279,7 @@ impl Publisher {
         batch: &Batch,
     ) -> Option<LinkId> {
         // Chunked messages spread from member to member already.
-        if takes_turns(batch.payload_bytes()) {
+        if is_sent_in_chunks(batch.payload_bytes()) {
             return None;
         }
         let striping = &mut self.publishing.channels.get_mut(channel)?.striping;

@@ -7,7 +7,7 @@ use peerchannel_wire::limits::INTERACTIVE_BODY_MAX;
 use peerchannel_wire::{ChannelName, Features};
 
 use super::{Env, Publisher};
-use crate::broadcast::takes_turns;
+use crate::broadcast::is_sent_in_chunks;
 use crate::context::Context;
 use crate::links::{Level, Link};
 use crate::output::Event;
@@ -123,7 +123,7 @@ impl Publisher {
     fn queues_are_high(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let takes_bulk = size > INTERACTIVE_BODY_MAX || priority == Priority::Background;
         let is_high = |link: &Link| {
-            let in_chunks = link.features.contains(Features::LARGE_MESSAGES) && takes_turns(size);
+            let in_chunks = link.features.contains(Features::LARGE_MESSAGES) && is_sent_in_chunks(size);
             // Chunks fill what room there is: beside them a message waits for a full queue only.
             let limit = if env.broadcast.uploads_to(link.id) { Level::Full } else { Level::High };
             let bulk = takes_bulk && !in_chunks && link.bulk >= limit;

@@ -11,6 +11,7 @@
 //! This file only keeps state. `receive` sends the requests (docs/protocol.md section 4.14).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,68 +35,80 @@ const STALLED: Duration = Duration::from_secs(2);
 
 /// How a neighbor stands to a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum SourceState {
     /// It has the message, or gets it.
     Known,
     /// It is to send its share.
     Asked,
     /// It serves others first.
-    Waits,
+    Deferred,
     /// It has time now.
     Ready,
     /// It sent its share.
     Done,
     /// It did not send what it was asked for.
-    Silent,
+    TimedOut,
 }
 
 #[derive(Debug)]
 struct Source {
     link: LinkId,
-    standing: Standing,
+    standing: SourceState,
     /// What it is to send. Shares of those that were asked do not overlap once chunks come.
     share: ChunkSet,
     /// When it was asked, or sent something.
     heard: Time,
     /// It sent the same manifest: its chunks fit, or it is to blame.
-    vouches: bool,
+    sent_manifest: bool,
     /// It has all of it.
     whole: bool,
 }
 
 /// What to tell a neighbor: which chunks it is to send, none to stop it.
-pub(crate) type Ask = (LinkId, ChunkSet);
+pub(crate) type ChunkRequest = (LinkId, ChunkSet);
 
 /// The reassembly of one large message.
 #[derive(Debug)]
 pub(crate) struct Reassembly {
-    pub(in crate::broadcast) hops: u32,
-    pub(in crate::broadcast) route: Route,
+    pub(super) hops: u32,
+    pub(super) route: Route,
     assembly: Assembly,
     /// Its origin signed it. Nothing is passed on before that is known.
-    pub(in crate::broadcast) verified: bool,
+    pub(super) verified: bool,
     sources: Vec<Source>,
     /// Neighbors that had the manifest from here: to them it is on its way.
-    pub(in crate::broadcast) told: Vec<LinkId>,
+    pub(super) forwarded_to: Vec<LinkId>,
     /// When the first chunk came.
     began: Option<Time>,
     /// When a chunk came that was missing; at first, when the manifest did.
-    pub(in crate::broadcast) progress: Time,
+    pub(super) progress: Time,
     /// It is too large for this node, which takes no chunk of it.
-    pub(in crate::broadcast) refused: bool,
+    pub(super) refused: bool,
 }
 
 impl Reassembly {
-    pub(in crate::broadcast) fn new(manifest: Announcement, now: Time) -> Self {
-        let Announcement { hops, route, manifest } = manifest;
-        let (sources, told) = (Vec::new(), Vec::new());
+    pub(super) fn new(manifest: ManifestHeader, now: Time) -> Self {
+        let ManifestHeader { hops, route, manifest } = manifest;
+        let (sources, forwarded_to) = (Vec::new(), Vec::new());
         let assembly = Assembly::new(manifest);
         let (verified, refused, began, progress) = (false, false, None, now);
-        Self { hops, route, assembly, verified, sources, told, began, progress, refused }
+        Self { hops, route, assembly, verified, sources, forwarded_to, began, progress, refused }
     }
 
-    pub(in crate::broadcast) const fn manifest(&self) -> &std::sync::Arc<Manifest> {
+    pub(crate) const fn manifest(&self) -> &Arc<Manifest> {
         self.assembly.manifest()
+    }
+
+    pub(crate) const fn hops(&self) -> u32 {
+        self.hops
+    }
+
+    pub(crate) const fn route(&self) -> Route {
+        self.route
+    }
+
+    pub(crate) const fn is_refused(&self) -> bool {
+        self.refused
     }
 
     /// Bytes of memory it takes, or will.
@@ -103,16 +116,16 @@ impl Reassembly {
         if self.refused { 0 } else { self.manifest().size() }
     }
 
-    pub(in crate::broadcast) const fn missing(&self) -> &ChunkSet {
+    pub(super) const fn missing(&self) -> &ChunkSet {
         self.assembly.missing()
     }
 
-    pub(in crate::broadcast) fn chunk(&self, index: usize) -> Option<Bytes> {
+    pub(super) fn chunk(&self, index: usize) -> Option<Bytes> {
         self.assembly.chunk(index)
     }
 
     /// Whether it is to be delivered as it comes, not pulled as history.
-    pub(in crate::broadcast) fn is_live(&self) -> bool {
+    pub(super) fn is_live(&self) -> bool {
         self.route != Route::History
     }
 
@@ -122,8 +135,8 @@ impl Reassembly {
     }
 
     /// Whether it comes, or is about to.
-    pub(super) fn is_coming(&self) -> bool {
-        self.has_begun() || self.sources.iter().any(|source| source.standing == Standing::Asked)
+    pub(super) fn is_arriving(&self) -> bool {
+        self.has_begun() || self.sources.iter().any(|source| source.standing == SourceState::Asked)
     }
 
     pub(super) fn has_source(&self, link: LinkId) -> bool {
@@ -131,12 +144,12 @@ impl Reassembly {
     }
 
     /// Neighbors that have it or get it.
-    pub(in crate::broadcast) fn sources(&self) -> Vec<LinkId> {
+    pub(crate) fn sources(&self) -> Vec<LinkId> {
         self.sources.iter().map(|source| source.link).collect()
     }
 
     /// Nobody is known who has it.
-    pub(super) fn is_nowhere(&self) -> bool {
+    pub(super) fn has_no_source(&self) -> bool {
         self.sources.is_empty()
     }
 
@@ -148,44 +161,44 @@ impl Reassembly {
     }
 
     /// Tells all that were asked that nothing more is wanted.
-    pub(super) fn stops(&self) -> Vec<Ask> {
-        let idle = |source: &&Source| matches!(source.standing, Standing::Known | Standing::Silent);
+    pub(super) fn cancellations(&self) -> Vec<ChunkRequest> {
+        let idle = |source: &&Source| matches!(source.standing, SourceState::Known | SourceState::TimedOut);
         let asked = self.sources.iter().filter(|source| !idle(source));
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
 
     /// Whether a neighbor that sent a wrong chunk is to blame for it: it sent the manifest, too.
-    pub(super) fn blames(&self, link: LinkId) -> bool {
-        self.sources.iter().any(|source| source.link == link && source.vouches)
+    pub(super) fn is_accountable(&self, link: LinkId) -> bool {
+        self.sources.iter().any(|source| source.link == link && source.sent_manifest)
     }
 
     /// A neighbor is said to have the message, or says so itself.
-    pub(super) fn hear_of(&mut self, link: LinkId, whole: bool, now: Time) {
+    pub(super) fn add_source(&mut self, link: LinkId, whole: bool, now: Time) {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
                 source.whole |= whole;
-                if source.standing == Standing::Waits {
-                    source.standing = Standing::Ready;
+                if source.standing == SourceState::Deferred {
+                    source.standing = SourceState::Ready;
                 }
             }
             None => {
-                let (standing, share) = (Standing::Known, ChunkSet::default());
-                self.sources.push(Source { link, standing, share, heard: now, vouches: false, whole });
+                let (standing, share) = (SourceState::Known, ChunkSet::default());
+                self.sources.push(Source { link, standing, share, heard: now, sent_manifest: false, whole });
             }
         }
     }
 
     /// A neighbor sent the same manifest, and says how its chunks come.
-    pub(in crate::broadcast) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
-        self.hear_of(link, false, now);
+    pub(super) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
+        self.add_source(link, false, now);
         let all = || self.assembly.missing().clone();
         let (standing, share) = match supply {
-            Supply::Asked => (Standing::Known, ChunkSet::default()),
-            Supply::Follows => (Standing::Asked, all()),
-            Supply::Later => (Standing::Waits, all()),
+            Supply::Asked => (SourceState::Known, ChunkSet::default()),
+            Supply::Follows => (SourceState::Asked, all()),
+            Supply::Later => (SourceState::Deferred, all()),
         };
         let Some(source) = self.sources.iter_mut().find(|source| source.link == link) else { return };
-        source.vouches = true;
+        source.sent_manifest = true;
         // Else what it was asked for stands.
         if supply != Supply::Asked {
             (source.standing, source.share, source.heard) = (standing, share, now);
@@ -194,53 +207,60 @@ impl Reassembly {
 
     /// A neighbor serves others first.
     pub(super) fn postpone(&mut self, link: LinkId) {
-        let asked = |source: &&mut Source| source.link == link && source.standing == Standing::Asked;
+        let asked = |source: &&mut Source| source.link == link && source.standing == SourceState::Asked;
         if let Some(source) = self.sources.iter_mut().find(asked) {
-            source.standing = Standing::Waits;
+            source.standing = SourceState::Deferred;
         }
     }
 
     /// A neighbor does not have it, or is one no longer.
-    pub(in crate::broadcast) fn forget(&mut self, link: LinkId) {
+    pub(super) fn forget(&mut self, link: LinkId) {
         self.sources.retain(|source| source.link != link);
     }
 
     /// Takes a chunk. Tells what it was, and who need not send it any more.
-    pub(super) fn put(&mut self, from: LinkId, index: usize, data: &[u8], now: Time) -> (Put, Vec<Ask>) {
+    pub(super) fn put(
+        &mut self,
+        from: LinkId,
+        index: usize,
+        data: &[u8],
+        now: Time,
+    ) -> (Put, Vec<ChunkRequest>) {
         let put = self.assembly.put(index, data);
         if put != Put::New {
             return (put, Vec::new());
         }
         self.progress = now;
         self.began.get_or_insert(now);
-        let on_duty = self.sources.iter_mut().find(|source| source.link == from).is_some_and(|source| {
+        let was_assigned = self.sources.iter_mut().find(|source| source.link == from).is_some_and(|source| {
             source.heard = now;
-            let on_duty = source.share.remove(index);
-            if on_duty {
-                source.standing = if source.share.is_empty() { Standing::Done } else { Standing::Asked };
+            let was_assigned = source.share.remove(index);
+            if was_assigned {
+                source.standing =
+                    if source.share.is_empty() { SourceState::Done } else { SourceState::Asked };
             }
-            on_duty
+            was_assigned
         });
-        let mut stops = Vec::new();
+        let mut cancellations = Vec::new();
         for source in self.sources.iter_mut().filter(|s| s.link != from && s.share.contains(index)) {
-            if on_duty {
+            if was_assigned {
                 // It would send the same.
-                (source.standing, source.share) = (Standing::Known, ChunkSet::default());
-                stops.push((source.link, ChunkSet::default()));
+                (source.standing, source.share) = (SourceState::Known, ChunkSet::default());
+                cancellations.push((source.link, ChunkSet::default()));
             } else {
                 // From one that was replaced meanwhile.
                 source.share.remove(index);
                 if source.share.is_empty() {
-                    source.standing = Standing::Done;
+                    source.standing = SourceState::Done;
                 }
             }
         }
-        (put, stops)
+        (put, cancellations)
     }
 
     /// Whom to ask for what now. `nearest`: the neighbors that can be asked, the nearest first.
-    pub(in crate::broadcast) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<Ask> {
-        let asked = self.sources.iter().filter(|source| source.standing == Standing::Asked);
+    pub(super) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<ChunkRequest> {
+        let asked = self.sources.iter().filter(|source| source.standing == SourceState::Asked);
         let open = asked.fold(self.missing().clone(), |open, source| open.without(&source.share));
         let place = |link: LinkId| nearest.iter().position(|near| *near == link);
         let mut able: Vec<(usize, usize)> = self
@@ -248,7 +268,7 @@ impl Reassembly {
             .iter()
             .enumerate()
             .filter(|(_, source)| {
-                matches!(source.standing, Standing::Known | Standing::Ready | Standing::Done)
+                matches!(source.standing, SourceState::Known | SourceState::Ready | SourceState::Done)
             })
             .filter_map(|(index, source)| Some((place(source.link)?, index)))
             .collect();
@@ -264,12 +284,12 @@ impl Reassembly {
 
     /// Who sent its share takes half of the largest that is left. If it takes long, so does one that
     /// has all of it: the sender may be slow, or have a slow way to the origin.
-    fn help(&mut self, now: Time, able: &[(usize, usize)]) -> Vec<Ask> {
+    fn help(&mut self, now: Time, able: &[(usize, usize)]) -> Vec<ChunkRequest> {
         let long = self.began.is_some_and(|began| now.since(began) >= LONG);
-        let helps = |source: &Source| source.standing == Standing::Done || long && source.whole;
+        let helps = |source: &Source| source.standing == SourceState::Done || long && source.whole;
         let done = able.iter().find(|(_, index)| helps(&self.sources[*index]));
         let busy = (0..self.sources.len())
-            .filter(|index| self.sources[*index].standing == Standing::Asked)
+            .filter(|index| self.sources[*index].standing == SourceState::Asked)
             .max_by_key(|index| self.sources[*index].share.len());
         let (Some((_, helper)), Some(busy)) = (done, busy) else { return Vec::new() };
         if self.sources[busy].share.len() < SPLIT_MIN {
@@ -280,43 +300,47 @@ impl Reassembly {
         vec![self.ask(busy, first, now), self.ask(*helper, second, now)]
     }
 
-    fn ask(&mut self, index: usize, share: ChunkSet, now: Time) -> Ask {
+    fn ask(&mut self, index: usize, share: ChunkSet, now: Time) -> ChunkRequest {
         let source = &mut self.sources[index];
-        (source.standing, source.heard) = (Standing::Asked, now);
+        (source.standing, source.heard) = (SourceState::Asked, now);
         source.share.clone_from(&share);
         (source.link, share)
     }
 
     /// Those that sent nothing for so long are to stop, if there is anybody else to ask. When all
     /// were asked in vain, they are asked again.
-    pub(super) fn give_up_silent(&mut self, now: Time, patience: impl Fn(LinkId) -> Duration) -> Vec<Ask> {
-        let mut stops = Vec::new();
-        for source in self.sources.iter_mut().filter(|source| source.standing == Standing::Asked) {
-            if now.since(source.heard) >= patience(source.link) {
-                (source.standing, source.share) = (Standing::Silent, ChunkSet::default());
-                stops.push((source.link, ChunkSet::default()));
+    pub(super) fn time_out_sources(
+        &mut self,
+        now: Time,
+        timeout: impl Fn(LinkId) -> Duration,
+    ) -> Vec<ChunkRequest> {
+        let mut cancellations = Vec::new();
+        for source in self.sources.iter_mut().filter(|source| source.standing == SourceState::Asked) {
+            if now.since(source.heard) >= timeout(source.link) {
+                (source.standing, source.share) = (SourceState::TimedOut, ChunkSet::default());
+                cancellations.push((source.link, ChunkSet::default()));
             }
         }
         let idle = |source: &Source| match source.standing {
-            Standing::Silent => true,
-            Standing::Waits => now.since(source.heard) >= patience(source.link) * 3,
+            SourceState::TimedOut => true,
+            SourceState::Deferred => now.since(source.heard) >= timeout(source.link) * 3,
             _ => false,
         };
         if self.sources.iter().all(idle) {
             for source in &mut self.sources {
-                source.standing = Standing::Known;
+                source.standing = SourceState::Known;
             }
         }
-        stops
+        cancellations
     }
 }
 
 /// A large message as a neighbor told of it.
 #[derive(Debug)]
-pub(crate) struct Announcement {
-    pub(in crate::broadcast) hops: u32,
-    pub(in crate::broadcast) route: Route,
-    pub(in crate::broadcast) manifest: std::sync::Arc<Manifest>,
+pub(crate) struct ManifestHeader {
+    pub(super) hops: u32,
+    pub(super) route: Route,
+    pub(super) manifest: Arc<Manifest>,
 }
 
 /// All reassemblies in progress.
@@ -328,47 +352,47 @@ pub(crate) struct Reassemblies {
 }
 
 impl Reassemblies {
-    pub(in crate::broadcast) const fn bytes(&self) -> usize {
+    pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(in crate::broadcast) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.table.is_empty()
     }
 
-    pub(in crate::broadcast) fn get(&self, key: &MessageId) -> Option<&Reassembly> {
+    pub(super) fn get(&self, key: &MessageId) -> Option<&Reassembly> {
         self.table.get(key)
     }
 
-    pub(in crate::broadcast) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Reassembly> {
+    pub(super) fn get_mut(&mut self, key: &MessageId) -> Option<&mut Reassembly> {
         self.table.get_mut(key)
     }
 
     /// Those of a range of messages.
-    pub(in crate::broadcast) fn within(&self, range: &StreamRange) -> Vec<MessageId> {
+    pub(super) fn within(&self, range: &StreamRange) -> Vec<MessageId> {
         let key = |sequence| (range.stream().clone(), sequence);
         self.table.range(key(range.first())..=key(range.last())).map(|(key, _)| key.clone()).collect()
     }
 
-    pub(in crate::broadcast) fn keys(&self) -> Vec<MessageId> {
+    pub(super) fn keys(&self) -> Vec<MessageId> {
         self.table.keys().cloned().collect()
     }
 
-    pub(in crate::broadcast) fn insert(&mut self, key: MessageId, reassembly: Reassembly) {
+    pub(super) fn insert(&mut self, key: MessageId, reassembly: Reassembly) {
         self.bytes += reassembly.cost();
         if let Some(old) = self.table.insert(key, reassembly) {
             self.bytes -= old.cost();
         }
     }
 
-    pub(in crate::broadcast) fn remove(&mut self, key: &MessageId) -> Option<Reassembly> {
+    pub(super) fn remove(&mut self, key: &MessageId) -> Option<Reassembly> {
         let reassembly = self.table.remove(key)?;
         self.bytes -= reassembly.cost();
         Some(reassembly)
     }
 
     /// The message that stands still for longest, if it has to make room for one of this size.
-    pub(super) fn in_the_way(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
+    pub(super) fn eviction_candidate(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
         let crowded = self.bytes + size > limit;
         let still = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);
         still
@@ -395,20 +419,20 @@ mod tests {
         let body = Bytes::from(vec![9; chunks * CHUNK_BYTES]);
         let batch = UnsignedBatch::new(Sequence::new(1).unwrap(), 0, vec![body.clone()]).unwrap().sign(None);
         let manifest: Arc<Manifest> = batch.manifest().unwrap().clone();
-        (Reassembly::new(Announcement { hops: 1, route: Route::OwnTree, manifest }, at(0)), body)
+        (Reassembly::new(ManifestHeader { hops: 1, route: Route::OwnTree, manifest }, at(0)), body)
     }
 
     fn take(reassembly: &mut Reassembly, body: &Bytes, from: u64, index: usize, ms: u64) -> Vec<u64> {
         let data = body.slice(index * CHUNK_BYTES..(index + 1) * CHUNK_BYTES);
-        let (put, stops) = reassembly.put(LinkId(from), index, &data, at(ms));
+        let (put, cancellations) = reassembly.put(LinkId(from), index, &data, at(ms));
         assert_eq!(put, Put::New);
-        assert!(stops.iter().all(|(_, chunks)| chunks.is_empty()));
-        stops.iter().map(|(link, _)| link.0).collect()
+        assert!(cancellations.iter().all(|(_, chunks)| chunks.is_empty()));
+        cancellations.iter().map(|(link, _)| link.0).collect()
     }
 
     const NEAREST: [LinkId; 4] = [LinkId(3), LinkId(1), LinkId(2), LinkId(4)];
 
-    fn sizes(asks: &[Ask]) -> Vec<(u64, usize)> {
+    fn sizes(asks: &[ChunkRequest]) -> Vec<(u64, usize)> {
         asks.iter().map(|(link, chunks)| (link.0, chunks.len())).collect()
     }
 
@@ -454,11 +478,11 @@ mod tests {
         let (mut reassembly, _) = reassembly(8);
         reassembly.note(LinkId(1), Supply::Follows, at(0));
         reassembly.note(LinkId(2), Supply::Asked, at(0));
-        let patience = |_| Duration::from_millis(100);
-        assert_eq!(reassembly.give_up_silent(at(99), patience), []);
-        assert_eq!(sizes(&reassembly.give_up_silent(at(100), patience)), [(1, 0)]);
+        let timeout = |_| Duration::from_millis(100);
+        assert_eq!(reassembly.time_out_sources(at(99), timeout), []);
+        assert_eq!(sizes(&reassembly.time_out_sources(at(100), timeout)), [(1, 0)]);
         assert_eq!(sizes(&reassembly.next(at(100), &NEAREST)), [(2, 8)]);
-        assert_eq!(sizes(&reassembly.give_up_silent(at(200), patience)), [(2, 0)]);
+        assert_eq!(sizes(&reassembly.time_out_sources(at(200), timeout)), [(2, 0)]);
         assert_eq!(sizes(&reassembly.next(at(200), &NEAREST)), [(1, 8)]);
     }
 
@@ -477,9 +501,9 @@ mod tests {
             reassemblies.insert(key(n), reassembly);
         }
         let size = 4 * CHUNK_BYTES;
-        assert_eq!(reassemblies.in_the_way(at(2050), size, 3 * size), None, "there is room");
-        assert_eq!(reassemblies.in_the_way(at(2050), size, 2 * size), None, "both come");
-        assert_eq!(reassemblies.in_the_way(at(2500), size, 2 * size), Some(key(1)));
+        assert_eq!(reassemblies.eviction_candidate(at(2050), size, 3 * size), None, "there is room");
+        assert_eq!(reassemblies.eviction_candidate(at(2050), size, 2 * size), None, "both come");
+        assert_eq!(reassemblies.eviction_candidate(at(2500), size, 2 * size), Some(key(1)));
         reassemblies.remove(&key(1));
         assert_eq!(reassemblies.bytes(), size);
     }

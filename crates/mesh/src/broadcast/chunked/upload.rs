@@ -5,6 +5,7 @@
 //! those three sooner (docs/protocol.md section 4.14).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,8 +14,10 @@ use peerchannel_wire::{
     StreamRange, Supply,
 };
 
+use super::ChunkTransfers;
+use super::download::may_forward;
 use super::reassembly::Reassembly;
-use crate::broadcast::{Broadcast, Env};
+use crate::broadcast::env::Env;
 use crate::context::{Context, MessageId, Timer};
 use crate::input::LinkId;
 use crate::links::Level;
@@ -23,18 +26,18 @@ use crate::time::Time;
 
 /// A message up to this size goes whole, and to all neighbors at once: it takes an uplink of
 /// 100 Mbit/s 20 ms for each, about as long as asking somebody else (a guess).
-const WHOLE_MAX: usize = 256 * 1024;
+const UNCHUNKED_MAX: usize = 256 * 1024;
 
 /// Neighbors that are sent a larger message at a time. Two would let each begin sooner, four more
 /// of them begin at once (protocol.md section 4: out-degree 2 to 3).
-const SERVED_AT_ONCE: usize = 3;
+const UPLOAD_SLOTS: usize = 3;
 
 /// One that does not take a message within this time is served beside the next: a slow neighbor
 /// stands in nobody's way.
 const TURN: Duration = Duration::from_secs(1);
 
 /// Most messages of which a neighbor is owed chunks. It asks again for what is left out.
-pub(in crate::broadcast) const UPLOADS_MAX: usize = 256;
+pub(super) const UPLOADS_MAX: usize = 256;
 
 /// Bytes of chunks ordered in one go: the queue tells how full it is after each.
 const BURST: usize = 256 * 1024;
@@ -43,8 +46,8 @@ const BURST: usize = 256 * 1024;
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
 /// Whether a message goes in chunks from here, to some neighbors at a time.
-pub(crate) const fn takes_turns(size: usize) -> bool {
-    size > WHOLE_MAX
+pub(crate) const fn is_sent_in_chunks(size: usize) -> bool {
+    size > UNCHUNKED_MAX
 }
 
 /// What one neighbor is to be sent of one message.
@@ -68,7 +71,7 @@ pub(crate) struct UploadQueue {
 
 impl UploadQueue {
     /// Most messages any neighbor is owed chunks of.
-    pub(in crate::broadcast) fn most(&self) -> usize {
+    pub(super) fn most(&self) -> usize {
         self.by_link.values().map(VecDeque::len).max().unwrap_or_default()
     }
 
@@ -78,7 +81,7 @@ impl UploadQueue {
 
     /// Notes what a neighbor wants; it is served at once if that is its turn. `None`: it is owed
     /// too much already.
-    fn owe(
+    fn enqueue(
         &mut self,
         key: &MessageId,
         link: LinkId,
@@ -93,21 +96,21 @@ impl UploadQueue {
             }
             queue.push_back(key.clone());
         }
-        let dues = self.by_message.entry(key.clone()).or_default();
-        if let Some(due) = dues.iter_mut().find(|due| due.link == link) {
+        let uploads = self.by_message.entry(key.clone()).or_default();
+        if let Some(due) = uploads.iter_mut().find(|due| due.link == link) {
             due.wanted = wanted;
             return Some(due.since.is_some());
         }
-        let now_served = may_begin(dues, size, now);
-        dues.push(Upload { link, wanted, since: now_served.then_some(now) });
+        let now_served = may_begin(uploads, size, now);
+        uploads.push(Upload { link, wanted, since: now_served.then_some(now) });
         Some(now_served)
     }
 
     /// The neighbor wants nothing more of a message.
     fn settle(&mut self, key: &MessageId, link: LinkId) {
-        if let Some(dues) = self.by_message.get_mut(key) {
-            dues.retain(|due| due.link != link);
-            if dues.is_empty() {
+        if let Some(uploads) = self.by_message.get_mut(key) {
+            uploads.retain(|due| due.link != link);
+            if uploads.is_empty() {
                 self.by_message.remove(key);
             }
         }
@@ -124,7 +127,7 @@ impl UploadQueue {
     }
 
     /// A chunk was sent: the next is of another stream, if the neighbor is owed some.
-    fn pass_turn(&mut self, key: &MessageId, link: LinkId) {
+    fn rotate_streams(&mut self, key: &MessageId, link: LinkId) {
         let Some(queue) = self.by_link.get_mut(&link) else { return };
         if queue.iter().any(|(stream, _)| *stream != key.0) {
             let (same, others) = std::mem::take(queue).into_iter().partition(|(stream, _)| *stream == key.0);
@@ -135,21 +138,21 @@ impl UploadQueue {
     }
 
     /// Whether a neighbor is owed chunks.
-    pub(in crate::broadcast) fn is_owed(&self, link: LinkId) -> bool {
+    pub(super) fn has_pending(&self, link: LinkId) -> bool {
         self.by_link.contains_key(&link)
     }
 
     /// Whether one more neighbor would be served at once.
-    pub(super) fn has_time(&self, key: &MessageId, now: Time) -> bool {
-        self.by_message.get(key).is_none_or(|dues| may_begin(dues, WHOLE_MAX + 1, now))
+    pub(super) fn has_free_slot(&self, key: &MessageId, now: Time) -> bool {
+        self.by_message.get(key).is_none_or(|uploads| may_begin(uploads, UNCHUNKED_MAX + 1, now))
     }
 
     /// Neighbors of a message whose turn it is now, if they still want it.
     fn begin_next(&mut self, key: &MessageId, size: usize, now: Time) -> Vec<LinkId> {
-        let Some(dues) = self.by_message.get_mut(key) else { return Vec::new() };
+        let Some(uploads) = self.by_message.get_mut(key) else { return Vec::new() };
         let mut begun = Vec::new();
-        while may_begin(dues, size, now)
-            && let Some(due) = dues.iter_mut().find(|due| due.since.is_none())
+        while may_begin(uploads, size, now)
+            && let Some(due) = uploads.iter_mut().find(|due| due.since.is_none())
         {
             (due.since, due.wanted) = (Some(now), ChunkSet::default());
             begun.push(due.link);
@@ -158,29 +161,29 @@ impl UploadQueue {
     }
 }
 
-fn may_begin(dues: &[Upload], size: usize, now: Time) -> bool {
-    let served = dues.iter().filter(|due| due.since.is_some_and(|since| now.since(since) < TURN));
-    !takes_turns(size) || served.count() < SERVED_AT_ONCE
+fn may_begin(uploads: &[Upload], size: usize, now: Time) -> bool {
+    let served = uploads.iter().filter(|due| due.since.is_some_and(|since| now.since(since) < TURN));
+    !is_sent_in_chunks(size) || served.count() < UPLOAD_SLOTS
 }
 
-impl Broadcast {
+impl ChunkTransfers {
     /// Tells a neighbor of a large message. Its chunks follow if the neighbor certainly takes such
     /// messages from here: nobody is sent a large body twice to find that out.
-    pub(in crate::broadcast) fn push_large(
+    pub(crate) fn send_manifest(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
         id: LinkId,
         mut large: Large,
+        edge: bool,
     ) {
         let key = (large.stream.clone(), large.manifest.sequence());
-        let branch = large.route.tree(key.0.origin).and_then(|tree| self.trees.get(&tree));
-        let edge = branch.is_some_and(|branch| branch.parent == Some(id) || branch.children.contains(&id));
+
         let (size, chunks) = (large.manifest.size(), large.manifest.chunks());
         // On its way to this node it may be late itself.
-        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_coming);
+        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
         large.supply = Supply::Asked;
-        if edge && let Some(served) = self.uploads.owe(&key, id, ChunkSet::first_of(chunks), size, now) {
+        if edge && let Some(served) = self.uploads.enqueue(&key, id, ChunkSet::first_of(chunks), size, now) {
             large.supply = if served && comes { Supply::Follows } else { Supply::Later };
         }
         if large.hops > 0 {
@@ -202,9 +205,9 @@ impl Broadcast {
         key: &MessageId,
         hops: u32,
     ) -> bool {
-        let Some(mut large) = self.large_for(env, to, key) else { return false };
+        let Some(mut large) = self.manifest_frame(env, to, key) else { return false };
         let all = ChunkSet::first_of(large.manifest.chunks());
-        let owed = self.uploads.owe(key, to, all, large.manifest.size(), now);
+        let owed = self.uploads.enqueue(key, to, all, large.manifest.size(), now);
         (large.hops, large.route) = (hops, peerchannel_wire::Route::History);
         large.supply = if owed.is_some() { Supply::Follows } else { Supply::Asked };
         env.cx.push_output(Output::Data { link: to, frame: DataFrame::Large(large) });
@@ -224,11 +227,11 @@ impl Broadcast {
             return self.serve_next(env, now, &key);
         }
         let Some(manifest) = self.manifest_of(env, &key) else {
-            return self.refuse_chunks(env.cx, from, &key);
+            return refuse_chunks(env.cx, from, &key);
         };
         chunks.truncate(manifest.chunks());
-        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_coming);
-        match self.uploads.owe(&key, from, chunks, manifest.size(), now) {
+        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
+        match self.uploads.enqueue(&key, from, chunks, manifest.size(), now) {
             Some(served) => {
                 if !served || !comes {
                     let later = ChunksLater { stream: key.0, sequence: key.1 };
@@ -243,12 +246,7 @@ impl Broadcast {
 
     /// A large message for a neighbor that asked for it, without its body; `None` if it is none, or
     /// if the neighbor takes it whole.
-    pub(in crate::broadcast) fn large_for(
-        &self,
-        env: &Env<'_>,
-        to: LinkId,
-        key: &MessageId,
-    ) -> Option<Large> {
+    pub(crate) fn manifest_frame(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
         if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;
         }
@@ -256,7 +254,8 @@ impl Broadcast {
             Some(reassembly) => (reassembly.hops, reassembly.route),
             None => {
                 let retained = env.store.find(&key.0, key.1);
-                let retained = retained.filter(|retained| takes_turns(retained.batch.payload_bytes()))?;
+                let retained =
+                    retained.filter(|retained| is_sent_in_chunks(retained.batch.payload_bytes()))?;
                 (retained.hops, retained.route)
             }
         };
@@ -265,16 +264,15 @@ impl Broadcast {
     }
 
     /// That of a message of which this node has chunks it may pass on.
-    fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<std::sync::Arc<Manifest>> {
+    fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<Arc<Manifest>> {
         if let Some(reassembly) = self.reassemblies.get(key) {
-            return Some(reassembly.manifest().clone())
-                .filter(|_| self.passes_on(env.policy, key, reassembly));
+            return Some(reassembly.manifest().clone()).filter(|_| may_forward(env.policy, key, reassembly));
         }
         env.store.find(&key.0, key.1)?.batch.manifest().cloned()
     }
 
     /// Chunks of a message that came just now go on at once.
-    pub(super) fn pass_on_chunk(
+    pub(super) fn forward_chunk(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -282,37 +280,30 @@ impl Broadcast {
         index: usize,
         data: &Bytes,
     ) {
-        let Some(dues) = self.uploads.by_message.get_mut(key) else { return };
+        let Some(uploads) = self.uploads.by_message.get_mut(key) else { return };
         let mut to = Vec::new();
-        for due in dues.iter_mut().filter(|due| due.since.is_some()) {
+        for due in uploads.iter_mut().filter(|due| due.since.is_some()) {
             let link = env.links.get(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
             if let Some(link) = link
                 && due.wanted.remove(index)
             {
-                self.peers.of_mut(link).chunk_sent = now;
+                *self.last_sent.of_mut(link) = now;
                 to.push((due.link, due.wanted.is_empty()));
             }
         }
         for (link, over) in to {
-            self.send_chunk(env.cx, link, key, index, data.clone());
+            send_chunk(env.cx, link, key, index, data.clone());
             if over {
-                self.all_sent(env, key, link);
+                self.finish_upload(env, key, link);
             }
         }
     }
 
-    fn send_chunk(&mut self, cx: &mut Context, link: LinkId, key: &MessageId, index: usize, data: Bytes) {
-        let (stream, sequence) = key.clone();
-        let index = u32::try_from(index).unwrap_or(u32::MAX);
-        let chunk = Chunk { stream, sequence, index, data };
-        cx.push_output(Output::Data { link, frame: DataFrame::Chunk(chunk) });
-    }
-
     /// A neighbor is owed nothing more of a message. Where neighbors take turns it says itself
     /// when it has all, which makes room for the next.
-    fn all_sent(&mut self, env: &Env<'_>, key: &MessageId, link: LinkId) {
+    fn finish_upload(&mut self, env: &Env<'_>, key: &MessageId, link: LinkId) {
         let size = self.manifest_of(env, key).map_or(0, |manifest| manifest.size());
-        if takes_turns(size) {
+        if is_sent_in_chunks(size) {
             self.uploads.leave_queue(key, link);
         } else {
             self.uploads.settle(key, link);
@@ -333,17 +324,17 @@ impl Broadcast {
             let Some((key, index, data)) = self.next_chunk(env, to) else { return };
             sent += data.len();
             if let Some(link) = env.links.get(to) {
-                self.peers.of_mut(link).chunk_sent = now;
+                *self.last_sent.of_mut(link) = now;
             }
-            self.send_chunk(env.cx, to, &key, index, data);
+            send_chunk(env.cx, to, &key, index, data);
             let over = self.uploads.due(&key, to).is_some_and(|due| {
                 due.wanted.remove(index);
                 due.wanted.is_empty()
             });
             if over {
-                self.all_sent(env, &key, to);
+                self.finish_upload(env, &key, to);
             }
-            self.uploads.pass_turn(&key, to);
+            self.uploads.rotate_streams(&key, to);
         }
     }
 
@@ -359,7 +350,7 @@ impl Broadcast {
                 let index = due
                     .wanted
                     .first_outside(reassembly.missing())
-                    .filter(|_| self.passes_on(env.policy, &key, reassembly));
+                    .filter(|_| may_forward(env.policy, &key, reassembly));
                 if let Some((index, data)) = index.and_then(|index| Some((index, reassembly.chunk(index)?))) {
                     return Some((key, index, data));
                 }
@@ -376,7 +367,7 @@ impl Broadcast {
             }
             self.uploads.settle(&key, to);
             place -= 1;
-            self.refuse_chunks(env.cx, to, &key);
+            refuse_chunks(env.cx, to, &key);
         }
     }
 
@@ -390,7 +381,7 @@ impl Broadcast {
     }
 
     /// Looks after those who wait for their turn.
-    pub(super) fn tend_uploads(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn poll_uploads(&mut self, env: &mut Env<'_>, now: Time) {
         let keys: Vec<MessageId> = self.uploads.by_message.keys().cloned().collect();
         for key in keys {
             let retained = self.manifest_of(env, &key).is_some();
@@ -398,23 +389,17 @@ impl Broadcast {
             let has_all = |due: &Upload| {
                 due.wanted.is_empty() && due.since.is_some_and(|since| now.since(since) >= TURN)
             };
-            let dues = self.uploads.by_message.get(&key).into_iter().flatten();
+            let uploads = self.uploads.by_message.get(&key).into_iter().flatten();
             let over =
-                dues.filter(|due| !retained || has_all(due)).map(|due| (due.link, due.wanted.is_empty()));
+                uploads.filter(|due| !retained || has_all(due)).map(|due| (due.link, due.wanted.is_empty()));
             for (link, has_all) in over.collect::<Vec<_>>() {
                 self.uploads.settle(&key, link);
                 if !has_all {
-                    self.refuse_chunks(env.cx, link, &key);
+                    refuse_chunks(env.cx, link, &key);
                 }
             }
             self.serve_next(env, now, &key);
         }
-    }
-
-    /// Others may be asked for a message that is not retained here any more.
-    fn refuse_chunks(&mut self, cx: &mut Context, to: LinkId, key: &MessageId) {
-        let range = StreamRange::new(key.0.clone(), key.1, key.1);
-        cx.send_control(to, ControlFrame::Gone(range.into_iter().collect()));
     }
 
     pub(super) fn has_uploads(&self) -> bool {
@@ -422,10 +407,33 @@ impl Broadcast {
     }
 
     /// A link carries nothing more.
-    pub(crate) fn forget_uploads(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn cancel_uploads(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         for key in self.uploads.by_link.remove(&id).unwrap_or_default() {
             self.uploads.settle(&key, id);
             self.serve_next(env, now, &key);
         }
     }
+
+    /// When a neighbor was last sent a chunk.
+    pub(crate) fn last_chunk_to(&self, id: LinkId) -> Time {
+        *self.last_sent.by_id(id)
+    }
+
+    /// Whether a neighbor is still to be sent chunks.
+    pub(crate) fn uploads_to(&self, id: LinkId) -> bool {
+        self.uploads.has_pending(id)
+    }
+}
+
+fn send_chunk(cx: &mut Context, link: LinkId, key: &MessageId, index: usize, data: Bytes) {
+    let (stream, sequence) = key.clone();
+    let index = u32::try_from(index).unwrap_or(u32::MAX);
+    let chunk = Chunk { stream, sequence, index, data };
+    cx.push_output(Output::Data { link, frame: DataFrame::Chunk(chunk) });
+}
+
+/// Others may be asked for a message that is not retained here any more.
+fn refuse_chunks(cx: &mut Context, to: LinkId, key: &MessageId) {
+    let range = StreamRange::new(key.0.clone(), key.1, key.1);
+    cx.send_control(to, ControlFrame::Gone(range.into_iter().collect()));
 }

@@ -5,19 +5,18 @@
 //! delivery depends on this exchange, not on the flood.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::time::Duration;
 
 use peerchannel_wire::limits::POSITIONS_MAX;
 use peerchannel_wire::{
-    ChannelName, ControlFrame, DigestContent, DigestRange, Features, Fingerprint, Position, Sequence,
-    StreamId,
+    ControlFrame, DigestContent, DigestRange, Features, Fingerprint, Position, Sequence, StreamId,
 };
 
-use crate::broadcast::local::LocalStream;
-use crate::broadcast::stream::baseline::Baseline;
-use crate::broadcast::stream::table::JoinRanks;
-use crate::broadcast::{Broadcast, BroadcastEvent, Env};
+use super::detect::Advertised;
+use super::{LossRecovery, RecoveryParts};
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::stream::{JoinRanks, Positions, StreamTable};
+use crate::broadcast::tree::{Grafts, send_graft};
 use crate::config::LEGACY_CHANNELS_MAX;
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
@@ -41,12 +40,6 @@ const LISTED: usize = 64;
 /// Into how many parts a range is split.
 const PARTS: usize = 16;
 
-/// A neighbor that tells no baseline has nothing to tell.
-const BASELINE_LIMIT: Duration = Duration::from_secs(5);
-
-/// The same while a long baseline keeps arriving: 65,536 streams at 100 KB/s.
-const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
-
 /// Above this many streams, digests on a link keep a pause of [`PAUSE_PER_STREAM`] for each stream.
 const MANY_STREAMS: usize = 256;
 
@@ -56,16 +49,7 @@ const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 /// The longest such pause. It is below the time for which a repair waits for a comparison.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Streams that ended this long ago are no longer compared, since each node forgets them in its
-/// own time; a returning neighbor is told of them (`catch_up`).
-pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
-
-/// A fingerprint of all positions is used again for this long while none of them changes: at
-/// one digest a second sent and as many received, most are. What changes by time alone, that a
-/// stream which ended is no longer compared, is noticed that much later.
-const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
-
-/// Streams that one neighbor can have compared within [`COMPARED_IN`]: eight times the whole table of a
+/// Streams that one neighbor can have compared within [`COMPARED_WINDOW`]: eight times the whole table of a
 /// busy mesh, which takes a processor some 50 ms. A comparison looks at all four times at most.
 const COMPARED_MAX: usize = 1 << 17;
 
@@ -74,7 +58,7 @@ const COMPARED_MAX: usize = 1 << 17;
 const COMPARED_PER_STREAM: usize = 32;
 
 /// See [`COMPARED_MAX`].
-const COMPARED_IN: Duration = Duration::from_secs(10);
+const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
 /// Streams of each join that a neighbor of an earlier release is told of. One with a raised limit takes the
 /// surplus, and is then told of all.
@@ -83,25 +67,15 @@ const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED;
 /// Least time between two counts of the streams that such a neighbor has shown. Each is a pass over all.
 const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) type Positions = Vec<(StreamId, Sequence)>;
-
-/// What this node's positions came to.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct CachedFingerprint {
-    at: Time,
-    /// Of all positions; `None` if there are none.
-    fingerprint: Option<Fingerprint>,
-}
-
-impl Broadcast {
+impl LossRecovery {
     /// A position changed: compare soon and often.
-    pub(in crate::broadcast) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE;
         self.active = now;
         env.policy.note_traffic(now);
-        self.fingerprint = None;
+
         if was_quiet {
-            let turns = self.digest_round(env.links);
+            let turns = digest_round(env.links);
             for id in env.links.flooding_ids() {
                 let at = now + turns * u32::try_from(env.cx.rng.below(1000)).unwrap_or(0) / 1000;
                 env.cx.timers.set_by(Timer::Digest(id), at);
@@ -109,35 +83,57 @@ impl Broadcast {
         }
     }
 
-    /// How long it takes until every neighbor had its turn.
-    fn digest_round(&self, links: &Links) -> Duration {
-        DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
-    }
-
     /// Compares with every neighbor now: something is missing that those asked do not have.
-    pub(super) fn compare_with_all(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn send_digests(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
         for id in env.links.flooding_ids() {
-            self.send_digest(env, now, id);
+            self.send_digest(env, parts, now, id);
         }
     }
 
     /// Asks every neighbor how far it is in a stream that is about to get a gap. With many streams, either
     /// end may put off or skip a comparison of all, so the question names this one.
-    pub(super) fn compare_before_gap(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
-        if self.streams.len() + self.local.len() <= MANY_STREAMS {
-            return self.compare_with_all(env, now);
+    pub(super) fn compare_before_gap(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+    ) {
+        if parts.streams.len() + parts.streams.local().len() <= MANY_STREAMS {
+            return self.send_digests(env, parts, now);
         }
-        let next = self.streams.between(Some(stream), None).nth(1).map(|(next, _)| next);
+        let next = parts.streams.between(Some(stream), None).nth(1).map(|(next, _)| next);
         for id in env.links.flooding_ids() {
-            env.cx.send_control(id, ControlFrame::Digest(listed(Vec::new(), Some(stream), next, true)));
+            env.cx
+                .send_control(id, ControlFrame::Digest(list_positions(Vec::new(), Some(stream), next, true)));
         }
     }
 
-    pub(crate) fn send_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        let streams = self.streams.len() + self.local.len();
+    /// Sends grafts, each followed by a digest that finds the messages missed while no parent pushed.
+    pub(crate) fn send_grafts(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        grafts: Grafts,
+    ) {
+        for (link, trees) in grafts {
+            send_graft(env.cx, link, &trees);
+            self.send_digest(env, parts, now, link);
+        }
+    }
+
+    pub(crate) fn send_digest(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        id: LinkId,
+    ) {
+        let streams = parts.streams.len() + parts.streams.local().len();
         let counted = if streams > MANY_STREAMS { u32::try_from(streams).unwrap_or(u32::MAX) } else { 0 };
         let least_pause = (PAUSE_PER_STREAM * counted).min(PAUSE_MAX);
-        let round = self.digest_round(env.links).max(least_pause * 2);
+        let round = digest_round(env.links).max(least_pause * 2);
         let active = now.since(self.active) <= ACTIVE;
         let Some(link) = env.links.get(id).filter(|l| l.carries_floods()) else { return };
         let neighbor = self.peers.of_mut(link);
@@ -153,18 +149,17 @@ impl Broadcast {
         let since = link.since;
         let pause = env.cx.rng.jitter(interval);
         env.cx.timers.set(Timer::Digest(id), now + pause);
-        self.events.push_back(BroadcastEvent::DigestSent(id));
-        if self.baseline != Baseline::Known {
-            let grows = self.baseline_grew.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
-            if now.since(since) >= if grows { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT } {
-                self.events.push_back(BroadcastEvent::BaselineComplete { from: None });
+        parts.events.push_back(BroadcastEvent::DigestSent(id));
+        if !parts.baseline.is_known() {
+            if parts.baseline.has_timed_out(now, since) {
+                parts.events.push_back(BroadcastEvent::BaselineComplete { from: None });
             }
             return;
         }
         if self.is_catching_up_from(now, id) {
             return;
         }
-        if let Some(fingerprint) = self.whole_fingerprint(env, now) {
+        if let Some(fingerprint) = parts.streams.fingerprint_all(env, now) {
             let content = DigestContent::Fingerprint(fingerprint);
             let range = DigestRange { from: None, until: None, content };
             self.peers.of_mut(link).digest_sent = Some(now);
@@ -174,7 +169,7 @@ impl Broadcast {
 
     /// A neighbor's comparison agreed: in a quiet mesh it serves this end as well, so that the
     /// two of a link take turns by chance.
-    fn compared_by_peer(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    fn postpone_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let quiet = now.since(self.active) > ACTIVE;
         // Not where tables of members differ: those are compared soon again.
         let settled = |link: &&Link| {
@@ -188,205 +183,165 @@ impl Broadcast {
         }
     }
 
-    pub(crate) fn on_digest(&mut self, env: &mut Env<'_>, now: Time, link: LinkId, ranges: Vec<DigestRange>) {
+    pub(crate) fn on_digest(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        link: LinkId,
+        ranges: Vec<DigestRange>,
+    ) {
         if !ascend(&ranges) {
             return env.cx.report_violation(link, "a digest of ranges that overlap");
         }
-        if self.baseline != Baseline::Known {
+        if !parts.baseline.is_known() {
             return;
         }
         // A transient node dates messages when it knows that a custodian is there to receive them.
         // With many streams a comparison takes many frames, and the first one will do.
         let begins =
-            self.streams.len() <= MANY_STREAMS || ranges.first().is_some_and(|range| range.from.is_none());
-        if !self.custodian && begins && env.links.get(link).is_some_and(|link| link.status.is_custodian()) {
-            self.checkpoint_streams(now);
+            parts.streams.len() <= MANY_STREAMS || ranges.first().is_some_and(|range| range.from.is_none());
+        if !parts.streams.is_custodian()
+            && begins
+            && env.links.get(link).is_some_and(|link| link.status.is_custodian())
+        {
+            parts.streams.checkpoint_all(now);
         }
         let mut answer = Vec::new();
         for range in ranges {
             match range.content {
                 DigestContent::Fingerprint(theirs) => {
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
-                    if self.is_catching_up_from(now, link) || !self.may_compare(env, now, link, from, until) {
+                    if self.is_catching_up_from(now, link)
+                        || !self.may_compare(env, parts.streams, now, link, from, until)
+                    {
                         break;
                     }
-                    if from.is_none() && until.is_none() && self.whole_fingerprint(env, now) == Some(theirs) {
-                        self.compared_by_peer(env, now, link);
-                        self.try_out_any(env, now, link);
+                    if from.is_none()
+                        && until.is_none()
+                        && parts.streams.fingerprint_all(env, now) == Some(theirs)
+                    {
+                        self.postpone_digest(env, now, link);
+                        self.test_neighbor(env, parts, now, link);
                         continue;
                     }
-                    let own = self.own_flooded(env.cx, from, until).collect();
-                    if Fingerprint::of(self.positions(env, now, &own, from, until)) != theirs {
-                        let mine = listing(self.positions(env, now, &own, from, until));
-                        answer.extend(narrower(mine, from, until));
+                    let own = parts.streams.local().sent_between(env.cx, from, until).collect();
+                    if Fingerprint::of(parts.streams.positions(env, now, &own, from, until)) != theirs {
+                        let mine = collect_positions(parts.streams.positions(env, now, &own, from, until));
+                        answer.extend(refine(mine, from, until));
                     }
                 }
                 DigestContent::Positions { positions, reply } => {
-                    self.take_positions(env, now, link, &positions);
+                    self.apply_positions(env, parts, now, link, &positions);
                     let (from, until) = (range.from.as_ref(), range.until.as_ref());
-                    if reply && self.may_compare(env, now, link, from, until) {
-                        let own = self.own_flooded(env.cx, from, until).collect();
-                        let mut mine = listing(self.positions(env, now, &own, from, until));
-                        if self.may_follow_few(env, now, link) {
-                            self.omit_refused(env.cx, &mut mine, &positions);
+                    if reply && self.may_compare(env, parts.streams, now, link, from, until) {
+                        let own = parts.streams.local().sent_between(env.cx, from, until).collect();
+                        let mut mine =
+                            collect_positions(parts.streams.positions(env, now, &own, from, until));
+                        if self.may_follow_few(env, parts.streams, now, link) {
+                            omit_refused(env.cx, parts.streams, &mut mine, &positions);
                         }
-                        answer.extend(listed(mine, from, until, false));
+                        answer.extend(list_positions(mine, from, until, false));
                     }
                 }
             }
         }
-        for chunk in by_weight(answer) {
+        for chunk in pack_frames(answer) {
             env.cx.send_control(link, ControlFrame::Digest(chunk));
         }
     }
 
     /// Whether a neighbor is of an earlier release, and has not shown more streams of a join than that
     /// follows by default.
-    fn may_follow_few(&mut self, env: &Env<'_>, now: Time, id: LinkId) -> bool {
+    fn may_follow_few(&mut self, env: &Env<'_>, streams: &StreamTable, now: Time, id: LinkId) -> bool {
         let Some(link) = env.links.get(id).filter(|link| !link.features.contains(Features::CUSTODY)) else {
             return false;
         };
         let neighbor = self.peers.of_mut(link);
         if !neighbor.follows_many && neighbor.recounts.take(now, 1, RECOUNT_PAUSE) {
             let mut ranks = JoinRanks::default();
-            let many = self
-                .streams
+            let many = streams
                 .iter()
-                .filter(|(_, inbound)| inbound.sources.has(id, Sequence::ZERO.next()))
+                .filter(|(_, inbound)| inbound.sources().has(id, Sequence::ZERO.next()))
                 .any(|(stream, _)| ranks.next(stream) >= LEGACY_CHANNELS_MAX)
-                || self.acked_channels(id).count() > LEGACY_CHANNELS_MAX;
+                || streams.local().acked_channels(id).count() > LEGACY_CHANNELS_MAX;
             self.peers.of_mut(link).follows_many = many;
         }
         !self.peers.of(link).follows_many
-    }
-
-    /// Keeps what a neighbor of an earlier release can follow: the streams that it listed, and the first of
-    /// each join. It would be told of all others again in every comparison.
-    fn omit_refused(&self, cx: &Context, mine: &mut Positions, theirs: &[Position]) {
-        let own_limit = self.local.keys().nth(LEGACY_LISTED);
-        let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
-        mine.retain(|(id, _)| {
-            let is_first = if cx.is_own(id) {
-                own_limit.is_none_or(|limit| id.channel < *limit)
-            } else {
-                self.streams.rank(id) < LEGACY_LISTED
-            };
-            is_first || listed.contains(id)
-        });
     }
 
     /// Whether a neighbor has not had too much compared of late.
     fn may_compare(
         &mut self,
         env: &mut Env<'_>,
+        streams: &StreamTable,
         now: Time,
         id: LinkId,
         from: Option<&StreamId>,
         until: Option<&StreamId>,
     ) -> bool {
-        let others = self.streams.between(from, until).len();
+        let others = streams.between(from, until).len();
         let is_whole = from.is_none() && until.is_none();
-        let own = if is_whole { self.local.len() } else { self.own_between(env.cx, from, until).count() };
-        let most = ((self.streams.len() + self.local.len()) * COMPARED_PER_STREAM)
+        let own =
+            if is_whole { streams.local().len() } else { streams.local().count_between(env.cx, from, until) };
+        let most = ((streams.len() + streams.local().len()) * COMPARED_PER_STREAM)
             .saturating_sub(COMPARED_MAX)
             .max(COMPARED_MAX);
         let count = (1 + own + others).min(most);
         let Some(link) = env.links.get(id) else { return false };
-        let may = self.peers.of_mut(link).compared.take_several(now, count, most, COMPARED_IN);
+        let may = self.peers.of_mut(link).compared.take_several(now, count, most, COMPARED_WINDOW);
         if !may {
             env.cx.overloaded("comparisons of a neighbor");
         }
         may
     }
 
-    fn take_positions(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, positions: &[Position]) {
+    fn apply_positions(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        positions: &[Position],
+    ) {
         // A neighbor's position in our own streams acknowledges them.
         let own = positions.iter().filter(|position| env.cx.is_own(&position.stream)).cloned().collect();
-        self.events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
+        parts.events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
         for position in positions {
             if position.contiguous > Sequence::ZERO
-                && !self.may_be_forgotten(env.cx, env.membership, &position.stream)
+                && !parts.streams.may_be_forgotten(env.cx, env.membership, &position.stream)
             {
-                self.try_out(env, now, from, &position.stream, position.contiguous);
-                let had = (Sequence::ZERO.next(), position.contiguous);
-                self.note_source(env, now, from, &position.stream, had, true);
+                self.send_test_pull(env, parts, now, from, &position.stream, position.contiguous);
+                let advertised = Advertised::complete(Sequence::ZERO.next(), position.contiguous);
+                self.note_source(env, parts, now, from, &position.stream, advertised);
             }
         }
     }
+}
 
-    /// The fingerprint of all positions, if there are any.
-    fn whole_fingerprint(&mut self, env: &Env<'_>, now: Time) -> Option<Fingerprint> {
-        if let Some(summed) = self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME) {
-            return summed.fingerprint;
-        }
-        let own = self.own_flooded(env.cx, None, None).collect();
-        let mut positions = self.positions(env, now, &own, None, None).peekable();
-        let fingerprint = positions.peek().is_some().then(|| Fingerprint::of(positions));
-        self.fingerprint = Some(CachedFingerprint { at: now, fingerprint });
-        fingerprint
-    }
+/// How long it takes until every neighbor had its turn.
+fn digest_round(links: &Links) -> Duration {
+    DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
+}
 
-    /// How far this node's own streams in a range were sent, in order.
-    pub(in crate::broadcast) fn own_flooded(
-        &self,
-        cx: &Context,
-        from: Option<&StreamId>,
-        until: Option<&StreamId>,
-    ) -> impl Iterator<Item = (StreamId, Sequence)> {
-        self.own_between(cx, from, until).map(|(channel, local)| (cx.own_stream(channel), local.sent))
-    }
+/// Keeps what a neighbor of an earlier release can follow: the streams that it listed, and the first of
+/// each join. It would be told of all others again in every comparison.
+fn omit_refused(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
+    let own_limit = streams.local().channels().nth(LEGACY_LISTED);
+    let list_positions: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
+    mine.retain(|(id, _)| {
+        let is_first = if cx.is_own(id) {
+            own_limit.is_none_or(|limit| id.channel < *limit)
+        } else {
+            streams.rank(id) < LEGACY_LISTED
+        };
+        is_first || list_positions.contains(id)
+    });
+}
 
-    fn own_between(
-        &self,
-        cx: &Context,
-        from: Option<&StreamId>,
-        until: Option<&StreamId>,
-    ) -> impl Iterator<Item = (&ChannelName, &LocalStream)> {
-        let join = (cx.me.node, cx.me.epoch);
-        // A neighbor chooses the bounds, and `range` panics on reversed ones.
-        let overlaps = from.is_none_or(|id| (id.origin, id.epoch) <= join)
-            && until.is_none_or(|id| (id.origin, id.epoch) >= join && from < until);
-        let from =
-            from.filter(|id| cx.is_own(id)).map_or(Bound::Unbounded, |id| Bound::Included(&id.channel));
-        let until =
-            until.filter(|id| cx.is_own(id)).map_or(Bound::Unbounded, |id| Bound::Excluded(&id.channel));
-        overlaps.then(|| self.local.range::<ChannelName, _>((from, until))).into_iter().flatten()
-    }
-
-    /// This node's positions in a range of streams, in order, its own among them.
-    fn positions<'a>(
-        &'a self,
-        env: &Env<'_>,
-        now: Time,
-        own: &'a Positions,
-        from: Option<&'a StreamId>,
-        until: Option<&'a StreamId>,
-    ) -> impl Iterator<Item = (&'a StreamId, Sequence)> {
-        let inside =
-            move |id: &StreamId| from.is_none_or(|from| from <= id) && until.is_none_or(|until| id < until);
-        let mut others = self
-            .streams
-            .between(from, until)
-            .filter(move |(id, inbound)| {
-                // What ended before this node came is history to it, and nobody's business.
-                let fresh = inbound.proven && now.since(inbound.progress) < COMPARED_AFTER_END;
-                fresh || !(inbound.over || self.has_ended(env.cx, env.membership, id))
-            })
-            .map(|(id, inbound)| (id, inbound.contiguous))
-            .peekable();
-        let mut own = own.iter().map(|(id, at)| (id, *at)).peekable();
-        let merged = std::iter::from_fn(move || match (own.peek(), others.peek()) {
-            (Some(mine), Some(theirs)) if mine > theirs => others.next(),
-            (Some(_), _) => own.next(),
-            (None, _) => others.next(),
-        });
-        merged.filter(move |(id, at)| *at > Sequence::ZERO && inside(id))
-    }
-
-    /// Asks a neighbor to list all of its positions.
-    pub(crate) fn ask_positions(&mut self, cx: &mut Context, id: LinkId) {
-        cx.send_control(id, ControlFrame::Digest(listed(Vec::new(), None, None, true)));
-    }
+/// Asks a neighbor to list all of its positions.
+pub(crate) fn request_positions(cx: &mut Context, id: LinkId) {
+    cx.send_control(id, ControlFrame::Digest(list_positions(Vec::new(), None, None, true)));
 }
 
 /// Whether each range begins where the one before it ends, or later.
@@ -395,7 +350,7 @@ fn ascend(ranges: &[DigestRange]) -> bool {
     ranges.windows(2).all(follows)
 }
 
-fn listing<'a>(positions: impl Iterator<Item = (&'a StreamId, Sequence)>) -> Positions {
+fn collect_positions<'a>(positions: impl Iterator<Item = (&'a StreamId, Sequence)>) -> Positions {
     positions.map(|(id, at)| (id.clone(), at)).collect()
 }
 
@@ -404,9 +359,9 @@ fn fingerprint(positions: &Positions) -> DigestContent {
 }
 
 /// What to say of a range whose fingerprints differ.
-fn narrower(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<DigestRange> {
+fn refine(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<DigestRange> {
     if mine.len() <= LISTED {
-        return listed(mine, from, until, true);
+        return list_positions(mine, from, until, true);
     }
     split(mine, PARTS, from, until)
         .into_iter()
@@ -414,7 +369,7 @@ fn narrower(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) 
         .collect()
 }
 
-pub(super) fn listed(
+pub(super) fn list_positions(
     mine: Positions,
     from: Option<&StreamId>,
     until: Option<&StreamId>,
@@ -467,7 +422,7 @@ fn split(mine: Positions, parts: usize, from: Option<&StreamId>, until: Option<&
 }
 
 /// Frames of at most 256 positions each, so that every frame keeps its limit.
-pub(super) fn by_weight(ranges: Vec<DigestRange>) -> Vec<Vec<DigestRange>> {
+pub(super) fn pack_frames(ranges: Vec<DigestRange>) -> Vec<Vec<DigestRange>> {
     let mut frames: Vec<Vec<DigestRange>> = Vec::new();
     let mut weight = POSITIONS_MAX;
     for range in ranges {
@@ -523,7 +478,7 @@ mod tests {
 
     #[test]
     fn frames_keep_their_limit() {
-        let frames = by_weight(listed(positions(1000), None, None, true));
+        let frames = pack_frames(list_positions(positions(1000), None, None, true));
         for frame in &frames {
             let sum: usize = frame
                 .iter()

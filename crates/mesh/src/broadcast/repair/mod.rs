@@ -1,10 +1,98 @@
-//! Loss detection and recovery: digests, pulls, and answers to pulls.
+//! Loss detection and recovery: digests, pulls, and answers to pulls (docs/protocol.md section 4.5).
 
-pub(super) mod ask;
-pub(super) mod backlog;
-pub(super) mod catch_up;
-pub(super) mod digest;
-pub(super) mod pull_window;
-pub(super) mod search;
-pub(super) mod serve;
-pub(super) mod unresponsive;
+mod catch_up;
+mod detect;
+mod digest;
+mod pull;
+mod pull_window;
+mod serve;
+mod slow_parent;
+mod withholding;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use peerchannel_wire::StreamRange;
+
+pub(crate) use self::catch_up::tell_ended;
+pub(crate) use self::detect::Advertised;
+pub(crate) use self::digest::request_positions;
+use self::pull_window::PullWindow;
+pub(crate) use self::serve::SERVING_MAX;
+pub(crate) use self::slow_parent::compare_with_parent;
+use crate::broadcast::baseline::JoinBaseline;
+use crate::broadcast::chunked::ChunkTransfers;
+use crate::broadcast::env::BroadcastEvent;
+use crate::broadcast::stream::StreamTable;
+use crate::broadcast::stripes::Striping;
+use crate::broadcast::tree::Plumtree;
+use crate::context::{Depth, TokenBucket, check_bound};
+use crate::input::LinkId;
+use crate::links::{Links, PerLink};
+use crate::time::Time;
+
+/// Finds missing messages, pulls them from neighbors, and serves the neighbors' pulls.
+#[derive(Debug)]
+pub(crate) struct LossRecovery {
+    /// How long missing messages have recently taken to arrive without a pull.
+    reorder_delay: Duration,
+    /// When a position last changed. Digests are frequent for a while after that.
+    active: Time,
+    peers: PerLink<Neighbor>,
+}
+
+/// The parts that [`LossRecovery`] works with during one call.
+pub(crate) struct RecoveryParts<'a> {
+    pub(crate) streams: &'a mut StreamTable,
+    pub(crate) baseline: &'a mut JoinBaseline,
+    pub(crate) chunks: &'a mut ChunkTransfers,
+    pub(crate) tree: &'a mut Plumtree,
+    pub(crate) striping: &'a mut Striping,
+    pub(crate) events: &'a mut VecDeque<BroadcastEvent>,
+}
+
+/// The pulls, digests and rate limits of one neighbor.
+#[derive(Debug, Default)]
+struct Neighbor {
+    /// When the outstanding test pull was sent, which checks whether the neighbor withholds messages.
+    test_pull_sent: Option<Time>,
+    /// Number of duplicates that are still expected in answer to test pulls.
+    duplicates_expected: u8,
+    /// The ranges that the neighbor has pulled and that are still to be served.
+    serving: VecDeque<StreamRange>,
+    /// Uncommitted local messages that are served after `serving`. At most one range per channel.
+    offered: VecDeque<StreamRange>,
+    pulls: PullWindow,
+    digest_interval: Duration,
+    /// When the neighbor was last sent a fingerprint of all positions.
+    digest_sent: Option<Time>,
+    /// Whether the neighbor runs release 0.1.0 and follows more streams of a join than that release's default.
+    follows_many: bool,
+    /// The rate limit on recomputing `follows_many`.
+    recounts: TokenBucket,
+    /// The rate limit on the streams that the neighbor's digests make this node compare.
+    compared: TokenBucket,
+}
+
+impl LossRecovery {
+    pub(crate) fn new(now: Time) -> Self {
+        Self { reorder_delay: Duration::ZERO, active: now, peers: PerLink::default() }
+    }
+
+    pub(crate) fn remove_link(&mut self, id: LinkId) {
+        self.peers.remove(id);
+    }
+
+    /// Panics in a debug build if an invariant does not hold.
+    pub(crate) fn check(&self, links: &Links, depth: Depth) {
+        for neighbor in self.peers.values() {
+            check_bound("ranges to serve", neighbor.serving.len(), SERVING_MAX);
+        }
+        if depth == Depth::Full {
+            self.peers.check(links);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use peerchannel_wire::StreamId;
 
-use super::search::{ANSWER_MIN, REPAIR_MIN, RETRY};
-use crate::broadcast::neighbor::SERVING_MAX;
-use crate::broadcast::stream::table::Streams;
-use crate::broadcast::{Broadcast, Env};
+use super::LossRecovery;
+use super::detect::REPAIR_MIN;
+use super::pull::RETRY;
+use super::serve::SERVING_MAX;
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::{PULL_TIMEOUT_MIN, StreamTable};
 use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
@@ -76,14 +78,14 @@ impl PullWindow {
     }
 
     /// Frees the places of streams that are complete, and of those that the neighbor does not serve.
-    fn sweep(&mut self, now: Time, streams: &Streams) {
+    fn sweep(&mut self, now: Time, streams: &StreamTable) {
         if now.since(self.swept) < SWEEP_PAUSE {
             return;
         }
         self.swept = now;
         let mut open = std::mem::take(&mut self.open);
         open.retain(|stream, pulled| {
-            let is_missed = streams.get(stream).is_some_and(|inbound| inbound.repair.is_some());
+            let is_missed = streams.get(stream).is_some_and(|inbound| inbound.repair().is_some());
             if !is_missed {
                 (self.progress, self.answered) = (now, self.answered.max(*pulled));
             }
@@ -93,28 +95,34 @@ impl PullWindow {
     }
 }
 
-impl Broadcast {
+impl LossRecovery {
     /// Whether the next pull of a stream has to wait. If so, a timer tries again.
-    pub(super) fn waits_to_pull(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) -> bool {
-        let Some(inbound) = self.streams.get(stream) else { return false };
-        let Some(repair) = &inbound.repair else { return false };
-        let able = inbound.sources.iter().filter(|(_, has)| *has >= repair.missing);
+    pub(super) fn waits_to_pull(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &mut StreamTable,
+        now: Time,
+        stream: &StreamId,
+    ) -> bool {
+        let Some(inbound) = streams.get(stream) else { return false };
+        let Some(repair) = inbound.repair() else { return false };
+        let able = inbound.sources().iter().filter(|(_, has)| *has >= repair.missing());
         let able = able.filter_map(|(id, _)| env.links.get(id)).filter(|link| link.carries_floods());
         let (mut full, mut free): (Option<LinkId>, bool) = (None, false);
         for link in able {
             let window = &mut self.peers.of_mut(link).pulls;
-            window.sweep(now, &self.streams);
+            window.sweep(now, streams);
             free |= window.has_room();
             full = full.or(Some(link.id));
         }
         if !repair.is_unasked() {
-            let is_queued = repair.asked.filter(|id| !repair.refused.contains_key(id)).is_some_and(|id| {
+            let is_queued = repair.asked().filter(|id| !repair.is_refused_by(*id)).is_some_and(|id| {
                 let window = &self.peers.by_id(id).pulls;
                 let is_long = window.is_catching_up() || window.has_waiting(now);
                 is_long && window.open.get(stream).is_some_and(|pulled| window.is_queued(now, *pulled))
             });
             if is_queued {
-                env.cx.timers.set(Timer::Repair(stream.clone()), now + ANSWER_MIN);
+                env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
             }
             return is_queued;
         }
@@ -122,8 +130,8 @@ impl Broadcast {
         let window = &mut self.peers.of_mut(link).pulls;
         window.next_turn = (window.next_turn + TURN).clamp(now + REPAIR_MIN, now + RETRY);
         env.cx.timers.set(Timer::Repair(stream.clone()), window.next_turn);
-        if let Some(repair) = self.streams.get_mut(stream).and_then(|inbound| inbound.repair.as_mut()) {
-            repair.since = now;
+        if let Some(repair) = streams.get_mut(stream).and_then(|inbound| inbound.repair_mut()) {
+            repair.restart_deadline(now);
         }
         true
     }

@@ -3,15 +3,19 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamId, StreamRange};
+use peerchannel_wire::{Body, ControlFrame, DataFrame, Flood, Sequence, StreamRange};
 
-use crate::broadcast::neighbor::SERVING_MAX;
-use crate::broadcast::{Broadcast, Env};
-use crate::context::{Context, Timer};
+use super::{LossRecovery, RecoveryParts};
+use crate::broadcast::env::Env;
+use crate::context::Timer;
 use crate::input::LinkId;
 use crate::links::{Level, Link};
 use crate::output::Output;
 use crate::time::Time;
+
+/// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
+/// neighbor asks again.
+pub(crate) const SERVING_MAX: usize = 256;
 
 /// Bytes served in one go. With [`SERVE_PAUSE`] at most 128 MB/s, while the queue is low.
 const SERVE_BURST: usize = 256 * 1024;
@@ -19,15 +23,29 @@ const SERVE_BURST: usize = 256 * 1024;
 /// Pause between two goes.
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
-impl Broadcast {
+impl LossRecovery {
     /// Sends own messages to a new neighbor, as if it had pulled them.
-    pub(crate) fn offer(&mut self, env: &mut Env<'_>, now: Time, to: LinkId, ranges: VecDeque<StreamRange>) {
+    pub(crate) fn offer(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        to: LinkId,
+        ranges: VecDeque<StreamRange>,
+    ) {
         let Some(link) = env.links.get(to) else { return };
         self.peers.of_mut(link).offered = ranges;
-        self.serve(env, now, to);
+        self.serve(env, parts, now, to);
     }
 
-    pub(crate) fn on_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ranges: Vec<StreamRange>) {
+    pub(crate) fn on_pull(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        ranges: Vec<StreamRange>,
+    ) {
         let Some(link) = env.links.get(from) else { return };
         let serving = &mut self.peers.of_mut(link).serving;
         for range in ranges {
@@ -49,10 +67,10 @@ impl Broadcast {
             }
             serving.push_back(range);
         }
-        self.serve(env, now, from);
+        self.serve(env, parts, now, from);
     }
 
-    pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
+    pub(crate) fn serve(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time, to: LinkId) {
         let mut budget = SERVE_BURST;
         let low = |link: &&Link| link.level.max(link.bulk) == Level::Low;
         while let Some(link) = env.links.get(to).filter(|link| link.carries_floods()).filter(low) {
@@ -66,7 +84,7 @@ impl Broadcast {
             let Some(range) = neighbor.serving.pop_front().or_else(|| neighbor.offered.pop_front()) else {
                 return;
             };
-            let rest = self.serve_one(env, now, to, &range, &mut budget);
+            let rest = self.serve_one(env, parts, now, to, &range, &mut budget);
             if let Some(rest) = rest
                 && let Some(link) = env.links.get(to)
             {
@@ -79,6 +97,7 @@ impl Broadcast {
     fn serve_one(
         &mut self,
         env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
         now: Time,
         to: LinkId,
         range: &StreamRange,
@@ -89,7 +108,7 @@ impl Broadcast {
         let rest = |after: Sequence| {
             StreamRange::new(stream.clone(), after.next(), range.last()).filter(|_| after < range.last())
         };
-        if let Some(large) = self.large_for(env, to, &(stream.clone(), first)) {
+        if let Some(large) = parts.chunks.manifest_frame(env, to, &(stream.clone(), first)) {
             // Who asks may get it from others already: it says which chunks it wants.
             *budget = budget.saturating_sub(large.manifest.encoded_len());
             env.cx.stats.served += 1;
@@ -115,20 +134,20 @@ impl Broadcast {
             return rest(last);
         }
         *budget = budget.saturating_sub(1024);
-        let had_through = self.had_through(env.cx, stream);
-        if first > had_through {
+        let position_of = parts.streams.position_of(env.cx, stream);
+        if first > position_of {
             return None; // not here yet, and somebody else was asked too
         }
         let whole = env.store.find(stream, first).map(|retained| retained.batch.last());
-        if whole.is_none() && self.streams.get(stream).is_some_and(|inbound| inbound.was_spared(first)) {
-            self.fetch_for_another(env, now, stream, first);
+        if whole.is_none() && parts.streams.get(stream).is_some_and(|inbound| inbound.was_skipped(first)) {
+            self.fetch_skipped(env, parts, now, stream, first);
             return None;
         }
         // One that is too large for a frame is gone for a neighbor that knows no other way.
         let end = whole
             .unwrap_or_else(|| env.store.next_after(stream, first).map_or(range.last(), Sequence::previous));
-        let end = end.min(range.last()).min(had_through);
-        let barred = self.streams.get(stream).and_then(|inbound| inbound.barred_through(first));
+        let end = end.min(range.last()).min(position_of);
+        let barred = parts.streams.get(stream).and_then(|inbound| inbound.barred_through(first));
         let (end, frame): (Sequence, fn(Vec<StreamRange>) -> ControlFrame) = match barred {
             Some(through) => (end.min(through), ControlFrame::NotFromMe),
             None => (end, ControlFrame::Gone),
@@ -136,20 +155,6 @@ impl Broadcast {
         let refused = StreamRange::new(stream.clone(), first, end)?;
         env.cx.send_control(to, frame(vec![refused]));
         rest(end)
-    }
-
-    /// Up to where this node had a stream's messages.
-    pub(crate) fn had_through(&self, cx: &Context, stream: &StreamId) -> Sequence {
-        if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
-            return self.local.get(&stream.channel).map_or(Sequence::ZERO, |local| local.sent);
-        }
-        self.streams.get(stream).map_or(Sequence::ZERO, |inbound| inbound.contiguous)
-    }
-
-    /// Whether messages of a stream may still come to this node.
-    pub(crate) fn follows(&self, cx: &Context, stream: &StreamId) -> bool {
-        let own = stream.origin == cx.me.node && stream.epoch == cx.me.epoch;
-        own || self.streams.get(stream).is_some()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Batch, Sequence};
 
-use crate::broadcast::repair::backlog::{Backlog, TRY_AFTER};
+use super::backlog::{Backlog, TRIAL_DELAY};
 use crate::time::Time;
 
 /// More missing bytes than this at the end of a stream that flows are taken for a queue on its way here.
@@ -25,11 +25,11 @@ pub(crate) struct Flow {
     /// When a new one last did.
     came: Time,
     /// Bytes of each message in the batch that last came.
-    usual_bytes: u64,
+    message_bytes: u64,
     /// The last messages in a row of which the parent told instead of pushing them.
     unsent: Option<(Sequence, Sequence)>,
     /// What the parent makes of them.
-    pub(in crate::broadcast) backlog: Option<Box<Backlog>>,
+    backlog: Option<Box<Backlog>>,
     /// The last message known of when the wait for it began, and when that was.
     awaited: Option<(Sequence, Time)>,
     /// The last message that its publisher has striped.
@@ -41,18 +41,18 @@ pub(crate) struct Flow {
 
 impl Flow {
     /// New messages came.
-    pub(in crate::broadcast) fn note(&mut self, now: Time, batch: &Batch) {
+    pub(crate) fn note(&mut self, now: Time, batch: &Batch) {
         self.came = now;
-        self.usual_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
+        self.message_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
     }
 
     /// Notes a striped batch, and returns the end of the previous one. `None` unless it follows that one.
-    pub(in crate::broadcast) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
+    pub(crate) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
         (first > self.striped).then(|| std::mem::replace(&mut self.striped, last))
     }
 
     /// A batch arrived, whether or not there is room for it.
-    pub(in crate::broadcast) fn note_arrived(&mut self, last: Sequence, is_bulk: bool) {
+    pub(crate) fn note_arrived(&mut self, last: Sequence, is_bulk: bool) {
         self.has_bulk |= is_bulk;
         // Small messages overtake those on the bulk lane.
         if is_bulk || !self.has_bulk {
@@ -61,23 +61,18 @@ impl Flow {
     }
 
     /// Whether a missing message is not queued at the parent, because a later one has arrived.
-    pub(in crate::broadcast) fn is_hole(&self, missing: Sequence) -> bool {
+    pub(crate) fn is_hole(&self, missing: Sequence) -> bool {
         missing < self.passed && !self.is_striped(missing)
     }
 
     /// Whether a message may come through a forwarder, and so out of order.
-    pub(in crate::broadcast) fn is_striped(&self, sequence: Sequence) -> bool {
+    pub(crate) fn is_striped(&self, sequence: Sequence) -> bool {
         sequence <= self.striped
     }
 
     /// The parent tells of these instead of pushing them. Gives the first of those that are news.
-    pub(in crate::broadcast) fn note_unsent(
-        &mut self,
-        now: Time,
-        first: Sequence,
-        last: Sequence,
-    ) -> Option<Sequence> {
-        self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRY_AFTER)));
+    pub(crate) fn note_unsent(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
+        self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRIAL_DELAY)));
         let before = self.unsent.filter(|before| before.0 <= first && first <= before.1.next());
         let news = self.unsent.is_none_or(|before| last > before.1);
         let from = before.map_or(first, |before| before.1.next());
@@ -89,7 +84,7 @@ impl Flow {
     }
 
     /// Everything up to `contiguous` is here, and there is more, up to `through`.
-    pub(in crate::broadcast) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
+    pub(crate) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
         // What nobody claims to have any more is not awaited.
         if self.awaited.is_none_or(|(last, _)| last <= contiguous || last > through) {
             self.awaited = (through > contiguous).then_some((through, now));
@@ -97,31 +92,27 @@ impl Flow {
     }
 
     /// Nothing is missing.
-    pub(in crate::broadcast) fn rest(&mut self) {
+    pub(crate) fn rest(&mut self) {
         (self.awaited, self.unsent, self.backlog) = (None, None, None);
     }
 
     /// Nothing more is on its way.
-    pub(in crate::broadcast) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         (self.came, self.unsent, self.backlog) = (Time::ZERO, None, None);
     }
 
     /// How long the next batch may take, while the parent works slowly through a long queue.
-    pub(in crate::broadcast) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
+    pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
     }
 
     /// When to look after it: at a time, or when another neighbor than the parent is to be tried.
-    pub(in crate::broadcast) fn look_by(&self, time: Time) -> Time {
+    pub(crate) fn next_poll(&self, time: Time) -> Time {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
     /// Nothing comes. Says whether that is the first sign of a long queue, and not of a loss.
-    pub(in crate::broadcast) fn expect_backlog(
-        &mut self,
-        now: Time,
-        missing: &[(Sequence, Sequence)],
-    ) -> bool {
+    pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
         let since = self.awaited.filter(|_| new).map(|(_, since)| since);
@@ -133,37 +124,49 @@ impl Flow {
 
     /// When the next message is to be asked for at the latest, though others come before it.
     /// `health`: how much longer everything takes on this machine.
-    pub(in crate::broadcast) fn due(&self, health: u32) -> Option<Time> {
+    pub(crate) fn due(&self, health: u32) -> Option<Time> {
         self.awaited.map(|(_, since)| since + OVERDUE * health)
     }
 
     /// Since when more is awaited and nothing new came. Copies do not count: anybody can send those.
-    pub(in crate::broadcast) fn stands_since(&self) -> Time {
+    pub(crate) fn stalled_since(&self) -> Time {
         self.awaited.map_or(self.came, |(_, since)| since.max(self.came))
     }
 
     /// Until when more is on its way if nothing comes before that. `late`: how late messages are here.
-    pub(in crate::broadcast) fn until(&self, late: Duration, health: u32) -> Time {
+    pub(crate) fn until(&self, late: Duration, health: u32) -> Time {
         let until = self.came + late;
         self.due(health).map_or(until, |due| due.min(until))
     }
 
     /// Takes out of what is missing up to `through` what is probably in a queue on its way here. `slowly`:
     /// that there is one is known.
-    pub(in crate::broadcast) fn spare_queue(
+    pub(crate) fn exclude_in_flight(
         &self,
         missing: &mut Vec<(Sequence, Sequence)>,
         through: Sequence,
-        slowly: bool,
+        slow_batch_time: bool,
     ) {
         let is_queue = |(first, last): &mut (Sequence, Sequence)| {
             let messages = last.get() - first.get() + 1;
-            let bytes = messages.saturating_mul(self.usual_bytes);
-            *last == through && (slowly || messages >= QUEUED_MESSAGES && bytes > QUEUED_MIN)
+            let bytes = messages.saturating_mul(self.message_bytes);
+            *last == through && (slow_batch_time || messages >= QUEUED_MESSAGES && bytes > QUEUED_MIN)
         };
         let Some((first, last)) = missing.pop_if(is_queue) else { return };
         // What the parent had pushed before may still be in its queue.
         let unsent = self.unsent.map(|unsent| (unsent.0.max(first), unsent.1.min(last)));
         missing.extend(unsent.filter(|unsent| unsent.0 <= unsent.1));
+    }
+
+    pub(crate) const fn has_backlog(&self) -> bool {
+        self.backlog.is_some()
+    }
+
+    pub(crate) fn backlog_mut(&mut self) -> Option<&mut Backlog> {
+        self.backlog.as_deref_mut()
+    }
+
+    pub(crate) fn clear_backlog(&mut self) {
+        self.backlog = None;
     }
 }

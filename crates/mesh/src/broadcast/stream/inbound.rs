@@ -1,13 +1,14 @@
 //! One remote stream: its contiguous position, hold-back buffer and repair state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use peerchannel_wire::{Batch, Route, Sequence};
+use peerchannel_wire::{Batch, Route, Sequence, StreamTimeline};
 
 use super::flow::Flow;
+use super::repair::Repair;
 use super::sources::Sources;
-use crate::broadcast::tree::interest::Suppression;
+use super::suppression::Suppression;
 use crate::context::{Moment, Timeline};
 use crate::input::LinkId;
 use crate::output::GapReason;
@@ -22,16 +23,16 @@ const PULL_RANGES_MAX: usize = 32;
 
 /// A message that arrived, waiting for an earlier one.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(super) struct Held {
     /// Empty: it has none.
-    pub(in crate::broadcast) key: Bytes,
-    pub(in crate::broadcast) payload: Bytes,
-    pub(in crate::broadcast) hops: u32,
-    pub(in crate::broadcast) published_ms: u64,
+    pub(super) key: Bytes,
+    pub(super) payload: Bytes,
+    pub(super) hops: u32,
+    pub(super) published_ms: u64,
     /// What the filter said about delivering it here.
-    pub(in crate::broadcast) deliver: bool,
+    pub(super) deliver: bool,
     /// Why this node did not take it: it stands for a gap of one message.
-    pub(in crate::broadcast) lost: Option<GapReason>,
+    pub(super) lost: Option<GapReason>,
 }
 
 /// How many times as much as it leaves to others a stream may take of the hold-back.
@@ -42,7 +43,7 @@ const HELD_OVERHEAD: usize = 128;
 
 impl Held {
     /// Stands for a message that came and was not taken.
-    pub(in crate::broadcast) const fn lost(reason: GapReason) -> Self {
+    pub(super) const fn lost(reason: GapReason) -> Self {
         Self {
             key: Bytes::new(),
             payload: Bytes::new(),
@@ -54,71 +55,8 @@ impl Held {
     }
 
     /// Bytes it takes of the hold-back.
-    pub(in crate::broadcast) fn cost(&self) -> usize {
+    pub(super) fn cost(&self) -> usize {
         self.payload.len() + HELD_OVERHEAD
-    }
-}
-
-/// The search for missing messages of one stream.
-#[derive(Debug)]
-pub(crate) struct Repair {
-    /// The first missing message; refusals below are about it.
-    pub(crate) missing: Sequence,
-    /// When the search for it began, or last made progress.
-    pub(crate) since: Time,
-    /// The neighbor asked last.
-    pub(crate) asked: Option<LinkId>,
-    /// When it was, or when it last sent some of it.
-    pub(in crate::broadcast) asked_at: Time,
-    /// The last message it was asked for.
-    pub(in crate::broadcast) asked_to: Sequence,
-    /// Neighbors asked in this round.
-    pub(in crate::broadcast) tried: BTreeSet<LinkId>,
-    /// Neighbors whose position said since then that it is not missing there. Of others that
-    /// sent what comes after it, nobody knows.
-    pub(in crate::broadcast) shown: BTreeSet<LinkId>,
-    /// Neighbors that cannot serve it, why, and up to which sequence.
-    pub(crate) refused: BTreeMap<LinkId, (GapReason, Sequence)>,
-    /// Since when every announcer has refused.
-    pub(in crate::broadcast) refused_by_all: Option<Time>,
-    /// All neighbors were asked how far they are, since nobody served it who was known to go on.
-    pub(crate) compared: bool,
-    /// The source whose timeline the first pull waits for, and when it was asked.
-    pub(crate) timeline_requested: Option<(LinkId, Time)>,
-}
-
-impl Repair {
-    pub(crate) fn new(missing: Sequence, now: Time) -> Self {
-        Self {
-            missing,
-            since: now,
-            asked: None,
-            asked_at: now,
-            asked_to: Sequence::ZERO,
-            tried: BTreeSet::new(),
-            shown: BTreeSet::new(),
-            refused: BTreeMap::new(),
-            timeline_requested: None,
-            refused_by_all: None,
-            compared: false,
-        }
-    }
-
-    /// A neighbor was asked for everything up to a message that it is known to have.
-    pub(crate) fn ask(&mut self, now: Time, link: LinkId, through: Sequence) {
-        (self.asked, self.asked_at, self.asked_to) = (Some(link), now, through);
-        self.tried.insert(link);
-        self.shown.insert(link);
-    }
-
-    /// Whether nobody was asked yet.
-    pub(in crate::broadcast) fn is_unasked(&self) -> bool {
-        self.asked.is_none() && self.tried.is_empty() && self.refused.is_empty()
-    }
-
-    /// Whether a neighbor was asked in this round, or serves since an earlier one.
-    pub(super) fn has_asked(&self, link: LinkId) -> bool {
-        self.asked == Some(link) || self.tried.contains(&link)
     }
 }
 
@@ -126,57 +64,57 @@ impl Repair {
 #[derive(Debug)]
 pub(crate) struct Inbound {
     /// Every message up to here was delivered, is history, or was reported as a gap.
-    pub(crate) contiguous: Sequence,
+    pub(super) contiguous: Sequence,
     /// Every message after this one and up to `contiguous` did come.
-    pub(in crate::broadcast) whole_after: Sequence,
+    pub(super) gapless_after: Sequence,
     // Invariant: every key is above `contiguous`, once the baseline is known.
     held: BTreeMap<Sequence, Held>,
     // What they take of the hold-back.
     held_bytes: usize,
     /// First and last sequence of batches whose signature is being verified, and their senders.
-    pub(in crate::broadcast) verifying: BTreeMap<Sequence, (Sequence, Vec<LinkId>)>,
+    pub(super) verifying: BTreeMap<Sequence, (Sequence, Vec<LinkId>)>,
     /// How far each neighbor can probably serve.
-    pub(crate) sources: Sources,
+    pub(super) sources: Sources,
     // Ranges a filter barred from propagating, ascending.
     barred: Vec<(Sequence, Sequence)>,
-    pub(crate) repair: Option<Box<Repair>>,
-    pub(crate) progress: Time,
+    pub(super) repair: Option<Box<Repair>>,
+    pub(super) progress: Time,
     /// When any message of it last came, new or not.
-    pub(crate) heard: Time,
+    pub(super) heard: Time,
     /// A message of it was authentic: it is not just a neighbor's word.
-    pub(crate) proven: bool,
+    pub(super) proven: bool,
     /// The first message of it that came was from before this node joined.
-    pub(crate) is_past: bool,
+    pub(super) is_past: bool,
     /// What is on its way.
-    pub(in crate::broadcast) flow: Flow,
+    pub(super) flow: Flow,
     /// The last message that ever came.
-    pub(crate) seen: Sequence,
+    pub(super) seen: Sequence,
     /// Its origin ended that epoch itself, as far as is known. That is remembered here for longer than
     /// the origin is.
-    pub(in crate::broadcast) over: bool,
+    pub(super) over: bool,
     /// Which way its last message went.
-    pub(crate) route: Route,
+    pub(super) route: Route,
     /// Up to here neighbors said to have it before any of it came, though no baseline had told
     /// of it: it may be from before this node joined.
-    pub(crate) hearsay: Sequence,
+    pub(super) hearsay: Sequence,
     /// Batches in a row for which there was no use.
-    pub(in crate::broadcast) unsubscribed: u8,
+    pub(super) unused_batches: u8,
     /// What this node does without, or did.
-    pub(in crate::broadcast) suppression: Option<Box<Suppression>>,
-    pub(crate) timeline: Timeline,
+    pub(super) suppression: Option<Box<Suppression>>,
+    pub(super) timeline: Timeline,
     /// The furthest position of which a neighbor has sent a timeline.
-    pub(in crate::broadcast) dated_through: Sequence,
+    pub(super) dated_through: Sequence,
     /// It was skipped as history without a timeline, so its own timeline makes it look new.
-    pub(in crate::broadcast) presumed_old: bool,
+    pub(super) presumed_old: bool,
     /// The last message that the application has taken, while it is behind.
-    pub(crate) consumed: Option<Sequence>,
+    pub(super) consumed: Option<Sequence>,
 }
 
 impl Inbound {
-    pub(crate) fn new(baseline: Sequence, now: Time) -> Self {
+    pub(super) fn new(baseline: Sequence, now: Time) -> Self {
         Self {
             contiguous: baseline,
-            whole_after: baseline,
+            gapless_after: baseline,
             held: BTreeMap::new(),
             held_bytes: 0,
             verifying: BTreeMap::new(),
@@ -192,7 +130,7 @@ impl Inbound {
             over: false,
             route: Route::AllLinks,
             hearsay: Sequence::ZERO,
-            unsubscribed: 0,
+            unused_batches: 0,
             suppression: None,
             timeline: Timeline::default(),
             dated_through: Sequence::ZERO,
@@ -202,22 +140,22 @@ impl Inbound {
     }
 
     /// Dates the messages received so far.
-    pub(in crate::broadcast) fn checkpoint(&mut self, now: Time) {
-        self.timeline.record(Moment::at(now), self.stood());
+    pub(super) fn checkpoint(&mut self, now: Time) {
+        self.timeline.record(Moment::at(now), self.processed());
     }
 
-    pub(in crate::broadcast) fn is_dated(&self) -> bool {
+    pub(crate) fn is_dated(&self) -> bool {
         self.dated_through > Sequence::ZERO
     }
 
     /// Whether some of its messages may have been published at or after `moment`.
-    pub(super) fn advanced_since(&self, moment: Moment) -> bool {
-        self.timeline.before(moment) < self.stood()
+    pub(crate) fn advanced_since(&self, moment: Moment) -> bool {
+        self.timeline.before(moment) < self.processed()
     }
 
     /// Records that a neighbor can serve the stream up to `through`. If nothing of it has arrived and all earlier
     /// sources were lost, the search restarts, because the new source has had no time to send a timeline.
-    pub(in crate::broadcast) fn note_source(&mut self, from: LinkId, through: Sequence) {
+    pub(super) fn note_source(&mut self, from: LinkId, through: Sequence) {
         if !self.proven && through > self.contiguous && self.first_missing().is_none() {
             self.repair = None;
         }
@@ -225,11 +163,46 @@ impl Inbound {
     }
 
     /// A neighbor says that it has the stream up to here.
-    pub(in crate::broadcast) fn note_told(&mut self, from: LinkId, through: Sequence) {
+    pub(crate) fn note_advertised(&mut self, from: LinkId, through: Sequence) {
         self.note_source(from, through);
         if self.contiguous == Sequence::ZERO && !self.proven && self.verifying.is_empty() {
             self.hearsay = self.hearsay.max(through);
         }
+    }
+
+    /// Records that a neighbor sent a copy of a batch or manifest that ends at `last`.
+    pub(crate) fn record_copy(&mut self, now: Time, from: LinkId, last: Sequence, route: Route) {
+        self.note_source(from, last);
+        (self.route, self.heard) = (route, now);
+    }
+
+    /// Records that a chunk of one of the stream's messages arrived.
+    pub(crate) const fn record_chunk(&mut self, now: Time) {
+        self.heard = now;
+    }
+
+    /// Records a neighbor's timeline. Its checkpoints are adopted if they may mark messages as history, or if
+    /// the stream was skipped without a timeline.
+    pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, may_skip: bool) {
+        let contiguous = received.position.contiguous;
+        self.dated_through = self.dated_through.max(contiguous);
+        if may_skip || self.presumed_old {
+            self.presumed_old &= contiguous < self.processed();
+            self.timeline.merge(now, &received.checkpoints);
+        }
+    }
+
+    /// Starts the wait for the messages that are known to exist, unless an earlier wait still applies.
+    pub(crate) fn begin_waiting(&mut self, now: Time) {
+        self.flow.wait(now, self.contiguous, self.known_through());
+    }
+
+    pub(crate) fn begin_repair(&mut self, missing: Sequence, now: Time) {
+        self.repair = Some(Box::new(Repair::new(missing, now)));
+    }
+
+    pub(crate) fn end_repair(&mut self) {
+        self.repair = None;
     }
 
     /// Whether the message is here, was here, or was given up.
@@ -238,7 +211,7 @@ impl Inbound {
     }
 
     /// Whether every message of the range is.
-    pub(in crate::broadcast) fn has_all(&self, first: Sequence, last: Sequence) -> bool {
+    pub(crate) fn has_all(&self, first: Sequence, last: Sequence) -> bool {
         if last <= self.contiguous {
             return true;
         }
@@ -247,8 +220,26 @@ impl Inbound {
         self.held.range(from..=last).count() as u64 == wanted
     }
 
+    /// Records that the signature of a batch from `from` is being verified.
+    pub(crate) fn begin_verifying(&mut self, first: Sequence, last: Sequence, from: LinkId) {
+        self.verifying.insert(first, (last, vec![from]));
+    }
+
+    /// Adds a sender to the batch that starts at `first`. Returns `false` unless that batch is being verified.
+    pub(crate) fn add_verifying_source(&mut self, first: Sequence, from: LinkId) -> bool {
+        let Some((_, sources)) = self.verifying.get_mut(&first) else { return false };
+        if !sources.contains(&from) {
+            sources.push(from);
+        }
+        true
+    }
+
+    pub(crate) fn is_verifying(&self, first: Sequence) -> bool {
+        self.verifying.contains_key(&first)
+    }
+
     /// The signature of a batch was looked at. Gives who sent it.
-    pub(in crate::broadcast) fn verified(&mut self, first: Sequence) -> Option<Vec<LinkId>> {
+    pub(crate) fn end_verifying(&mut self, first: Sequence) -> Option<Vec<LinkId>> {
         let (_, sources) = self.verifying.remove(&first)?;
         if self.verifying.is_empty() {
             // As with `held`.
@@ -258,9 +249,9 @@ impl Inbound {
     }
 
     /// Moves past a batch if it is complete, is next in order, and nothing waits behind it.
-    pub(in crate::broadcast) fn take_whole(&mut self, batch: &Batch) -> bool {
+    pub(super) fn accept_in_order(&mut self, batch: &Batch) -> bool {
         let is_next = self.held.is_empty()
-            && self.stood() == self.contiguous
+            && self.processed() == self.contiguous
             && batch.first() == self.contiguous.next();
         let taken = is_next && batch.is_complete();
         if taken {
@@ -271,7 +262,7 @@ impl Inbound {
         taken
     }
 
-    pub(in crate::broadcast) fn hold(&mut self, sequence: Sequence, held: Held) {
+    pub(super) fn hold(&mut self, sequence: Sequence, held: Held) {
         self.held_bytes += held.cost();
         if let Some(former) = self.held.insert(sequence, held) {
             self.held_bytes -= former.cost();
@@ -281,13 +272,13 @@ impl Inbound {
     /// Whether one more message may wait, while all streams together have `room` left. A stream takes at
     /// most four times what it leaves to others: one that is stuck does not stop those that are not
     /// (dynamic thresholds: Choudhury and Hahne 1998).
-    pub(in crate::broadcast) const fn may_hold(&self, payload: usize, room: usize) -> bool {
+    pub(crate) const fn may_hold(&self, payload: usize, room: usize) -> bool {
         let bytes = payload + HELD_OVERHEAD;
         bytes <= room && (self.held_bytes == 0 || self.held_bytes + bytes <= SHARE * (room - bytes))
     }
 
     /// The next message in order, if it is here.
-    pub(in crate::broadcast) fn pop_next(&mut self) -> Option<(Sequence, Held)> {
+    pub(super) fn pop_next(&mut self) -> Option<(Sequence, Held)> {
         let next = self.contiguous.next();
         let held = self.held.remove(&next)?;
         self.held_bytes -= held.cost();
@@ -300,21 +291,21 @@ impl Inbound {
     }
 
     /// Moves on past what is history or a gap. Returns the hold-back bytes it freed.
-    pub(in crate::broadcast) fn skip_to(&mut self, position: Sequence) -> usize {
+    pub(super) fn skip_to(&mut self, position: Sequence) -> usize {
         if position <= self.contiguous {
             return 0;
         }
         let rest = self.held.split_off(&position.next());
         let dropped = std::mem::replace(&mut self.held, rest);
         self.contiguous = position;
-        self.whole_after = position;
+        self.gapless_after = position;
         let bytes = dropped.values().map(Held::cost).sum();
         self.held_bytes -= bytes;
         bytes
     }
 
     /// The furthest any neighbor can serve.
-    pub(in crate::broadcast) fn known_through(&self) -> Sequence {
+    pub(crate) fn known_through(&self) -> Sequence {
         let announced = self.sources.furthest();
         let held = self.held.last_key_value().map(|(s, _)| *s).unwrap_or_default();
         announced.max(held).max(self.contiguous)
@@ -326,7 +317,7 @@ impl Inbound {
     }
 
     /// The first missing message, if any neighbor has shown that it exists.
-    pub(in crate::broadcast) fn first_missing(&self) -> Option<Sequence> {
+    pub(crate) fn first_missing(&self) -> Option<Sequence> {
         (self.known_through() > self.contiguous).then(|| self.contiguous.next())
     }
 
@@ -355,12 +346,12 @@ impl Inbound {
 
     /// The last of the messages missing in a row from the next one on; none if the next one
     /// is being verified.
-    pub(in crate::broadcast) fn first_gap_end(&self) -> Option<Sequence> {
+    pub(crate) fn first_gap_end(&self) -> Option<Sequence> {
         let missing = self.missing(self.known_through());
         missing.first().filter(|(first, _)| *first == self.contiguous.next()).map(|(_, last)| *last)
     }
 
-    pub(in crate::broadcast) fn bar(&mut self, sequence: Sequence) {
+    pub(super) fn bar(&mut self, sequence: Sequence) {
         match self.barred.last_mut() {
             Some((_, last)) if last.next() == sequence => *last = sequence,
             _ => {
@@ -381,24 +372,83 @@ impl Inbound {
     }
 
     /// Bytes of the hold-back that its waiting messages take.
-    pub(crate) const fn held_bytes(&self) -> usize {
+    pub(super) const fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    pub(crate) fn forget_link(&mut self, link: LinkId) {
+    pub(super) fn remove_link(&mut self, link: LinkId) {
         self.sources.forget(link);
-        self.forget_sparing_link(link);
+        self.remove_suppressor(link);
         for (_, sources) in self.verifying.values_mut() {
             sources.retain(|source| *source != link);
         }
         if let Some(repair) = &mut self.repair {
-            repair.refused.remove(&link);
-            repair.tried.remove(&link);
-            repair.shown.remove(&link);
-            if repair.asked == Some(link) {
-                repair.asked = None;
-            }
+            repair.remove_link(link);
         }
+    }
+
+    pub(crate) const fn contiguous(&self) -> Sequence {
+        self.contiguous
+    }
+
+    pub(crate) const fn sources(&self) -> &Sources {
+        &self.sources
+    }
+
+    pub(crate) const fn progress(&self) -> Time {
+        self.progress
+    }
+
+    pub(crate) const fn heard(&self) -> Time {
+        self.heard
+    }
+
+    pub(crate) const fn is_proven(&self) -> bool {
+        self.proven
+    }
+
+    pub(crate) const fn is_past(&self) -> bool {
+        self.is_past
+    }
+
+    pub(crate) const fn is_over(&self) -> bool {
+        self.over
+    }
+
+    pub(crate) const fn route(&self) -> Route {
+        self.route
+    }
+
+    pub(crate) const fn hearsay(&self) -> Sequence {
+        self.hearsay
+    }
+
+    pub(crate) const fn timeline(&self) -> &Timeline {
+        &self.timeline
+    }
+
+    pub(crate) const fn dated_through(&self) -> Sequence {
+        self.dated_through
+    }
+
+    pub(crate) const fn consumed(&self) -> Option<Sequence> {
+        self.consumed
+    }
+
+    pub(crate) const fn flow(&self) -> &Flow {
+        &self.flow
+    }
+
+    pub(crate) const fn flow_mut(&mut self) -> &mut Flow {
+        &mut self.flow
+    }
+
+    pub(crate) fn repair(&self) -> Option<&Repair> {
+        self.repair.as_deref()
+    }
+
+    pub(crate) fn repair_mut(&mut self) -> Option<&mut Repair> {
+        self.repair.as_deref_mut()
     }
 }
 

@@ -1,15 +1,32 @@
-//! The state of each stream: its position, what waits, where it begins for this node and when it ends.
+//! The state of every stream: its position, its hold-back buffer, and when it ends.
+//!
+//! [`StreamTable`] delivers messages in order and reports gaps. Only its methods move a position, which keeps
+//! the count of held bytes and the cached fingerprint consistent.
 
-pub(super) mod absence;
-pub(super) mod baseline;
-pub(super) mod expiry;
-pub(super) mod floor;
-pub(super) mod flow;
-pub(super) mod inbound;
-pub(super) mod replay;
-pub(super) mod reports;
-pub(super) mod rollback;
-pub(super) mod sources;
-pub(super) mod table;
-pub(super) mod timeline_queue;
-pub(super) mod timelines;
+mod backlog;
+mod dating;
+mod delivery;
+mod expiry;
+mod floor;
+mod flow;
+mod inbound;
+mod local;
+mod positions;
+mod repair;
+mod replay;
+mod reports;
+mod rollback;
+mod sources;
+mod suppression;
+mod table;
+
+pub(crate) use self::delivery::{BatchArrival, Inserted};
+pub(crate) use self::expiry::{ENDED_STREAM_LIFETIME, ENDED_STREAM_LIFETIME_CROWDED, has_ended, is_active};
+pub(crate) use self::inbound::Inbound;
+pub(crate) use self::positions::{COMPARED_AFTER_END, Positions};
+pub(crate) use self::repair::{Loss, PULL_TIMEOUT_MIN, Repair};
+pub(crate) use self::sources::Sources;
+pub(crate) use self::table::{Evidence, FollowError, JoinRanks, StreamTable};
+
+#[cfg(test)]
+mod tests;

@@ -6,18 +6,17 @@
 
 use peerchannel_wire::{Body, Sequence, StreamId, StreamRange};
 
-use crate::broadcast::{Broadcast, BroadcastEvent};
+use super::table::StreamTable;
 use crate::context::Context;
 use crate::output::{Delivery, DeliveryLane, GapReason, PastItem};
 use crate::store::{Retained, Store};
 
-impl Broadcast {
-    /// Implements `Node::set_consumed`.
-    pub(crate) fn set_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) {
-        if let Some(inbound) = self.streams.get_mut(stream) {
-            inbound.consumed = through;
-            self.events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
-        }
+impl StreamTable {
+    /// Records the position of the application in a stream. Returns `false` if the stream is unknown.
+    pub(crate) fn record_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) -> bool {
+        let Some(inbound) = self.table.get_mut(stream) else { return false };
+        inbound.consumed = through;
+        true
     }
 
     /// Implements `Node::replay`.
@@ -30,7 +29,7 @@ impl Broadcast {
             reason,
             hearsay: false,
         };
-        let last = if own { range.last().min(self.had_through(cx, stream)) } else { range.last() };
+        let last = if own { range.last().min(self.position_of(cx, stream)) } else { range.last() };
         if first > last {
             return Vec::new();
         }

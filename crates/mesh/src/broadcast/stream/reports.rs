@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use peerchannel_wire::{ChannelName, Extension, StreamId};
+use peerchannel_wire::{ChannelName, StreamId};
 
-use super::absence::DETECTION;
-use crate::broadcast::{Broadcast, Env};
-use crate::context::{Context, Moment};
+use super::table::StreamTable;
+use crate::context::Context;
 use crate::incomplete::IncompleteReason;
 use crate::output::Event;
 use crate::time::Time;
@@ -35,8 +34,8 @@ impl RecentReports {
     }
 }
 
-impl Broadcast {
-    pub(in crate::broadcast) fn report_incomplete(
+impl StreamTable {
+    pub(crate) fn report_incomplete(
         &mut self,
         cx: &mut Context,
         now: Time,
@@ -48,27 +47,8 @@ impl Broadcast {
         }
     }
 
-    /// Messages up to this age were published and forgotten while this node could not receive them.
-    /// The neighbors that shared its side of a partition missed them too.
-    pub(crate) fn report_absence(&mut self, env: &mut Env<'_>, now: Time, age: Duration) {
-        if !self.absence.admit_report(now) {
-            return;
-        }
-        if Moment::at(now).minus(age) >= self.absence.joined() {
-            self.report_incomplete(env.cx, now, None, IncompleteReason::LongAbsence);
-        }
-        // Its own absence explains the loss, and is no concern of the others.
-        if self.absence.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
-            return;
-        }
-        let same_side = env.links.flooding().filter(|link| now.since(link.since) >= DETECTION);
-        for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
-            env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
-        }
-    }
-
     /// Messages of a stream are dropped because the stream table has no room for it.
-    pub(in crate::broadcast) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
+    pub(crate) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
         cx.overloaded("streams");
         self.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::StreamLimit);
     }

@@ -4,22 +4,27 @@
 //! message published later, with a sequence that was already skipped, disproves the claim. The node then
 //! rolls back and accepts it, so no neighbor can silence a publisher (docs/protocol.md section 4.5).
 
-use peerchannel_wire::Sequence;
+use peerchannel_wire::{Sequence, StreamId};
 
 use super::inbound::Inbound;
+use super::table::StreamTable;
 use crate::input::LinkId;
 use crate::time::Time;
+
+impl StreamTable {
+    /// Rolls a stream back to just before a range that disproves its position. `from` sent the range.
+    pub(crate) fn roll_back(&mut self, stream: &StreamId, range: (Sequence, Sequence), from: &[LinkId]) {
+        if let Some(inbound) = self.table.get_mut(stream) {
+            inbound.roll_back(range, from);
+            self.fingerprint = None;
+        }
+    }
+}
 
 impl Inbound {
     /// Whether a message of that number and time shows that this node moved on by a wrong word.
     /// Nothing after it was ever here, so nothing comes twice.
-    pub(in crate::broadcast) fn is_disproved_by(
-        &self,
-        first: Sequence,
-        published_ms: u64,
-        now: Time,
-        now_ms: u64,
-    ) -> bool {
+    pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
         let unseen = self.seen < first && first <= self.contiguous;
         if !unseen || self.is_unsubscribed() {
             return false;
@@ -29,10 +34,10 @@ impl Inbound {
     }
 
     /// Goes back to before these messages, which neighbors sent. Of what others said nothing counts.
-    pub(in crate::broadcast) fn take_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
+    fn roll_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
         let position = first.previous();
-        (self.contiguous, self.whole_after) = (position, position);
-        self.forget_passed_over(position);
+        (self.contiguous, self.gapless_after) = (position, position);
+        self.truncate_skipped(position);
         self.hearsay = Sequence::ZERO;
         self.repair = None;
         self.timeline.truncate(position);
@@ -62,7 +67,7 @@ mod tests {
         assert!(!disproves(&inbound, 5, 12_001), "it was here");
         assert!(!disproves(&inbound, 101, 12_001), "it is the next one");
         inbound.sources.note(LinkId(1), seq(1000));
-        inbound.take_back((seq(6), seq(6)), &[LinkId(2)]);
+        inbound.roll_back((seq(6), seq(6)), &[LinkId(2)]);
         assert_eq!((inbound.contiguous, inbound.known_through()), (seq(5), seq(6)));
     }
 }

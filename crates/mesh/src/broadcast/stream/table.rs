@@ -15,8 +15,13 @@ use peerchannel_wire::{ChannelName, Epoch, NodeId, Sequence, StreamId};
 
 use super::floor::Floor;
 use super::inbound::Inbound;
+use super::local::LocalStreams;
+use super::positions::CachedFingerprint;
+use super::reports::RecentReports;
 use crate::config::Config;
-use crate::context::{Moment, StreamList, TokenBucket, lower_bound};
+use crate::context::{Depth, Moment, StreamList, TokenBucket, check_bound, lower_bound};
+use crate::input::LinkId;
+use crate::links::Links;
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
@@ -31,14 +36,14 @@ const PASSES_PER_SECOND: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// A neighbor says that it exists.
-    Said,
+    Advertised,
     /// A message of it arrived. When there is no room, one that was only said to exist goes.
-    Carried,
+    Received,
 }
 
 /// Why a stream is not followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unfollowed {
+pub(crate) enum FollowError {
     /// Of an epoch that is over.
     Stale,
     /// A limit is reached.
@@ -47,8 +52,17 @@ pub(crate) enum Unfollowed {
 
 /// All streams of other origins.
 #[derive(Debug)]
-pub(crate) struct Streams {
-    table: StreamList<Inbound>,
+pub(crate) struct StreamTable {
+    /// The streams of other publishers.
+    pub(super) table: StreamList<Inbound>,
+    pub(super) local: LocalStreams,
+    /// Invariant: `None` whenever a position has changed since it was computed.
+    pub(super) fingerprint: Option<CachedFingerprint>,
+    /// Whether this node is a custodian, as last set by `publish`.
+    pub(super) custodian: bool,
+    /// Whether any message was skipped for lack of interest.
+    pub(super) skipped: bool,
+    pub(super) reports: RecentReports,
     /// Epochs up to these are over: their streams were forgotten.
     floors: BTreeMap<NodeId, Floor>,
     /// The highest epoch that is over and of which that was forgotten for want of room.
@@ -60,7 +74,7 @@ pub(crate) struct Streams {
     turns: BTreeMap<u64, StreamId>,
     /// Epochs of which a position was forgotten for want of room: more of them is refused and
     /// told, as it could be old or new.
-    crowded_out: BTreeMap<NodeId, Epoch>,
+    evicted_epochs: BTreeMap<NodeId, Epoch>,
     /// Of each join with at least `per_origin_max` streams, the channels that are not released, at most that
     /// many. The next to examine comes first. With the rate limit on examining them.
     counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
@@ -68,22 +82,27 @@ pub(crate) struct Streams {
     /// for every message that is refused.
     all_proven: Range<usize>,
     /// Bytes in all hold-backs.
-    pub(crate) held_bytes: usize,
+    pub(super) held_bytes: usize,
     streams_max: usize,
     per_origin_max: usize,
     /// Streams of one join, released ones included.
     per_join_max: usize,
 }
 
-impl Streams {
+impl StreamTable {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
             table: StreamList::default(),
+            local: LocalStreams::default(),
+            fingerprint: None,
+            custodian: true,
+            skipped: false,
+            reports: RecentReports::default(),
             floors: BTreeMap::new(),
             floor_lost: None,
             dormant: BTreeMap::new(),
             turns: BTreeMap::new(),
-            crowded_out: BTreeMap::new(),
+            evicted_epochs: BTreeMap::new(),
             held_bytes: 0,
             counted: BTreeMap::new(),
             all_proven: 0..0,
@@ -101,6 +120,20 @@ impl Streams {
         self.table.get_mut(id)
     }
 
+    pub(crate) const fn local(&self) -> &LocalStreams {
+        &self.local
+    }
+
+    pub(crate) const fn local_mut(&mut self) -> &mut LocalStreams {
+        &mut self.local
+    }
+
+    /// Returns the bytes in all hold-back buffers.
+    pub(crate) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Returns the number of remote streams.
     pub(crate) fn len(&self) -> usize {
         self.table.len()
     }
@@ -128,7 +161,7 @@ impl Streams {
     }
 
     /// How many streams of the same join sort before this one.
-    pub(in crate::broadcast) fn rank(&self, id: &StreamId) -> usize {
+    pub(crate) fn rank(&self, id: &StreamId) -> usize {
         self.table.place(id).unwrap_or_else(|place| place) - self.table.places_of(id.origin, id.epoch).start
     }
 
@@ -137,52 +170,62 @@ impl Streams {
         &self,
         channel: &ChannelName,
     ) -> impl Iterator<Item = ((NodeId, Epoch), Sequence)> {
-        self.all_standing()
+        self.known_positions()
             .filter(|(id, _)| id.channel == *channel)
             .map(|(id, at)| ((id.origin, id.epoch), at))
     }
 
     /// The same of every channel.
-    pub(crate) fn all_standing(&self) -> impl Iterator<Item = (&StreamId, Sequence)> {
+    pub(crate) fn known_positions(&self) -> impl Iterator<Item = (&StreamId, Sequence)> {
         let followed =
             self.table.iter().filter(|(_, inbound)| inbound.proven || inbound.contiguous > Sequence::ZERO);
-        let followed = followed.map(|(id, inbound)| (id, inbound.stood()));
-        let dormant = self.dormant.iter().map(|(id, (_, stood))| (id, *stood));
+        let followed = followed.map(|(id, inbound)| (id, inbound.processed()));
+        let dormant = self.dormant.iter().map(|(id, (_, processed))| (id, *processed));
         followed.chain(dormant)
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&StreamId, &mut Inbound)> {
-        self.table.iter_mut()
+    /// Drops the state of a closed link from every stream.
+    pub(crate) fn remove_link(&mut self, id: LinkId) {
+        self.local.remove_link(id);
+        for (_, inbound) in self.table.iter_mut() {
+            inbound.remove_link(id);
+        }
     }
 
     /// Stops a debug build if an invariant does not hold.
-    pub(crate) fn check(&self) {
+    pub(crate) fn check(&self, config: &Config, links: &Links, depth: Depth) {
+        check_bound("bytes held back", self.held_bytes, config.hold_back_bytes + config.max_message);
+        check_bound("streams", self.len(), config.streams_max);
+        if depth != Depth::Full {
+            return;
+        }
+        self.local.check(links);
         let held: usize = self.table.iter().map(|(_, inbound)| inbound.held_bytes()).sum();
         debug_assert!(held == self.held_bytes, "{held} bytes are held back, not {}", self.held_bytes);
         debug_assert!(self.floors.len() <= self.streams_max, "{} floors", self.floors.len());
         debug_assert!(self.dormant.len() <= self.streams_max, "{} dormant", self.dormant.len());
         debug_assert!(self.dormant.len() == self.turns.len(), "{} turns", self.turns.len());
-        debug_assert!(self.crowded_out.len() <= self.streams_max, "{} crowded", self.crowded_out.len());
+        debug_assert!(self.evicted_epochs.len() <= self.streams_max, "{} crowded", self.evicted_epochs.len());
     }
 
     /// Makes sure a stream is followed; a new one begins after `baseline`.
-    pub(in crate::broadcast) fn follow(
+    pub(crate) fn follow(
         &mut self,
         id: &StreamId,
         baseline: Sequence,
         evidence: Evidence,
         now: Time,
-    ) -> Result<&mut Inbound, Unfollowed> {
+    ) -> Result<&mut Inbound, FollowError> {
         let place = match self.table.place(id) {
             Ok(place) => place,
             Err(_) => {
-                self.make_room(id, evidence, now)?;
-                let (turn, stood) = self.dormant.remove(id).unwrap_or_default();
+                self.reserve_slot(id, evidence, now)?;
+                let (turn, processed) = self.dormant.remove(id).unwrap_or_default();
                 self.turns.remove(&turn);
-                let mut inbound = Inbound::new(baseline.max(stood), now);
-                inbound.seen = stood;
+                let mut inbound = Inbound::new(baseline.max(processed), now);
+                inbound.seen = processed;
                 // A stream becomes dormant after at least this much silence.
-                inbound.timeline.record(Moment::at(now).minus(TOMBSTONE_LIFETIME), stood);
+                inbound.timeline.record(Moment::at(now).minus(TOMBSTONE_LIFETIME), processed);
                 self.all_proven = 0..0;
                 self.table.insert(id.clone(), inbound)
             }
@@ -191,15 +234,15 @@ impl Streams {
     }
 
     /// Makes room for a new stream, if that is allowed and necessary.
-    fn make_room(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), Unfollowed> {
+    fn reserve_slot(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
-            return Err(Unfollowed::Stale);
+            return Err(FollowError::Stale);
         }
-        if self.crowded_out.get(&id.origin).is_some_and(|last| id.epoch <= *last) {
-            return Err(Unfollowed::Full);
+        if self.evicted_epochs.get(&id.origin).is_some_and(|last| id.epoch <= *last) {
+            return Err(FollowError::Full);
         }
         if (self.per_origin_max..self.per_join_max).contains(&self.count(id.origin, id.epoch)) {
-            self.release_one(id, evidence, now)?;
+            self.release_idle(id, evidence, now)?;
         }
         let siblings = self.table.places_of(id.origin, id.epoch);
         let candidates = if siblings.len() >= self.per_join_max {
@@ -209,13 +252,13 @@ impl Streams {
         } else {
             return Ok(());
         };
-        if evidence == Evidence::Said || candidates == self.all_proven {
-            return Err(Unfollowed::Full);
+        if evidence == Evidence::Advertised || candidates == self.all_proven {
+            return Err(FollowError::Full);
         }
         let unproven = self.table.at(candidates.clone()).find(|(_, inbound)| !inbound.proven);
         let Some(evicted) = unproven.map(|(id, _)| id.clone()) else {
             self.all_proven = candidates;
-            return Err(Unfollowed::Full);
+            return Err(FollowError::Full);
         };
         self.remove(&evicted);
         Ok(())
@@ -223,7 +266,7 @@ impl Streams {
 
     /// Counts a new stream against its origin's limit in place of an idle one. Failing that, a stream with a
     /// message evicts one that was only said to exist.
-    fn release_one(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), Unfollowed> {
+    fn release_idle(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
             let channels = siblings.take(self.per_origin_max).map(|(other, _)| other.channel.clone());
@@ -243,9 +286,9 @@ impl Streams {
             }
             examined += 1;
         }
-        let Some(index) = idle.or(unproven.filter(|_| evidence == Evidence::Carried)) else {
+        let Some(index) = idle.or(unproven.filter(|_| evidence == Evidence::Received)) else {
             counted.rotate_left(examined);
-            return Err(Unfollowed::Full);
+            return Err(FollowError::Full);
         };
         counted.rotate_left(index);
         let replaced = counted.pop_front();
@@ -270,25 +313,25 @@ impl Streams {
     }
 
     /// Forgets all of a silent stream but where it stood, from where it goes on if more comes.
-    pub(crate) fn rest(&mut self, id: &StreamId) {
+    pub(super) fn rest(&mut self, id: &StreamId) {
         let Some(inbound) = self.remove(id) else { return };
-        if inbound.stood() == Sequence::ZERO {
+        if inbound.processed() == Sequence::ZERO {
             return; // it was only said to exist
         }
         if self.dormant.len() >= self.streams_max
             && let Some((_, longest)) = self.turns.pop_first()
         {
             self.dormant.remove(&longest);
-            _ = raise(&mut self.crowded_out, &longest, self.streams_max);
+            _ = raise(&mut self.evicted_epochs, &longest, self.streams_max);
         }
         let turn = self.turns.last_key_value().map_or(1, |(last, _)| last + 1);
         self.turns.insert(turn, id.clone());
-        self.dormant.insert(id.clone(), (turn, inbound.stood()));
+        self.dormant.insert(id.clone(), (turn, inbound.processed()));
     }
 
     /// Whether a silent stream stood here or further when it was last heard of.
-    pub(in crate::broadcast) fn rests_beyond(&self, id: &StreamId, through: Sequence) -> bool {
-        self.dormant.get(id).is_some_and(|(_, stood)| *stood >= through)
+    pub(crate) fn is_dormant_through(&self, id: &StreamId, through: Sequence) -> bool {
+        self.dormant.get(id).is_some_and(|(_, processed)| *processed >= through)
     }
 
     /// Forgets a stream for good: nothing of its epoch or an earlier one is followed again.
@@ -328,24 +371,24 @@ impl Streams {
         let streams = followed.map(|(id, _)| id).chain(dormant).map(|id| id.epoch).max();
         streams
             .max(self.floors.get(&origin).and_then(Floor::highest))
-            .max(self.crowded_out.get(&origin).copied())
+            .max(self.evicted_epochs.get(&origin).copied())
     }
 
     /// Whether a stream that is not followed, and whose epoch is over, may have been followed before.
-    pub(crate) fn may_be_forgotten(&self, id: &StreamId) -> bool {
+    pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
         self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
     }
 }
 
 /// Numbers the streams of each join from zero, in a list that has them next to each other.
 #[derive(Debug, Default)]
-pub(in crate::broadcast) struct JoinRanks {
+pub(crate) struct JoinRanks {
     join: Option<(NodeId, Epoch)>,
     rank: usize,
 }
 
 impl JoinRanks {
-    pub(in crate::broadcast) fn next(&mut self, id: &StreamId) -> usize {
+    pub(crate) fn next(&mut self, id: &StreamId) -> usize {
         let join = Some((id.origin, id.epoch));
         self.rank = if std::mem::replace(&mut self.join, join) == join { self.rank + 1 } else { 0 };
         self.rank
@@ -369,8 +412,8 @@ fn raise(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Optio
 mod tests {
     use super::*;
 
-    fn streams(streams_max: usize, channels_per_origin_max: usize) -> Streams {
-        Streams::new(&Config { streams_max, channels_per_origin_max, ..Config::default() })
+    fn streams(streams_max: usize, channels_per_origin_max: usize) -> StreamTable {
+        StreamTable::new(&Config { streams_max, channels_per_origin_max, ..Config::default() })
     }
 
     fn seq(n: u64) -> Sequence {
@@ -385,8 +428,8 @@ mod tests {
             channel: ChannelName::new("c").unwrap(),
         };
         let mut streams = streams(2, 2);
-        let follow = |streams: &mut Streams, id| {
-            let inbound = streams.follow(&id, Sequence::ZERO, Evidence::Carried, Time::ZERO)?;
+        let follow = |streams: &mut StreamTable, id| {
+            let inbound = streams.follow(&id, Sequence::ZERO, Evidence::Received, Time::ZERO)?;
             inbound.proven = true;
             Ok(inbound.contiguous.get())
         };
@@ -395,9 +438,9 @@ mod tests {
             streams.get_mut(&id(origin)).unwrap().skip_to(seq(7));
             streams.rest(&id(origin));
         }
-        assert!(streams.rests_beyond(&id(2), seq(7)) && !streams.rests_beyond(&id(2), seq(8)));
+        assert!(streams.is_dormant_through(&id(2), seq(7)) && !streams.is_dormant_through(&id(2), seq(8)));
         assert_eq!(follow(&mut streams, id(2)), Ok(7));
-        assert_eq!(follow(&mut streams, id(1)), Err(Unfollowed::Full), "there was room for two");
+        assert_eq!(follow(&mut streams, id(1)), Err(FollowError::Full), "there was room for two");
     }
 
     #[test]
@@ -408,8 +451,8 @@ mod tests {
             channel: ChannelName::new(&number.to_string()).unwrap(),
         };
         let mut streams = streams(16, 2);
-        let follow = |streams: &mut Streams, number| {
-            let inbound = streams.follow(&id(number), Sequence::ZERO, Evidence::Carried, Time::ZERO);
+        let follow = |streams: &mut StreamTable, number| {
+            let inbound = streams.follow(&id(number), Sequence::ZERO, Evidence::Received, Time::ZERO);
             inbound.map(|inbound| inbound.proven = true).is_ok()
         };
         assert!(follow(&mut streams, 0));
@@ -430,16 +473,16 @@ mod tests {
         };
         let mut streams = streams(100, 2);
         for channel in ["a", "b"] {
-            streams.follow(&id(5, channel), Sequence::ZERO, Evidence::Carried, Time::ZERO).unwrap().proven =
+            streams.follow(&id(5, channel), Sequence::ZERO, Evidence::Received, Time::ZERO).unwrap().proven =
                 true;
         }
-        let follow = |streams: &mut Streams, id| {
-            streams.follow(&id, Sequence::ZERO, Evidence::Carried, Time::ZERO).map(|_| ())
+        let follow = |streams: &mut StreamTable, id| {
+            streams.follow(&id, Sequence::ZERO, Evidence::Received, Time::ZERO).map(|_| ())
         };
-        assert_eq!(follow(&mut streams, id(5, "c")), Err(Unfollowed::Full));
+        assert_eq!(follow(&mut streams, id(5, "c")), Err(FollowError::Full));
         streams.retire(&id(5, "a"));
-        assert_eq!(follow(&mut streams, id(5, "a")), Err(Unfollowed::Stale));
-        assert_eq!(follow(&mut streams, id(4, "z")), Err(Unfollowed::Stale));
+        assert_eq!(follow(&mut streams, id(5, "a")), Err(FollowError::Stale));
+        assert_eq!(follow(&mut streams, id(4, "z")), Err(FollowError::Stale));
         assert_eq!(follow(&mut streams, id(6, "a")), Ok(()));
     }
 
@@ -453,9 +496,9 @@ mod tests {
         let mut streams = streams(100, 2);
         let mut follow =
             |id: &StreamId, evidence| streams.follow(id, Sequence::ZERO, evidence, Time::ZERO).is_ok();
-        assert!(follow(&id("lie"), Evidence::Said) && follow(&id("another"), Evidence::Said));
-        assert!(!follow(&id("more"), Evidence::Said));
-        assert!(follow(&id("real"), Evidence::Carried));
+        assert!(follow(&id("lie"), Evidence::Advertised) && follow(&id("another"), Evidence::Advertised));
+        assert!(!follow(&id("more"), Evidence::Advertised));
+        assert!(follow(&id("real"), Evidence::Received));
         assert_eq!(streams.len(), 2);
     }
 
@@ -469,7 +512,10 @@ mod tests {
         let mut streams = streams(1000, 100);
         for number in 0..200 {
             let position = seq(u64::from(number >= 40));
-            assert!(streams.follow(&id(number), position, Evidence::Said, Time::ZERO).is_ok(), "{number}");
+            assert!(
+                streams.follow(&id(number), position, Evidence::Advertised, Time::ZERO).is_ok(),
+                "{number}"
+            );
         }
     }
 }

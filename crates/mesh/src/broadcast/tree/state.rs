@@ -13,7 +13,7 @@ use crate::time::Time;
 
 /// Most trees a node keeps. When there are more, the own tree of the origin that is silent for
 /// the longest time is forgotten: who waited for its messages here hears of them by others.
-pub(in crate::broadcast) const TREES_MAX: usize = 1024;
+pub(super) const TREES_MAX: usize = 1024;
 
 /// A root probes again when its tree is used this long after its last probe: links change, and
 /// a minute's churn leaves most of them (a guess).
@@ -33,14 +33,14 @@ const OVERDUE: Duration = Duration::from_secs(10);
 
 /// A tree carries messages of its root only this long after its first probe: as long as the
 /// probe takes through the mesh, and the answers to it (a guess).
-const TAKES_ROOT: Duration = Duration::from_secs(2);
+const SETUP_TIME: Duration = Duration::from_secs(2);
 
 /// A tree is in use if it carried something this lately.
 const LATELY: Duration = Duration::from_secs(120);
 
 /// Where a neighbor is in a tree.
 #[derive(Debug, Clone, Copy)]
-struct Way {
+struct ProbePath {
     link: LinkId,
     /// From the root to the neighbor.
     distance_us: u32,
@@ -59,7 +59,7 @@ const HOLES_MAX: u8 = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProbeOutcome {
     /// A new round, or a better root: to be followed and passed on.
-    News,
+    New,
     /// A further copy, by another neighbor.
     Copy,
     /// Of a root that gives way to the one that is known here.
@@ -72,33 +72,33 @@ pub(crate) enum ProbeOutcome {
 #[derive(Debug)]
 pub(crate) struct TreeState {
     /// Where it begins, once known.
-    pub(in crate::broadcast) root: Option<NodeId>,
+    pub(super) root: Option<NodeId>,
     /// The root's last probe; 0: there was none.
-    pub(in crate::broadcast) round: u64,
+    pub(super) round: u64,
     /// From the root to this node, in microseconds.
     pub(super) distance_us: u32,
     /// On which limb of the tree this node is.
     limb: u32,
     /// The neighbor from whom messages of the root come.
-    pub(in crate::broadcast) parent: Option<LinkId>,
+    pub(super) parent: Option<LinkId>,
     /// Neighbors to whom they are pushed.
-    pub(in crate::broadcast) children: Vec<LinkId>,
+    pub(super) children: Vec<LinkId>,
     /// Neighbors that want nothing of it from here, while there was no probe.
-    pub(in crate::broadcast) declined: Vec<LinkId>,
+    pub(super) declined: Vec<LinkId>,
     /// From whom the last probe came, and with what.
-    ways: Vec<Way>,
+    paths: Vec<ProbePath>,
     /// A neighbor that is no parent, and brought the last message first.
     pub(super) faster: Option<LinkId>,
     /// The neighbor that was told last that this link is none of the tree, and when.
-    pub(in crate::broadcast) told: Option<(LinkId, Time)>,
+    pub(super) told: Option<(LinkId, Time)>,
     /// When the last round came.
-    pub(in crate::broadcast) heard: Time,
+    pub(super) heard: Time,
     /// Since when the next one is due.
     due: Option<Time>,
     /// When a message last went along it; the start of time if none did.
     pub(super) used: Time,
     /// From when on it carries messages of this node.
-    stands_from: Time,
+    established_at: Time,
     /// Batches that went along it since the last round.
     carried: u32,
     /// Whether they were many when this round came.
@@ -119,13 +119,13 @@ impl TreeState {
             parent: None,
             children: Vec::new(),
             declined: Vec::new(),
-            ways: Vec::new(),
+            paths: Vec::new(),
             faster: None,
             told: None,
             heard: now,
             due: None,
             used: Time::ZERO,
-            stands_from: now,
+            established_at: now,
             carried: 0,
             busy: false,
             holes: 0,
@@ -134,22 +134,22 @@ impl TreeState {
     }
 
     /// What a probe means. `gone`: the root that is known here takes part no more.
-    pub(in crate::broadcast) fn judge(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
+    pub(super) fn classify(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
         let Some(root) = self.root.filter(|_| self.round > 0 && !gone && !self.is_overdue(now)) else {
-            return ProbeOutcome::News;
+            return ProbeOutcome::New;
         };
         if probe.root != root {
-            return if rank(&probe.root) < rank(&root) { ProbeOutcome::News } else { ProbeOutcome::Worse };
+            return if rank(&probe.root) < rank(&root) { ProbeOutcome::New } else { ProbeOutcome::Worse };
         }
         match probe.round.cmp(&self.round) {
-            std::cmp::Ordering::Greater => ProbeOutcome::News,
+            std::cmp::Ordering::Greater => ProbeOutcome::New,
             std::cmp::Ordering::Equal => ProbeOutcome::Copy,
             std::cmp::Ordering::Less => ProbeOutcome::Old,
         }
     }
 
     /// Follows a new round.
-    pub(in crate::broadcast) fn follow(
+    pub(super) fn follow(
         &mut self,
         probe: &TreeProbe,
         from: LinkId,
@@ -157,7 +157,7 @@ impl TreeState {
         now: Time,
     ) {
         if self.root != Some(probe.root) {
-            self.stands_from = now + TAKES_ROOT;
+            self.established_at = now + SETUP_TIME;
         }
         self.root = Some(probe.root);
         self.round = probe.round;
@@ -174,8 +174,8 @@ impl TreeState {
         self.faster = None;
         self.declined = Vec::new();
         self.children.retain(|child| *child != from);
-        self.ways.clear();
-        self.note_way(from, probe, distance_us);
+        self.paths.clear();
+        self.record_path(from, probe, distance_us);
         self.parent = Some(from);
     }
 
@@ -183,7 +183,7 @@ impl TreeState {
     pub(super) fn begin(&mut self, me: NodeId, round: u64, now: Time) {
         let again = self.root == Some(me) && self.round > 0;
         if !again {
-            self.stands_from = now + TAKES_ROOT;
+            self.established_at = now + SETUP_TIME;
         }
         self.root = Some(me);
         // Rounds of another root, whatever it claimed, are not compared with these.
@@ -195,20 +195,20 @@ impl TreeState {
         self.busy = self.carried >= BUSY_MESSAGES;
         self.carried = 0;
         self.due = None;
-        self.ways.clear();
+        self.paths.clear();
     }
 
-    pub(super) fn note_way(&mut self, link: LinkId, probe: &TreeProbe, through_us: u32) {
-        self.ways.retain(|way| way.link != link);
-        self.ways.push(Way { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
+    pub(super) fn record_path(&mut self, link: LinkId, probe: &TreeProbe, through_us: u32) {
+        self.paths.retain(|way| way.link != link);
+        self.paths.push(ProbePath { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
     }
 
     /// The neighbor on the shortest way from the root, of those that did not have the last probe
     /// from here: they are nearer to the root than this node, or on another limb. Others that took
     /// new parents since may depend on it all the same; the next round parts them.
     fn next_parent(&self) -> Option<LinkId> {
-        let apart = |way: &&Way| way.distance_us < self.distance_us || way.limb != self.limb;
-        let able = self.ways.iter().filter(apart).filter(|way| !self.children.contains(&way.link));
+        let apart = |way: &&ProbePath| way.distance_us < self.distance_us || way.limb != self.limb;
+        let able = self.paths.iter().filter(apart).filter(|way| !self.children.contains(&way.link));
         able.min_by_key(|way| (way.through_us, way.link)).map(|way| way.link)
     }
 
@@ -216,7 +216,7 @@ impl TreeState {
     pub(super) fn cut(&mut self, link: LinkId) -> bool {
         self.children.retain(|child| *child != link);
         self.declined.retain(|declined| *declined != link);
-        self.ways.retain(|way| way.link != link);
+        self.paths.retain(|way| way.link != link);
         self.faster = self.faster.filter(|faster| *faster != link);
         self.told = self.told.filter(|(told, _)| *told != link);
         let was_parent = self.parent == Some(link);
@@ -254,19 +254,19 @@ impl TreeState {
     }
 
     /// Whether the root had better begin a new round.
-    pub(in crate::broadcast) fn is_due(&self, now: Time) -> bool {
+    pub(super) fn is_due(&self, now: Time) -> bool {
         let busy = self.carried >= BUSY_MESSAGES && now.since(self.heard) >= BUSY_ROUND;
         self.due.is_some() || (self.round > 0 && busy)
     }
 
     /// The parent goes on behind a hole. Says whether it may.
-    pub(in crate::broadcast) fn forgive_hole(&mut self) -> bool {
+    pub(super) fn count_hole(&mut self) -> bool {
         self.holes = self.holes.saturating_add(1);
         self.holes <= HOLES_MAX
     }
 
     /// Whether many messages go along it: then copies cost much, and what is late is on its way.
-    pub(super) const fn carries_much(&self) -> bool {
+    pub(super) const fn is_busy(&self) -> bool {
         self.busy || self.carried >= BUSY_MESSAGES
     }
 
@@ -276,8 +276,8 @@ impl TreeState {
     }
 
     /// Whether its first probe was sent a moment ago: nothing takes it yet.
-    pub(super) fn grows(&self, now: Time) -> bool {
-        self.round > 0 && now < self.stands_from
+    pub(super) fn is_forming(&self, now: Time) -> bool {
+        self.round > 0 && now < self.established_at
     }
 
     pub(super) fn is_used(&self, now: Time) -> bool {
@@ -285,7 +285,7 @@ impl TreeState {
     }
 
     /// What went along it this lately.
-    pub(in crate::broadcast) fn within(&self, span: Duration, now: Time) -> Vec<StreamRange> {
+    pub(super) fn within(&self, span: Duration, now: Time) -> Vec<StreamRange> {
         self.latest
             .iter()
             .filter(|(at, _)| now.since(*at) <= span)
@@ -299,8 +299,8 @@ impl TreeState {
     }
 
     /// Whether it carries messages of this node yet.
-    pub(super) fn stands(&self, now: Time) -> bool {
-        now >= self.stands_from
+    pub(super) fn is_established(&self, now: Time) -> bool {
+        now >= self.established_at
     }
 
     /// What this node tells others of the last round.
@@ -323,32 +323,32 @@ pub(crate) struct Trees {
 }
 
 impl Trees {
-    pub(in crate::broadcast) fn get(&self, tree: &Tree) -> Option<&TreeState> {
+    pub(super) fn get(&self, tree: &Tree) -> Option<&TreeState> {
         self.table.get(tree)
     }
 
-    pub(in crate::broadcast) fn get_mut(&mut self, tree: &Tree) -> Option<&mut TreeState> {
+    pub(super) fn get_mut(&mut self, tree: &Tree) -> Option<&mut TreeState> {
         self.table.get_mut(tree)
     }
 
-    pub(in crate::broadcast) fn iter(&self) -> impl Iterator<Item = (&Tree, &TreeState)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Tree, &TreeState)> {
         self.table.iter()
     }
 
-    pub(in crate::broadcast) fn iter_mut(&mut self) -> impl Iterator<Item = (&Tree, &mut TreeState)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Tree, &mut TreeState)> {
         self.table.iter_mut()
     }
 
-    pub(in crate::broadcast) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.table.len()
     }
 
     /// The node's place in a tree, made if it has none.
-    pub(in crate::broadcast) fn entry(&mut self, tree: Tree, now: Time) -> &mut TreeState {
+    pub(super) fn entry(&mut self, tree: Tree, now: Time) -> &mut TreeState {
         if self.table.len() >= TREES_MAX && !self.table.contains_key(&tree) {
             let own = self.table.iter().filter(|(tree, _)| matches!(tree, Tree::Own(_)));
             // Whoever speaks of trees that do not exist pushes out no other.
-            let silent = own.min_by_key(|(_, branch)| (branch.used, branch.heard));
+            let silent = own.min_by_key(|(_, state)| (state.used, state.heard));
             if let Some(silent) = silent.map(|(tree, _)| *tree) {
                 self.table.remove(&silent);
             }
@@ -357,8 +357,8 @@ impl Trees {
     }
 
     /// Forgets trees that nobody used for so long.
-    pub(super) fn forget_unused(&mut self, now: Time, lifetime: Duration) {
-        self.table.retain(|_, branch| now.since(branch.used.max(branch.heard)) < lifetime);
+    pub(super) fn remove_unused(&mut self, now: Time, lifetime: Duration) {
+        self.table.retain(|_, state| now.since(state.used.max(state.heard)) < lifetime);
     }
 }
 
@@ -392,15 +392,15 @@ mod tests {
     /// Whoever becomes the root of a tree is not bound by what the one before it claimed.
     #[test]
     fn no_claim_of_a_round_outlives_its_root() {
-        let mut branch = TreeState::new(at(0));
+        let mut state = TreeState::new(at(0));
         let probe = |root, round| TreeProbe { tree: Tree::Shared(1), root, round, distance_us: 1, limb: 1 };
-        branch.follow(&probe(id(5), u64::MAX), LinkId(1), (2, 1), at(0));
-        assert_eq!(branch.judge(&probe(id(5), 7), at(1), false), ProbeOutcome::Old);
-        assert_eq!(branch.judge(&probe(id(4), 7), at(1), false), ProbeOutcome::News, "of a better root");
-        assert_eq!(branch.judge(&probe(id(6), 7), at(1), true), ProbeOutcome::News, "its root is gone");
-        branch.begin(id(9), 7, at(2));
-        assert_eq!(branch.round, 7);
-        branch.begin(id(9), 7, at(3));
-        assert_eq!(branch.round, 8, "of two own rounds the later is higher, whatever the clock says");
+        state.follow(&probe(id(5), u64::MAX), LinkId(1), (2, 1), at(0));
+        assert_eq!(state.classify(&probe(id(5), 7), at(1), false), ProbeOutcome::Old);
+        assert_eq!(state.classify(&probe(id(4), 7), at(1), false), ProbeOutcome::New, "of a better root");
+        assert_eq!(state.classify(&probe(id(6), 7), at(1), true), ProbeOutcome::New, "its root is gone");
+        state.begin(id(9), 7, at(2));
+        assert_eq!(state.round, 7);
+        state.begin(id(9), 7, at(3));
+        assert_eq!(state.round, 8, "of two own rounds the later is higher, whatever the clock says");
     }
 }

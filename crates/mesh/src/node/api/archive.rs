@@ -72,7 +72,7 @@ impl Node {
     /// Where the known streams of some channels stand. Later messages are still to be delivered.
     pub fn positions(&self, channels: &Channels) -> impl Iterator<Item = Position> {
         let own = self.publish.accepted().map(|(channel, at)| (self.cx.own_stream(channel), at));
-        let others = self.broadcast.streams().all_standing().map(|(stream, at)| (stream.clone(), at));
+        let others = self.broadcast.streams().known_positions().map(|(stream, at)| (stream.clone(), at));
         own.chain(others)
             .filter(|(stream, _)| channels.contains(&stream.channel))
             .map(|(stream, contiguous)| Position { stream, contiguous })

@@ -20,7 +20,7 @@ impl Node {
     /// batch, or a gap up to the next retained one. Empty while an own message is not signed yet.
     #[must_use]
     pub fn replay(&self, range: &StreamRange) -> Vec<PastItem> {
-        self.broadcast.replay(&self.cx, &self.store, range)
+        self.broadcast.streams().replay(&self.cx, &self.store, range)
     }
 
     /// Tells the channels whose messages the application takes; before, it is everything.

@@ -172,7 +172,7 @@ impl Publisher {
                 env.links.send_extension(env.cx, id, &frame);
             } else if probe && env.links.get(id).is_some_and(|link| self.peers.of_mut(link).admit_probe(now))
             {
-                env.broadcast.ask_positions(env.cx, id);
+                env.broadcast.request_positions(env.cx, id);
             }
         }
         placed
@@ -186,8 +186,8 @@ impl Publisher {
         env.broadcast.streams().get(range.stream()).is_some_and(|inbound| {
             // Digests no longer list such a stream, but were compared for as long as they did.
             let compared =
-                link.since <= inbound.progress && now.since(inbound.progress) >= COMPARED_AFTER_END;
-            compared || inbound.sources.has(link.id, range.last())
+                link.since <= inbound.progress() && now.since(inbound.progress()) >= COMPARED_AFTER_END;
+            compared || inbound.sources().has(link.id, range.last())
         })
     }
 
@@ -234,7 +234,7 @@ impl Publisher {
 
     /// Up to which message of a range this node has received every one.
     fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
-        let (position, whole_after) = env.broadcast.stands_at(env.cx, range.stream());
+        let (position, whole_after) = env.broadcast.streams().held_range(env.cx, range.stream());
         // What it skipped counts only if it was fetched into retention.
         let fetched = if whole_after < range.first() {
             whole_after
@@ -250,22 +250,15 @@ impl Publisher {
         let (stream, received) = (range.stream(), self.received(env, range));
         if received == range.last()
             || !env.broadcast.knows_baseline()
-            || env.broadcast.may_be_forgotten(env.cx, env.membership, stream)
+            || env.broadcast.streams().may_be_forgotten(env.cx, env.membership, stream)
         {
             return received;
         }
-        env.broadcast.note_source(
-            &mut broadcast_env!(env),
-            now,
-            from,
-            stream,
-            (range.first(), range.last()),
-            true,
-        );
+        env.broadcast.on_range_held(&mut broadcast_env!(env), now, from, range);
         let skipped = StreamRange::new(
             stream.clone(),
             range.first(),
-            env.broadcast.stands_at(env.cx, stream).1.min(range.last()),
+            env.broadcast.streams().held_range(env.cx, stream).1.min(range.last()),
         );
         let pull = skipped.and_then(|skipped| self.custody.backfills.want(now, from, &skipped, received));
         self.pull_backfill(env, from, Vec::from_iter(pull));

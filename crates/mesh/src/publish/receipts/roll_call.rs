@@ -84,7 +84,8 @@ impl Publisher {
         }
         let RollCall { nonce, messages, count, .. } = call;
         let asked = to.into_iter().map(|link| Asked::new(link, now, here)).collect();
-        let (had, told) = (env.broadcast.stands_at(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
+        let (had, told) =
+            (env.broadcast.streams().held_range(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
         let kept = env.store.kept();
         self.roll_calls.begin(Call {
             nonce,
@@ -108,8 +109,9 @@ impl Publisher {
     /// Up to where this node is done with a stream that is asked about. If it does without it, the
     /// neighbor that keeps it knows best whether it is there.
     fn comes_to(&self, env: &Env<'_>, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
-        let position = env.broadcast.stands_at(env.cx, messages.stream()).0;
-        let kept = asker.is_some_and(|asker| env.broadcast.is_spared_by(messages.stream(), asker));
+        let position = env.broadcast.streams().held_range(env.cx, messages.stream()).0;
+        let kept =
+            asker.is_some_and(|asker| env.broadcast.streams().is_suppressed_by(messages.stream(), asker));
         if kept { position.max(messages.last()) } else { position }
     }
 
@@ -117,12 +119,12 @@ impl Publisher {
     fn position_for(&self, env: &Env<'_>, call: &Call) -> Sequence {
         let position = self.comes_to(env, call.asker, &call.messages);
         let consumed =
-            env.broadcast.streams().get(call.messages.stream()).and_then(|inbound| inbound.consumed);
+            env.broadcast.streams().get(call.messages.stream()).and_then(|inbound| inbound.consumed());
         consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
     }
 
     fn does_without(&self, broadcast: &Broadcast, stream: &StreamId) -> bool {
-        broadcast.streams().get(stream).is_some_and(Inbound::is_spared)
+        broadcast.streams().get(stream).is_some_and(Inbound::is_suppressed)
     }
 
     // ---- answering ---------------------------------------------------------
@@ -205,7 +207,7 @@ impl Publisher {
     fn count(&self, env: &Env<'_>, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
         let (position, whole_after) =
-            (self.position_for(env, call), env.broadcast.stands_at(env.cx, stream).1);
+            (self.position_for(env, call), env.broadcast.streams().held_range(env.cx, stream).1);
         let here = last <= position;
         let whole = whole_after < call.messages.first() || self.does_without(env.broadcast, stream);
         // Those that do without have what this node keeps for them, and nothing before.
@@ -239,7 +241,7 @@ impl Publisher {
         let asleep = now < env.cx.withheld_until;
         for call in calls.iter_mut() {
             let stream = call.messages.stream().clone();
-            let here = env.broadcast.stands_at(env.cx, &stream).0;
+            let here = env.broadcast.streams().held_range(env.cx, &stream).0;
             let before = before.get(&stream);
             for asked in &mut call.asked {
                 let next = env.store.find(&stream, asked.position().next());
@@ -327,7 +329,8 @@ impl Publisher {
 /// Whether a neighbor may have refused the stream of a call: it has shown nothing of it, and follows few.
 fn may_never_answer(env: &Env<'_>, id: LinkId, call: &Call) -> bool {
     let stream = call.messages.stream();
-    env.links.get(id).is_some_and(|link| env.broadcast.may_refuse(env.cx, link, stream.origin, stream.epoch))
-        && call.asked.iter().all(|asked| asked.link != id || asked.position() == Sequence::ZERO)
+    env.links.get(id).is_some_and(|link| {
+        env.broadcast.streams().exceeds_legacy_limit(env.cx, link, stream.origin, stream.epoch)
+    }) && call.asked.iter().all(|asked| asked.link != id || asked.position() == Sequence::ZERO)
         && !(env.cx.is_own(stream) && env.broadcast.acked_by(id, &stream.channel) > Sequence::ZERO)
 }

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Flood, Route, Sequence, StreamId, StreamRange};
 
-use super::tree::fallback::PUSHED_MAX;
-use super::tree::interest::POSITIONS_EVERY;
-use super::{Broadcast, Env};
+use super::Plumtree;
+use super::fallback::FALLBACK_PAYLOAD_MAX;
+use super::interest::POSITION_INTERVAL;
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::StreamTable;
 use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
@@ -18,10 +20,10 @@ use crate::time::Time;
 const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
 
 /// After this long a few neighbors are told of what others push to them (a guess).
-const TELL_AFTER: Duration = Duration::from_millis(100);
+const LAZY_DELAY: Duration = Duration::from_millis(100);
 
 /// How many.
-const TOLD: usize = 2;
+const LAZY_FANOUT: usize = 2;
 
 /// Most streams with something to announce on a link; beyond, the digest tells.
 pub(super) const ANNOUNCE_MAX: usize = 256;
@@ -53,27 +55,28 @@ impl Announcements {
     }
 }
 
-impl Broadcast {
+impl Plumtree {
     /// Tells a few neighbors that this node has messages which others push to them: if a link of
     /// the tree is dead, they notice long before the connection does. On a shared tree an origin tells
     /// all of a small message: the few that it pushes to may keep it back from everybody.
     pub(super) fn lazy_push(
         &mut self,
         env: &mut Env<'_>,
+        streams: &StreamTable,
         now: Time,
         flood: &Flood,
         mut others: Vec<LinkId>,
         fallback: bool,
     ) {
         let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
-        let lacks = |id: &LinkId| self.streams.get(stream).is_none_or(|i| !i.sources.has(*id, last));
+        let lacks = |id: &LinkId| streams.get(stream).is_none_or(|i| !i.sources().has(*id, last));
         others.retain(lacks);
         let (told, after) = if fallback {
             (others, ANNOUNCE_MIN)
-        } else if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= PUSHED_MAX {
-            (others, TELL_AFTER)
+        } else if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= FALLBACK_PAYLOAD_MAX {
+            (others, LAZY_DELAY)
         } else {
-            (self.whom_to_tell(env.cx, stream, others), TELL_AFTER)
+            (self.select_lazy_peers(env.cx, stream, others), LAZY_DELAY)
         };
         for id in told {
             let Some(link) = env.links.get(id) else { continue };
@@ -85,19 +88,20 @@ impl Broadcast {
 
     /// The few of these neighbors that hear of a stream's new messages. Those with a pending announcement
     /// come first, so that the streams of many publishers share its packet.
-    fn whom_to_tell(&self, cx: &mut Context, stream: &StreamId, mut others: Vec<LinkId>) -> Vec<LinkId> {
+    fn select_lazy_peers(&self, cx: &mut Context, stream: &StreamId, mut others: Vec<LinkId>) -> Vec<LinkId> {
         let pending = |id: &LinkId| &self.peers.by_id(*id).announce.ranges;
         if others.iter().any(|id| pending(id).contains_key(stream)) {
             others.retain(|id| pending(id).contains_key(stream));
             return others;
         }
-        let mut told: Vec<LinkId> = others.extract_if(.., |id| !pending(id).is_empty()).take(TOLD).collect();
-        told.extend(cx.rng.sample(others, TOLD - told.len()));
+        let mut told: Vec<LinkId> =
+            others.extract_if(.., |id| !pending(id).is_empty()).take(LAZY_FANOUT).collect();
+        told.extend(cx.rng.sample(others, LAZY_FANOUT - told.len()));
         told
     }
 
     /// Tells a neighbor of messages that it is not sent.
-    pub(super) fn tell_of(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
+    pub(crate) fn queue_ihave(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
         let Some(link) = env.links.get(id).filter(|_| !ranges.is_empty()) else { return };
         for range in ranges {
             self.peers.of_mut(link).announce.add(range.stream(), range.first(), range.last());
@@ -108,7 +112,7 @@ impl Broadcast {
 
     /// A neighbor does without messages: it is told how far they are, in time. All neighbors of an
     /// origin hold its messages for it.
-    pub(super) fn spare(
+    pub(super) fn queue_position(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -119,10 +123,10 @@ impl Broadcast {
         let Some(link) = env.links.get(id) else { return };
         env.cx.stats.spared += last.get() - first.get() + 1;
         self.peers.of_mut(link).announce.add(stream, first, last);
-        env.cx.timers.set_by(Timer::Announce(id), now + POSITIONS_EVERY);
+        env.cx.timers.set_by(Timer::Announce(id), now + POSITION_INTERVAL);
     }
 
-    pub(crate) fn send_announce(&mut self, env: &mut Env<'_>, id: LinkId) {
+    pub(crate) fn flush_ihave(&mut self, env: &mut Env<'_>, streams: &StreamTable, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         if !link.carries_floods() {
             return;
@@ -131,7 +135,7 @@ impl Broadcast {
         let has = |stream: &StreamId, last: Sequence| {
             stream.origin == env.cx.me.node
                 && stream.epoch == env.cx.me.epoch
-                && self.acked_by(id, &stream.channel) >= last
+                && streams.local().acked_by(id, &stream.channel) >= last
         };
         let ranges: Vec<StreamRange> = announced
             .into_iter()

@@ -15,7 +15,7 @@ pub(crate) struct TimelineQueue {
 
 impl TimelineQueue {
     /// Queues streams, up to `limit` in all.
-    pub(in crate::broadcast) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
+    pub(super) fn extend(&mut self, streams: Vec<StreamId>, limit: usize) {
         for stream in streams {
             if self.streams.len() < limit {
                 self.streams.insert(stream);

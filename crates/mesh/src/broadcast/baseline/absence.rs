@@ -5,21 +5,20 @@ use std::time::Duration;
 
 use peerchannel_wire::{NodeId, PeerStatus};
 
-use crate::broadcast::Broadcast;
 use crate::context::{Moment, TokenBucket};
 use crate::time::Time;
 
 /// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
-pub(super) const DETECTION: Duration = Duration::from_secs(10);
+pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A member is declared failed within about this time of its last frame.
-const VERDICT: Duration = Duration::from_secs(15);
+const FAILURE_DETECTION: Duration = Duration::from_secs(15);
 
 /// Failed members that are remembered: as many as are dialed to heal a partition.
 const FAILURES_MAX: usize = 256;
 
 /// A returning node finds its neighbors, and a partition heals, within this time.
-const HEALING: Duration = Duration::from_secs(60);
+const HEALING_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Absence {
@@ -56,7 +55,7 @@ impl Absence {
     }
 
     /// Accounts for time that this node's clock did not count.
-    pub(super) fn age_by(&mut self, time: Duration) {
+    pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
         for at in
             [&mut self.joined, &mut self.absent_since].into_iter().chain(&mut self.forgotten).chain(failures)
@@ -66,46 +65,46 @@ impl Absence {
     }
 
     /// The process did not run for a while. Its links survive a short pause only.
-    fn resumed(&mut self, now: Time, paused: Duration) {
+    pub(crate) fn resumed(&mut self, now: Time, paused: Duration) {
         self.pause = Some((Moment::at(now).minus(paused), now));
     }
 
-    fn went_offline(&mut self, now: Time) {
+    pub(crate) fn went_offline(&mut self, now: Time) {
         // A brief contact with transient nodes does not end an absence.
-        let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { DETECTION };
-        let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(DETECTION));
+        let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { LINK_TIMEOUT };
+        let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(LINK_TIMEOUT));
         (self.absent_since, self.back) = (since.max(self.joined), None);
     }
 
-    fn came_online(&mut self, now: Time) {
+    pub(crate) fn came_online(&mut self, now: Time) {
         self.back.get_or_insert(now);
     }
 
-    const fn note_custodian(&mut self) {
+    pub(crate) const fn note_custodian(&mut self) {
         self.met_custodian = true;
     }
 
     /// A stream whose newest message dates from `newest` was forgotten.
-    pub(crate) fn forgot(&mut self, newest: Option<Moment>) {
+    pub(crate) fn note_expired(&mut self, newest: Option<Moment>) {
         self.forgotten = self.forgotten.max(newest);
     }
 
-    fn member_failed(&mut self, now: Time, node: NodeId) {
+    pub(crate) fn member_failed(&mut self, now: Time, node: NodeId) {
         self.failures.retain(|(other, _)| *other != node);
         if self.failures.len() == FAILURES_MAX {
             self.evicted_failure = self.failures.pop_front().map(|(_, at)| at);
         }
-        self.failures.push_back((node, Moment::at(now).minus(VERDICT)));
+        self.failures.push_back((node, Moment::at(now).minus(FAILURE_DETECTION)));
     }
 
     /// Since when a member that is not known to be alive may have been across a partition.
-    pub(in crate::broadcast) fn failed_since(&self, node: NodeId) -> Option<Moment> {
+    pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
     }
 
     /// Whether a long absence is not reported yet.
     pub(super) fn admit_report(&mut self, now: Time) -> bool {
-        self.reports.take(now, 1, HEALING)
+        self.reports.take(now, 1, HEALING_TIME)
     }
 
     /// Messages published before this are history to this node.
@@ -115,12 +114,12 @@ impl Absence {
 
     /// Since when this node has had no neighbor, or only links that may have died in a pause. An absence
     /// counts for a while after it ended: the first neighbor may be too young to know what was missed.
-    pub(in crate::broadcast) fn absent_since(&self, now: Time) -> Option<Moment> {
-        self.absence_within(now, HEALING)
+    pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
+        self.absence_within(now, HEALING_TIME)
     }
 
     fn absence_within(&self, now: Time, window: Duration) -> Option<Moment> {
-        let pause = self.pause.filter(|(_, ended)| now.since(*ended) < DETECTION);
+        let pause = self.pause.filter(|(_, ended)| now.since(*ended) < LINK_TIMEOUT);
         let recent = self.back.is_none_or(|back| now.since(back) < window);
         recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
     }
@@ -132,27 +131,5 @@ impl Absence {
         status.uptime = Moment::at(now).since(self.joined);
         status.forgotten_age = self.forgotten.map(|at| Moment::at(now).since(at));
         status
-    }
-}
-
-impl Broadcast {
-    pub(crate) fn note_online(&mut self, now: Time) {
-        self.absence.came_online(now);
-    }
-
-    pub(crate) fn note_offline(&mut self, now: Time) {
-        self.absence.went_offline(now);
-    }
-
-    pub(crate) fn note_resumed(&mut self, now: Time, paused: Duration) {
-        self.absence.resumed(now, paused);
-    }
-
-    pub(crate) fn note_custodian_met(&mut self) {
-        self.absence.note_custodian();
-    }
-
-    pub(crate) fn note_publisher_failed(&mut self, now: Time, node: NodeId) {
-        self.absence.member_failed(now, node);
     }
 }

@@ -1,0 +1,269 @@
+//! The exchange of baselines between a joining node and its neighbors, and the wait for a complete one.
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::{EXTENSION_STREAMS_MAX, POSITIONS_MAX};
+use peerchannel_wire::{Batch, ControlFrame, Features, Position, Sequence, StreamId};
+
+use super::JoinBaseline;
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::stream::{ENDED_STREAM_LIFETIME_CROWDED, FollowError, JoinRanks, Repair, StreamTable};
+use crate::config::LEGACY_CHANNELS_MAX;
+use crate::context::{Context, Timer};
+use crate::input::LinkId;
+use crate::time::Time;
+
+/// A neighbor that tells no baseline has nothing to tell.
+const BASELINE_LIMIT: Duration = Duration::from_secs(5);
+
+/// The same while a long baseline keeps arriving: 65,536 streams at 100 KB/s.
+const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
+
+/// How often nodes that join together look whether they still have to wait for one that knows
+/// where the streams stand. Nothing is lost by it, only delivered that much later.
+const BASELINE_POLL: Duration = Duration::from_millis(20);
+
+/// How long at most while the resolvers are being asked (a guess).
+const BASELINE_GRACE_RESOLVING: Duration = Duration::from_millis(250);
+
+/// How long at most while links are being made: some round trips, and well below the time a
+/// leaving neighbor waits for its messages to be acknowledged.
+const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
+
+/// How long at most where nodes answer resolvers each for itself: those that join hear of each other
+/// first, and would take what the mesh said before for new. Others are heard of a good second later, and
+/// then there is a link to be made.
+const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
+
+/// What was published this long before a node joined is history even if its baseline did not
+/// say so. A guess: longer than a message is under way, and wall clocks rarely differ by more.
+const HISTORY_AFTER_MS: u64 = 60_000;
+
+/// The state of the resolvers, which may still name a node that knows the baseline.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Discovery {
+    /// An answer is outstanding.
+    pub(crate) asking: bool,
+    /// The first answer may lack nodes that the second one names.
+    pub(crate) in_parts: bool,
+}
+
+impl JoinBaseline {
+    /// A joining neighbor is told where the streams stand, at once or when this node knows.
+    ///
+    /// Two nodes that join together must not tell each other that there is no history.
+    pub(crate) fn send_or_defer(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+    ) -> Option<BroadcastEvent> {
+        let own = streams.local().committed_positions(env.cx);
+        if self.known {
+            self.send_baseline(env, streams, now, id, own);
+            return None;
+        }
+        if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).owed_baseline = Some(own);
+        }
+        Some(self.await_baseline(env.cx, now))
+    }
+
+    /// Sends the baselines that were deferred until this node knew its own.
+    pub(crate) fn send_deferred(&mut self, env: &mut Env<'_>, streams: &StreamTable, now: Time) {
+        for id in env.links.flooding_ids() {
+            if let Some(own) = env.links.get(id).and_then(|link| self.peers.of_mut(link).owed_baseline.take())
+            {
+                self.send_baseline(env, streams, now, id, own);
+            }
+        }
+    }
+
+    fn send_baseline(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+        own: Vec<Position>,
+    ) {
+        if env.links.supports(id, Features::CUSTODY) {
+            return self.send_dated_baseline(env, streams, now, id);
+        }
+        // Of those that ended before that nobody tells who joined since.
+        let old = |at: Time| now.since(at) >= ENDED_STREAM_LIFETIME_CROWDED;
+        let others = streams
+            .iter()
+            .filter(|(_, inbound)| !inbound.is_over() || !old(inbound.progress()))
+            .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.processed() });
+        // The neighbor waits only 5 s for its baseline, so what it follows by default comes first.
+        let mut ranks = JoinRanks::default();
+        let (mut positions, further): (Vec<Position>, Vec<Position>) = own
+            .into_iter()
+            .chain(others)
+            .filter(|position| position.contiguous > Sequence::ZERO)
+            .partition(|position| ranks.next(&position.stream) < LEGACY_CHANNELS_MAX);
+        positions.extend(further);
+        let mut chunks = positions.chunks(POSITIONS_MAX).peekable();
+        if chunks.peek().is_none() {
+            return env.cx.send_control(id, ControlFrame::Baseline { positions: Vec::new(), last: true });
+        }
+        let mut frames = Vec::new();
+        while let Some(chunk) = chunks.next() {
+            frames.push(ControlFrame::Baseline { positions: chunk.to_vec(), last: chunks.peek().is_none() });
+        }
+        for frame in frames {
+            env.cx.send_control(id, frame);
+        }
+    }
+
+    /// Whether all neighbors so far join themselves.
+    pub(crate) fn awaits_baseline(&self) -> bool {
+        !self.known && self.waiting_since.is_some()
+    }
+
+    /// Starts streams after the positions of an undated baseline.
+    pub(crate) fn on_positions(
+        &self,
+        cx: &mut Context,
+        streams: &mut StreamTable,
+        now: Time,
+        from: LinkId,
+        positions: &[Position],
+    ) {
+        // An undated baseline counts as history for the nodes that join along with this one.
+        let dated = self.absence.joined().minus(Duration::from_millis(HISTORY_AFTER_MS));
+        for position in positions {
+            if !cx.is_own(&position.stream)
+                && streams.start_after(now, from, position, dated) == Err(FollowError::Full)
+            {
+                cx.overloaded("streams");
+            }
+        }
+    }
+
+    /// Records that a frame with `count` timelines arrived. After a full frame, more are likely to follow.
+    pub(crate) fn record_timeline_frame(&mut self, now: Time, count: usize) {
+        if count == EXTENSION_STREAMS_MAX {
+            self.last_full_frame = Some(now);
+        }
+    }
+
+    /// A neighbor has sent all of its baseline. A transient neighbor dates messages late, so a
+    /// custodian waits briefly for a better one.
+    pub(crate) fn on_baseline_end(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+    ) -> Option<BroadcastEvent> {
+        let link = env.links.get(id).filter(|_| !self.known)?;
+        if link.status.is_custodian() || !streams.is_custodian() {
+            return Some(BroadcastEvent::BaselineComplete { from: Some(id) });
+        }
+        self.peers.of_mut(link).provisional_baseline = true;
+        Some(self.await_baseline(env.cx, now))
+    }
+
+    /// Without anyone who knows, there is nothing to know.
+    pub(crate) fn on_deadline(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        discovery: Discovery,
+    ) -> Option<BroadcastEvent> {
+        let since = self.waiting_since.filter(|_| !self.known)?;
+        // A neighbor that does not join itself tells first of all.
+        if env.links.flooding().any(|link| {
+            self.peers.of(link).owed_baseline.is_none() && !self.peers.of(link).provisional_baseline
+        }) {
+            env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
+            return None;
+        }
+        let waited = now.since(since);
+        let dialing = !env.cx.dials.is_empty() || env.links.iter().any(|l| l.counts() && !l.is_up());
+        let (for_answers, for_links) = if discovery.in_parts {
+            (BASELINE_GRACE_IN_PARTS, BASELINE_GRACE_IN_PARTS)
+        } else {
+            (BASELINE_GRACE_RESOLVING, BASELINE_GRACE_DIALING)
+        };
+        if (discovery.asking && waited < for_answers) || (dialing && waited < for_links) {
+            env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
+            return None;
+        }
+        let from =
+            env.links.flooding().find(|link| self.peers.of(link).provisional_baseline).map(|link| link.id);
+        Some(BroadcastEvent::BaselineComplete { from })
+    }
+
+    /// Returns whether the wait for a baseline has expired on a link that has been up since `since`.
+    pub(crate) fn has_timed_out(&self, now: Time, since: Time) -> bool {
+        let is_forming = self.last_full_frame.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
+        now.since(since) >= if is_forming { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT }
+    }
+
+    fn await_baseline(&mut self, cx: &mut Context, now: Time) -> BroadcastEvent {
+        self.waiting_since.get_or_insert(now);
+        cx.timers.set_by(Timer::Baseline, now + BASELINE_POLL);
+        BroadcastEvent::BaselineWanted
+    }
+
+    /// Fixes the baseline where the streams stand now. Returns `false` if it was fixed before.
+    pub(crate) fn fix_baseline(&mut self, cx: &mut Context) -> bool {
+        cx.timers.cancel(&Timer::Baseline);
+        !std::mem::replace(&mut self.known, true)
+    }
+}
+
+/// Whether a batch is from before this node joined, though no baseline told of it. What
+/// comes before it is history then as well, and will not be missed.
+///
+/// Where tables of members are samples, a neighbor that knows that an origin is gone forgets
+/// its streams long before others stop comparing them.
+pub(crate) fn skip_if_history(
+    env: &Env<'_>,
+    streams: &mut StreamTable,
+    stream: &StreamId,
+    batch: &Batch,
+    sources: &[LinkId],
+) -> bool {
+    // Wall clocks decide only where no timeline can.
+    let old = batch.published_ms().saturating_add(HISTORY_AFTER_MS) < env.cx.me.wall_ms
+        && sources
+            .iter()
+            .filter_map(|id| env.links.get(*id))
+            .any(|link| !link.features.contains(Features::CUSTODY));
+    // Of an earlier join of a member that is there again: whoever passes it on now says it anew.
+    let is_over = env
+        .membership
+        .members()
+        .get(stream.origin)
+        .is_some_and(|member| member.record.facts().epoch > stream.epoch);
+    if !old || (env.membership.members().is_alive(stream.origin) && !is_over) {
+        return false;
+    }
+    let Some(inbound) = streams.get(stream) else { return false };
+    // What nobody had told of, or comes by itself, is news, whatever the clocks say.
+    let pulled = |repair: &Repair| sources.iter().any(|link| repair.has_asked(*link));
+    let begun = inbound.contiguous() > Sequence::ZERO || inbound.repair().is_some_and(pulled);
+    // Once a message of the stream has arrived as new, the rest is new too, whatever the clocks show.
+    let is_live = inbound.is_proven() && !inbound.is_past();
+    let is_history = !is_live && (is_over || (begun && batch.last() <= inbound.hearsay()));
+    if is_history {
+        streams.skip_history(stream, batch.first().previous());
+    }
+    is_history
+}
+
+/// The same of a stream of which nothing at all can be had any more: its origin joined
+/// before this node and takes no part, as far as is known.
+pub(crate) fn is_presumed_history(env: &Env<'_>, streams: &StreamTable, stream: &StreamId) -> bool {
+    !env.membership.members().is_complete()
+        && stream.epoch <= env.cx.me.epoch
+        && !env.membership.members().is_alive(stream.origin)
+        && streams.get(stream).is_some_and(|inbound| {
+            !inbound.is_dated() && !inbound.is_proven() && inbound.hearsay() > Sequence::ZERO
+        })
+}

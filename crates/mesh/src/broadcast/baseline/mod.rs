@@ -1,0 +1,88 @@
+//! Where each stream starts for this node: messages published before its join are history, never a gap.
+//!
+//! A joining node learns the boundary from a neighbor's baseline, and later from timelines. Nothing is
+//! delivered before the baseline is known (docs/protocol.md section 4.16).
+
+mod absence;
+mod exchange;
+mod reconnect;
+mod timeline_queue;
+mod timelines;
+
+use std::collections::BTreeMap;
+
+use peerchannel_wire::{Channels, Position};
+
+pub(crate) use self::absence::Absence;
+pub(crate) use self::exchange::{Discovery, is_presumed_history, skip_if_history};
+pub(crate) use self::reconnect::was_apart;
+use self::timeline_queue::TimelineQueue;
+pub(crate) use self::timelines::{TimelineOutcome, needs_timeline, request_timeline};
+use crate::context::{Depth, Moment};
+use crate::input::LinkId;
+use crate::links::{Links, PerLink};
+use crate::time::Time;
+
+/// The boundary between history and the messages that this node must deliver.
+#[derive(Debug)]
+pub(crate) struct JoinBaseline {
+    /// Whether the baseline is fixed. Until then, nothing is delivered.
+    known: bool,
+    /// Since when no neighbor has known the baseline either.
+    waiting_since: Option<Time>,
+    /// When a full frame of timelines last arrived, so that more of a baseline is likely to follow.
+    last_full_frame: Option<Time>,
+    absence: Absence,
+    /// By channel, the earliest time from which a subscription needs every message.
+    wanted_since: BTreeMap<Channels, Moment>,
+    peers: PerLink<Neighbor>,
+}
+
+/// The state of the baseline exchange with one neighbor.
+#[derive(Debug, Default)]
+struct Neighbor {
+    /// The local positions at link-up, if the neighbor is joining and still waits for this node's baseline.
+    owed_baseline: Option<Vec<Position>>,
+    /// Whether the neighbor sent its baseline as a transient node, whose timelines lag behind.
+    provisional_baseline: bool,
+    timelines: TimelineQueue,
+}
+
+impl JoinBaseline {
+    pub(crate) fn new(joined: Time) -> Self {
+        Self {
+            known: false,
+            waiting_since: None,
+            last_full_frame: None,
+            absence: Absence::new(joined),
+            wanted_since: BTreeMap::new(),
+            peers: PerLink::default(),
+        }
+    }
+
+    pub(crate) fn remove_link(&mut self, id: LinkId) {
+        self.peers.remove(id);
+    }
+
+    pub(crate) const fn is_known(&self) -> bool {
+        self.known
+    }
+
+    pub(crate) const fn absence(&self) -> &Absence {
+        &self.absence
+    }
+
+    pub(crate) const fn absence_mut(&mut self) -> &mut Absence {
+        &mut self.absence
+    }
+
+    /// Panics in a debug build if an invariant does not hold.
+    pub(crate) fn check(&self, links: &Links, depth: Depth) {
+        if depth == Depth::Full {
+            self.peers.check(links);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

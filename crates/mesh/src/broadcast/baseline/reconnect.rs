@@ -1,0 +1,87 @@
+//! Classifies new neighbors as joining or returning, and reports losses from absences and partitions.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Extension, Member, MemberStatus, NodeId};
+
+use super::JoinBaseline;
+use super::absence::LINK_TIMEOUT;
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::StreamTable;
+use crate::context::Moment;
+use crate::incomplete::IncompleteReason;
+use crate::input::LinkId;
+use crate::links::{Arrival, NeighborStatus};
+use crate::membership::Membership;
+use crate::time::Time;
+
+/// Whoever came back is told by all who become its neighbors for so long, and not by the first alone.
+const LATELY: Duration = Duration::from_secs(60);
+
+impl JoinBaseline {
+    /// What is known of a new neighbor before it sends its status. Call before its record is taken.
+    pub(crate) fn status_on_arrival(
+        &self,
+        membership: &Membership,
+        now: Time,
+        peer: NodeId,
+        joining: bool,
+        apart: bool,
+    ) -> NeighborStatus {
+        // After its own absence, this node may hold messages that nobody else has.
+        let arrival = match (joining, apart || self.absence.absent_since(now).is_some()) {
+            (true, _) => Arrival::Joining,
+            (false, true) => Arrival::Returning,
+            (false, false) => Arrival::Connected,
+        };
+        let unseen = membership
+            .members()
+            .get(peer)
+            .map_or(membership.members().is_complete(), |member| member.status == MemberStatus::Failed);
+        let partitioned = self.absence.failed_since(peer).filter(|_| unseen && !joining);
+        NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
+    }
+
+    /// Messages up to this age were published and forgotten while this node could not receive them.
+    /// The neighbors that shared its side of a partition missed them too.
+    pub(crate) fn report_absence(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &mut StreamTable,
+        now: Time,
+        age: Duration,
+    ) {
+        if !self.absence.admit_report(now) {
+            return;
+        }
+        if Moment::at(now).minus(age) >= self.absence.joined() {
+            streams.report_incomplete(env.cx, now, None, IncompleteReason::LongAbsence);
+        }
+        // Its own absence explains the loss, and is no concern of the others.
+        if self.absence.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
+            return;
+        }
+        let same_side = env.links.flooding().filter(|link| now.since(link.since) >= LINK_TIMEOUT);
+        for id in same_side.map(|link| link.id).collect::<Vec<_>>() {
+            env.links.send_extension(env.cx, id, &Extension::PartitionLoss(age));
+        }
+    }
+}
+
+/// Whether a node that becomes a neighbor may have missed something since it joined, as far as this
+/// one knows: it was gone, or joined in another part of the mesh. To be asked before its new record
+/// is taken.
+pub(crate) fn was_apart(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
+    if joining {
+        return false;
+    }
+    let heals = env.links.get(id).is_some_and(|link| link.heals_until.is_some());
+    let was_gone = |member: &Member| member.status != MemberStatus::Alive || member.record.facts().suspended;
+    match env.membership.members().get(peer) {
+        _ if heals => true,
+        Some(member) if was_gone(member) => true,
+        Some(_) => env.membership.members().since(peer).is_some_and(|at| now.since(at) < LATELY),
+        // Of a sample most are not known.
+        None => env.membership.members().is_complete(),
+    }
+}

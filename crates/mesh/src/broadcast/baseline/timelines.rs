@@ -1,0 +1,346 @@
+//! When neighbors send each other timelines, and what the receiver skips.
+//!
+//! Timelines are sent to a joining neighbor, to one that was out of reach, on request, and for
+//! messages that this node will never forward because it skipped or lost them.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Channels, Extension, Features, Position, Sequence, StreamId, StreamTimeline};
+
+use super::JoinBaseline;
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::{
+    ENDED_STREAM_LIFETIME_CROWDED, Evidence, FollowError, Inbound, Repair, StreamTable, has_ended, is_active,
+};
+use crate::context::{Moment, Timeline, Timer};
+use crate::input::LinkId;
+use crate::links::{Level, Link};
+use crate::time::Time;
+
+/// Pause between two frames on a link: the driver reports a congested lane meanwhile.
+const FRAME_PAUSE: Duration = Duration::from_millis(1);
+
+/// How long a requested timeline may take. At 5 % packet loss, retransmissions can exceed a second.
+const TIMELINE_WAIT: Duration = Duration::from_secs(3);
+
+/// A node's first digests show it the old streams of publishers outside its sampled table. Later it neither
+/// awaits their timelines nor asks again, which would help neighbors that withhold messages (a guess).
+const NEWCOMER_FOR: Duration = Duration::from_secs(10);
+
+/// After this long, digests have shown every stream that a known member had before (two rounds).
+const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
+
+/// A message published this long before a join, in ms, may still have been in flight then (a guess).
+const IN_FLIGHT_MS: u64 = 2000;
+
+/// The effect of a received timeline on its stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimelineOutcome {
+    /// The stream is not followed, or the timeline adds nothing.
+    Ignored,
+    /// The timeline was recorded, and the position is unchanged.
+    Recorded,
+    /// Messages were skipped as history, so held messages may be deliverable now.
+    Skipped,
+}
+
+impl JoinBaseline {
+    /// Sends a joining neighbor the timelines of live and recently ended streams.
+    pub(super) fn send_dated_baseline(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+    ) {
+        let own = streams.local().channels().map(|channel| env.cx.own_stream(channel));
+        let others = streams.iter().filter(|(stream, inbound)| is_in_baseline(env, now, stream, inbound));
+        let ids: Vec<StreamId> = own.chain(others.map(|(stream, _)| stream.clone())).collect();
+        if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).timelines.end_with_baseline();
+        }
+        self.send_timelines(env, streams, now, id, ids);
+    }
+
+    /// Sends a neighbor that was out of reach the streams since its join that digests may omit.
+    pub(crate) fn send_missed_timelines(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+    ) {
+        let Some(link) = env.links.get(id) else { return };
+        let Some(joined) = link.status.joined() else { return };
+        let missed = |(stream, inbound): &(&StreamId, &Inbound)| {
+            let omitted =
+                !inbound.is_proven() || inbound.is_over() || has_ended(env.cx, env.membership, stream);
+            let sent = link.status.is_joining() && is_in_baseline(env, now, stream, inbound);
+            let verifiable = env.membership.certificates().own().is_none()
+                || env.membership.members().get(stream.origin).is_some();
+            omitted && !sent && (verifiable || !inbound.is_proven()) && inbound.advanced_since(joined)
+        };
+        let ids: Vec<StreamId> = streams.iter().filter(missed).map(|(stream, _)| stream.clone()).collect();
+        self.send_timelines(env, streams, now, id, ids);
+    }
+
+    /// This node passed over messages. Neighbors that joined before them must learn that they exist.
+    pub(crate) fn relay_timeline(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        stream: &StreamId,
+    ) {
+        let Some(inbound) = streams.get(stream) else { return };
+        let concerned: Vec<LinkId> = env
+            .links
+            .flooding()
+            .filter(|link| !inbound.sources().has(link.id, inbound.processed()))
+            .filter(|link| link.status.joined().is_some_and(|joined| inbound.advanced_since(joined)))
+            .map(|link| link.id)
+            .collect();
+        for id in concerned {
+            self.send_timelines(env, streams, now, id, [stream.clone()]);
+        }
+    }
+
+    /// Whether a stream that has not begun here is likely enough to predate the join to wait for its timeline.
+    pub(crate) fn may_be_history(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
+        let is_newcomer = Moment::at(now).since(self.absence.joined()) < NEWCOMER_FOR;
+        has_ended(env.cx, env.membership, stream)
+            || (is_newcomer && !env.membership.members().is_alive(stream.origin))
+    }
+
+    /// Whether the first pull of a stream waits for its timeline: the stream may be history.
+    pub(crate) fn awaits_timeline(
+        &self,
+        env: &Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        stream: &StreamId,
+    ) -> bool {
+        let unknown = |inbound: &&Inbound| !inbound.is_proven() && lacks_timeline(env, stream, inbound);
+        let Some(inbound) = streams.get(stream).filter(unknown) else { return false };
+        let dates = |(id, _)| env.links.get(id).is_some_and(|link| link.status.joined().is_some());
+        // Half of the repair limit is reserved for the pull.
+        let waits = |repair: &Repair| {
+            repair.timeline_requested().is_some_and(|(_, at)| now.since(at) < TIMELINE_WAIT)
+                && now.since(repair.since()) < env.cx.config.repair_limit / 2
+        };
+        inbound.repair().is_some_and(waits)
+            && self.may_be_history(env, now, stream)
+            && (!inbound.is_dated() || has_ended(env.cx, env.membership, stream))
+            && inbound.sources().iter().any(dates)
+    }
+
+    pub(crate) fn send_timelines(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+        ids: impl IntoIterator<Item = StreamId>,
+    ) {
+        let known = ids.into_iter().filter(|stream| streams.timeline_of(env.cx, stream).is_some()).collect();
+        let limit = env.cx.config.streams_max + env.cx.config.channels_per_join();
+        if let Some(link) = env.links.get(id).filter(|link| link.features.contains(Features::CUSTODY)) {
+            self.peers.of_mut(link).timelines.extend(known, limit);
+            self.schedule_timelines(env, now, id);
+        }
+    }
+
+    pub(crate) fn on_control_level(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: Level) {
+        if let Some(link) = env.links.get(id) {
+            self.peers.of_mut(link).timelines.set_congested(level != Level::Low);
+            self.schedule_timelines(env, now, id);
+        }
+    }
+
+    fn schedule_timelines(&mut self, env: &mut Env<'_>, at: Time, id: LinkId) {
+        let ready = env
+            .links
+            .get(id)
+            .is_some_and(|link| link.carries_floods() && self.peers.of(link).timelines.is_ready());
+        if ready && !env.cx.timers.is_set(&Timer::Timelines(id)) {
+            env.cx.timers.set(Timer::Timelines(id), at);
+        }
+    }
+
+    /// Sends the next frame of a link's queue.
+    pub(crate) fn flush_timelines(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        id: LinkId,
+    ) {
+        let link = env
+            .links
+            .get(id)
+            .filter(|link| link.carries_floods() && self.peers.of(link).timelines.is_ready());
+        let Some((ids, ends_baseline)) = link.map(|link| self.peers.of_mut(link).timelines.next_frame())
+        else {
+            return;
+        };
+        let export = |stream| {
+            let (contiguous, timeline) = streams.timeline_of(env.cx, &stream)?;
+            Some(StreamTimeline {
+                position: Position { stream, contiguous },
+                checkpoints: timeline.export(now, contiguous),
+            })
+        };
+        let timelines = ids.into_iter().filter_map(export).collect();
+        env.links.send_extension(env.cx, id, &Extension::Timelines { streams: timelines, ends_baseline });
+        self.schedule_timelines(env, now + FRAME_PAUSE, id);
+    }
+
+    /// Merges a neighbor's timeline, and skips the messages that it dates before this node's join.
+    pub(crate) fn apply_timeline(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &mut StreamTable,
+        now: Time,
+        from: LinkId,
+        received: &StreamTimeline,
+    ) -> TimelineOutcome {
+        let Position { stream, contiguous } = &received.position;
+        let known = streams.may_be_forgotten(env.cx, env.membership, stream)
+            || streams.is_dormant_through(stream, *contiguous);
+        if known || env.cx.is_own(stream) || *contiguous == Sequence::ZERO {
+            return TimelineOutcome::Ignored;
+        }
+        let mut timeline = Timeline::default();
+        timeline.merge(now, &received.checkpoints);
+        let history = timeline.before(self.absence.joined());
+        // A restored publisher may have committed these below an epoch that is retired here.
+        if history < *contiguous {
+            streams.readmit(stream.origin, stream.epoch);
+        }
+        let joining = !self.known;
+        let may_skip = joining || self.may_skip_late(env, streams, now, &received.position, &timeline);
+        let inbound = match streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {
+            Ok(inbound) => inbound,
+            Err(FollowError::Full) => {
+                if history < *contiguous {
+                    streams.refuse_stream(env.cx, now, stream);
+                } else {
+                    env.cx.overloaded("streams");
+                }
+                return TimelineOutcome::Ignored;
+            }
+            Err(FollowError::Stale) => return TimelineOutcome::Ignored,
+        };
+        inbound.merge_timeline(now, received, may_skip);
+        if !may_skip || history <= inbound.contiguous() {
+            return TimelineOutcome::Recorded;
+        }
+        streams.skip_dated(now, from, &received.position, history, !joining);
+        self.relay_timeline(env, streams, now, stream);
+        TimelineOutcome::Skipped
+    }
+
+    /// Whether a timeline that arrives after the baseline may still mark messages as history.
+    fn may_skip_late(
+        &self,
+        env: &Env<'_>,
+        streams: &StreamTable,
+        now: Time,
+        position: &Position,
+        timeline: &Timeline,
+    ) -> bool {
+        let stream = &position.stream;
+        let begun = streams.is_dormant_through(stream, Sequence::ZERO)
+            || streams.get(stream).is_some_and(|inbound| {
+                inbound.processed() > Sequence::ZERO && !is_inactive_and_unseen(env, stream, inbound)
+            });
+        // Timelines are not signed: a neighbor must not hide the new stream of a familiar member.
+        let familiar = !has_ended(env.cx, env.membership, stream)
+            && env
+                .membership
+                .members()
+                .since(stream.origin)
+                .is_some_and(|since| now.since(since) >= STREAMS_KNOWN_AFTER);
+        // Patterns sort before single channels.
+        let patterns =
+            self.wanted_since.iter().take_while(|(channels, _)| !matches!(channels, Channels::One(_)));
+        let wanted = patterns
+            .chain(self.wanted_since.get_key_value(&Channels::One(stream.channel.clone())))
+            .any(|(channels, since)| {
+                channels.contains(&stream.channel) && timeline.before(*since) < position.contiguous
+            });
+        !begun && !familiar && !wanted
+    }
+
+    /// A subscription needs every message of some channels from this time on, also of streams that turn up late.
+    pub(crate) fn want_since(&mut self, channels: Channels, since: Moment) {
+        let earliest = self.wanted_since.entry(channels).or_insert(since);
+        *earliest = since.min(*earliest);
+    }
+}
+
+fn is_in_baseline(env: &Env<'_>, now: Time, stream: &StreamId, inbound: &Inbound) -> bool {
+    let ended = inbound.is_over() || has_ended(env.cx, env.membership, stream);
+    !ended || inbound.advanced_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED))
+}
+
+/// Asks `sources` for the timeline of a stream whose beginning is missing: it may predate the join.
+pub(crate) fn request_timeline(
+    env: &mut Env<'_>,
+    streams: &mut StreamTable,
+    now: Time,
+    stream: &StreamId,
+    sources: impl IntoIterator<Item = LinkId>,
+) {
+    let is_undated = streams.get(stream).is_some_and(|inbound| lacks_timeline(env, stream, inbound));
+    let Some(inbound) = streams.get_mut(stream).filter(|_| is_undated) else { return };
+    let has_begun = inbound.processed() > Sequence::ZERO;
+    let Some(mut requested) = inbound.repair().map(Repair::timeline_requested) else { return };
+    // A source that has nothing undated would answer with the same timeline, and be asked again.
+    let can_extend = |id: &LinkId| !has_begun || inbound.sources().has(*id, inbound.dated_through().next());
+    for id in sources.into_iter().filter(can_extend) {
+        if env.links.get(id).is_some_and(Link::is_up) && env.links.supports(id, Features::CUSTODY) {
+            env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
+            // Only the loss of that source restarts the wait: silent ones must not prolong it.
+            if requested.is_none_or(|(asked, _)| env.links.get(asked).is_none()) {
+                requested = Some((id, now));
+            }
+        }
+    }
+    if let Some(repair) = inbound.repair_mut() {
+        repair.set_timeline_requested(requested);
+    }
+}
+
+/// Returns whether a batch could be history, given its timestamp, and the neighbor can send its timeline.
+pub(crate) fn needs_timeline(
+    env: &Env<'_>,
+    streams: &StreamTable,
+    from: LinkId,
+    (stream, last): (&StreamId, Sequence),
+    published_ms: u64,
+) -> bool {
+    // A publisher has no timeline of its uncommitted messages.
+    let dates = |link: &Link| link.status.joined().is_some() && link.peer != stream.origin;
+    // Every message after one that was dated after the join is new.
+    let is_undated = |inbound: &Inbound| {
+        (inbound.dated_through()..last).contains(&inbound.processed()) && lacks_timeline(env, stream, inbound)
+    };
+    published_ms.saturating_add(IN_FLIGHT_MS) < env.cx.me.wall_ms
+        && streams.get(stream).is_some_and(is_undated)
+        && env.links.get(from).is_some_and(dates)
+}
+
+/// Whether a timeline could still mark missing messages of a stream as history.
+fn lacks_timeline(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
+    if inbound.processed() == Sequence::ZERO {
+        return !inbound.is_dated();
+    }
+    inbound.known_through() > inbound.dated_through() && is_inactive_and_unseen(env, stream, inbound)
+}
+
+/// Whether a stream may have ended and none of it has arrived here. The neighbor that dated its beginning may
+/// have been cut off before its end.
+fn is_inactive_and_unseen(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
+    !inbound.is_proven() && inbound.is_dated() && !is_active(env, stream)
+}

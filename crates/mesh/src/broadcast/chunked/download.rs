@@ -1,0 +1,426 @@
+//! The receiving side of a transfer: reassemblies, chunk requests and timeouts.
+//!
+//! Chunks are forwarded as they arrive, once the manifest is verified (docs/protocol.md section 4.14).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use peerchannel_wire::{
+    Chunk, ChunkPull, ChunkSet, ChunksLater, ControlFrame, Features, Flood, Large, Manifest, Put, Route,
+    Sequence, StreamId, StreamRange, Supply,
+};
+
+use super::ChunkTransfers;
+use super::reassembly::{ChunkRequest, ManifestHeader, Reassembly};
+use super::upload::{TICK, is_sent_in_chunks};
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::{Sources, StreamTable};
+use crate::context::{Context, MessageId, Timer};
+use crate::input::LinkId;
+use crate::policy::Policy;
+use crate::time::Time;
+
+/// A neighbor that was asked for chunks has this long at least to send the next: where a link is
+/// slow, or the way to this node, it takes some 100 ms (a guess).
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How a received manifest relates to the reassemblies in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ManifestMatch {
+    /// The message is not being reassembled.
+    New,
+    /// The message is being reassembled from the same manifest.
+    Duplicate,
+    /// The manifests differ: one is forged, or the publisher equivocates.
+    Conflicting,
+}
+
+/// A large message of which all chunks have arrived.
+#[derive(Debug)]
+pub(crate) struct Reassembled {
+    pub(crate) flood: Flood,
+    /// The neighbors that have the message, the most recent sender first.
+    pub(crate) sources: Vec<LinkId>,
+    /// The neighbors to which the manifest was forwarded.
+    pub(crate) forwarded_to: Vec<LinkId>,
+}
+
+impl ChunkTransfers {
+    /// Compares a manifest with the reassembly in progress, and adds its sender as a source if they match.
+    pub(crate) fn match_manifest(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        key: &MessageId,
+        large: &Large,
+    ) -> ManifestMatch {
+        let Some(reassembly) = self.reassemblies.get_mut(key) else { return ManifestMatch::New };
+        if *reassembly.manifest() != large.manifest {
+            return ManifestMatch::Conflicting;
+        }
+        reassembly.note(from, large.supply, now);
+        ManifestMatch::Duplicate
+    }
+
+    /// Starts the reassembly of a live message. `sources` holds the neighbors' positions in its stream.
+    pub(crate) fn begin_live(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        large: Large,
+        sources: &Sources,
+    ) {
+        let Large { stream, hops, route, supply, manifest } = large;
+        let (key, hops) = ((stream, manifest.sequence()), hops.saturating_add(1));
+        let mut reassembly = Reassembly::new(ManifestHeader { hops, route, manifest }, now);
+        reassembly.refused = is_too_large(env.cx, reassembly.manifest());
+        let by_origin = env.links.get(from).is_some_and(|link| link.peer == key.0.origin);
+        reassembly.add_source(from, by_origin, now);
+        reassembly.note(from, supply, now);
+        for (other, has) in sources.iter() {
+            if has >= key.1 && env.links.supports(other, Features::LARGE_MESSAGES) {
+                reassembly.add_source(other, false, now);
+            }
+        }
+        self.reassemblies.insert(key, reassembly);
+        env.cx.timers.set_by(Timer::Chunks, now + TICK);
+    }
+
+    /// Starts the reassembly of a message that was pulled as history.
+    pub(crate) fn begin_history(&mut self, cx: &mut Context, now: Time, from: LinkId, large: Large) {
+        let Large { stream, hops, route, supply, manifest } = large;
+        let (key, hops) = ((stream, manifest.sequence()), hops.saturating_add(1));
+        let mut reassembly = Reassembly::new(ManifestHeader { hops, route, manifest }, now);
+        reassembly.note(from, supply, now);
+        // The signature is verified with the complete batch. No chunk of history is forwarded before that.
+        reassembly.verified = true;
+        self.reassemblies.insert(key, reassembly);
+        cx.timers.set_by(Timer::Chunks, now + TICK);
+    }
+
+    /// Records that the signature of a manifest is valid, and returns its reassembly.
+    pub(crate) fn mark_verified(&mut self, key: &MessageId) -> Option<&Reassembly> {
+        let reassembly = self.reassemblies.get_mut(key)?;
+        reassembly.verified = true;
+        Some(reassembly)
+    }
+
+    /// Returns the reassembly of a message if its chunks may be forwarded before it is complete.
+    pub(crate) fn forwardable(&self, policy: &Policy, key: &MessageId) -> Option<&Reassembly> {
+        self.reassemblies.get(key).filter(|reassembly| may_forward(policy, key, reassembly))
+    }
+
+    /// Records the neighbors to which a manifest was forwarded.
+    pub(crate) fn record_forwarded(&mut self, key: &MessageId, links: Vec<LinkId>) {
+        if let Some(reassembly) = self.reassemblies.get_mut(key) {
+            reassembly.forwarded_to.extend(links);
+        }
+    }
+
+    /// Stores and forwards a chunk. Returns the id and route of its message if the chunk is new. `is_unwanted`
+    /// reports whether a neighbor has opted out of a stream.
+    pub(crate) fn on_chunk(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &mut StreamTable,
+        now: Time,
+        from: LinkId,
+        chunk: Chunk,
+        is_unwanted: impl Fn(LinkId, &StreamId) -> bool,
+    ) -> Option<(MessageId, Route)> {
+        if !env.links.supports(from, Features::LARGE_MESSAGES) {
+            env.cx.report_violation(from, "a chunk on a link without the feature");
+            return None;
+        }
+        let Chunk { stream, sequence, index, data } = chunk;
+        let (key, index) = ((stream, sequence), index as usize);
+        // One that comes late, after the message is complete or was given up.
+        let reassembly = self.reassemblies.get_mut(&key).filter(|reassembly| !reassembly.refused)?;
+        let first = !reassembly.has_begun();
+        let (put, cancellations) = reassembly.put(from, index, &data, now);
+        let (verified, route) = (reassembly.verified, reassembly.route);
+        match put {
+            Put::Wrong if reassembly.is_accountable(from) => {
+                env.cx.report_violation(from, "a chunk that is no part of its message");
+                return None;
+            }
+            Put::Wrong => {
+                // Its origin gave it another message of this number.
+                reassembly.forget(from);
+                send_chunk_requests(env.cx, &key, vec![(from, ChunkSet::default())]);
+                self.request_chunks(env, now, &key);
+                return None;
+            }
+            Put::Had => return None,
+            Put::New => {}
+        }
+        env.policy.note_copies(env.links, now, from, 0);
+        send_chunk_requests(env.cx, &key, cancellations);
+        if let Some(inbound) = streams.get_mut(&key.0) {
+            inbound.record_chunk(now);
+        }
+
+        if verified {
+            self.forward_chunk(env, now, &key, index, &data);
+            if first {
+                self.announce_large(env, now, &key, is_unwanted);
+            }
+        }
+        self.request_chunks(env, now, &key);
+        Some((key, route))
+    }
+
+    /// The first chunk is here: whoever waits for its turn elsewhere may have the message from
+    /// this node, if it has time.
+    fn announce_large(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        key: &MessageId,
+        is_unwanted: impl Fn(LinkId, &StreamId) -> bool,
+    ) {
+        let Some(reassembly) = self.forwardable(env.policy, key) else {
+            return;
+        };
+        if !is_sent_in_chunks(reassembly.manifest().size()) || !self.uploads.has_free_slot(key, now) {
+            return;
+        }
+        let knows = |id: &LinkId| reassembly.has_source(*id) || reassembly.forwarded_to.contains(id);
+        let lacking: Vec<LinkId> = env
+            .links
+            .flooding()
+            .filter(|link| link.features.contains(Features::LARGE_MESSAGES) && link.peer != key.0.origin)
+            .filter(|link| !is_unwanted(link.id, &key.0))
+            .map(|link| link.id)
+            .filter(|id| !knows(id))
+            .collect();
+        for id in lacking {
+            let range = StreamRange::new(key.0.clone(), key.1, key.1);
+            env.cx.send_control(id, ControlFrame::Announce(range.into_iter().collect()));
+        }
+    }
+
+    /// Removes and returns a message if all of its chunks have arrived and its manifest is verified.
+    pub(crate) fn take_complete(
+        &mut self,
+        cx: &mut Context,
+        streams: &mut StreamTable,
+        key: &MessageId,
+    ) -> Option<Reassembled> {
+        self.reassemblies
+            .get(key)
+            .filter(|reassembly| reassembly.missing().is_empty() && reassembly.verified)?;
+        let mut reassembly = self.reassemblies.remove(key)?;
+        let (hops, route) = (reassembly.hops, reassembly.route);
+        let forwarded_to = std::mem::take(&mut reassembly.forwarded_to);
+        if is_sent_in_chunks(reassembly.manifest().size()) {
+            // This frees the senders' upload slots.
+            send_chunk_requests(cx, key, reassembly.cancellations());
+        }
+        let (assembly, mut sources) = reassembly.into_parts();
+        let batch = Arc::new(assembly.finish()?);
+        if route != Route::History
+            && let Some(inbound) = streams.get_mut(&key.0)
+        {
+            let senders = inbound.end_verifying(key.1).unwrap_or_default();
+            let others: Vec<LinkId> = senders.into_iter().filter(|link| !sources.contains(link)).collect();
+            sources.extend(others);
+        }
+        let flood = Flood { stream: key.0.clone(), hops: hops - 1, route, batch };
+        Some(Reassembled { flood, sources, forwarded_to })
+    }
+
+    /// Asks neighbors for what nobody is asked for.
+    pub(crate) fn request_chunks(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+        let mut nearest: Vec<(Duration, LinkId)> =
+            env.links.flooding().map(|link| (link.rtt, link.id)).collect();
+        nearest.sort_unstable();
+        let nearest: Vec<LinkId> = nearest.into_iter().map(|(_, id)| id).collect();
+        // Before that only who sent the manifest unasked has a word in it.
+        let Some(reassembly) = self.reassemblies.get_mut(key).filter(|reassembly| reassembly.verified) else {
+            return;
+        };
+        let asks = reassembly.next(now, &nearest);
+        send_chunk_requests(env.cx, key, asks);
+    }
+
+    /// A neighbor has shown that it has messages of a stream, or gets them.
+    pub(crate) fn note_source(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        range: &StreamRange,
+        whole: bool,
+    ) {
+        if self.reassemblies.is_empty() || !env.links.supports(from, Features::LARGE_MESSAGES) {
+            return;
+        }
+        for key in self.reassemblies.within(range) {
+            if let Some(reassembly) = self.reassemblies.get_mut(&key) {
+                reassembly.add_source(from, whole, now);
+                self.request_chunks(env, now, &key);
+            }
+        }
+    }
+
+    pub(crate) fn on_chunks_later(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, later: ChunksLater) {
+        if !env.links.supports(from, Features::LARGE_MESSAGES) {
+            return env.cx.report_violation(from, "chunks put off on a link without the feature");
+        }
+        let key = (later.stream, later.sequence);
+        if let Some(reassembly) = self.reassemblies.get_mut(&key) {
+            reassembly.postpone(from);
+            self.request_chunks(env, now, &key);
+        }
+    }
+
+    /// Removes a source that no longer retains a message. Returns whether it was the last one, in which case
+    /// the reassembly is dropped.
+    pub(crate) fn on_chunks_refused(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &mut StreamTable,
+        now: Time,
+        from: LinkId,
+        key: &MessageId,
+    ) -> bool {
+        let Some(reassembly) = self.reassemblies.get_mut(key) else { return false };
+        reassembly.forget(from);
+        let was_last = reassembly.has_no_source();
+        if was_last {
+            self.drop_reassembly(streams, key);
+        } else {
+            self.request_chunks(env, now, key);
+        }
+        was_last
+    }
+
+    /// Replaces the sources of a message that have timed out. Returns whether the repair limit has expired.
+    pub(crate) fn poll_reassembly(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) -> bool {
+        let Some(reassembly) = self.reassemblies.get_mut(key) else { return false };
+        if env.links.flooding().next().is_none() {
+            // The limit counts only while there is a neighbor to request chunks from.
+            reassembly.progress = now;
+            return false;
+        }
+        if now.since(reassembly.progress) >= env.cx.config.repair_limit {
+            return true;
+        }
+        let timeout = |id| env.links.get(id).map_or(CHUNK_TIMEOUT, |link| CHUNK_TIMEOUT.max(link.rtt * 4));
+        let cancellations = reassembly.time_out_sources(now, timeout);
+        send_chunk_requests(env.cx, key, cancellations);
+        self.request_chunks(env, now, key);
+        false
+    }
+
+    /// Sets the chunk timer if any transfer is in progress.
+    pub(crate) fn schedule_poll(&self, cx: &mut Context, now: Time) {
+        if !self.reassemblies.is_empty() || self.has_uploads() {
+            cx.timers.set_by(Timer::Chunks, now + TICK);
+        }
+    }
+
+    /// A link carries nothing more: others are asked for what it was to send.
+    pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.cancel_uploads(env, now, id);
+        for key in self.reassemblies.keys() {
+            if let Some(reassembly) = self.reassemblies.get_mut(&key) {
+                reassembly.forget(id);
+                self.request_chunks(env, now, &key);
+            }
+        }
+    }
+
+    /// Cancels the reassembly of a message that arrived in one frame, from a neighbor without chunk support.
+    pub(crate) fn supersede(
+        &mut self,
+        cx: &mut Context,
+        streams: &mut StreamTable,
+        stream: &StreamId,
+        sequence: Sequence,
+    ) {
+        if self.is_receiving(stream, sequence) {
+            self.cancel_reassembly(cx, streams, &(stream.clone(), sequence));
+        }
+    }
+
+    /// Cancels the requests for a message's chunks, and drops its reassembly.
+    pub(crate) fn cancel_reassembly(&mut self, cx: &mut Context, streams: &mut StreamTable, key: &MessageId) {
+        let cancellations = self.reassemblies.get(key).map(Reassembly::cancellations).unwrap_or_default();
+        send_chunk_requests(cx, key, cancellations);
+        self.drop_reassembly(streams, key);
+    }
+
+    /// Evicts the longest-stalled reassembly if `size` more bytes would exceed `limit`, and returns its id.
+    pub(crate) fn evict_stalled(
+        &mut self,
+        streams: &mut StreamTable,
+        now: Time,
+        size: usize,
+        limit: usize,
+    ) -> Option<MessageId> {
+        let stalled = self.reassemblies.eviction_candidate(now, size, limit)?;
+        self.drop_reassembly(streams, &stalled);
+        Some(stalled)
+    }
+
+    pub(crate) fn drop_reassembly(&mut self, streams: &mut StreamTable, key: &MessageId) {
+        let Some(reassembly) = self.reassemblies.remove(key) else { return };
+        if reassembly.is_live()
+            && let Some(inbound) = streams.get_mut(&key.0)
+        {
+            inbound.end_verifying(key.1);
+        }
+    }
+
+    /// Returns whether a message is being reassembled, live or as history.
+    pub(crate) fn is_reassembling(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        !self.reassemblies.is_empty() && self.reassemblies.get(&(stream.clone(), sequence)).is_some()
+    }
+
+    /// Returns whether a message is being reassembled for live delivery.
+    pub(crate) fn is_receiving(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        !self.reassemblies.is_empty()
+            && self.reassemblies.get(&(stream.clone(), sequence)).is_some_and(Reassembly::is_live)
+    }
+
+    /// Returns the messages that are being reassembled.
+    pub(crate) fn in_progress(&self) -> Vec<MessageId> {
+        self.reassemblies.keys()
+    }
+
+    /// Returns the messages of a range that are being reassembled.
+    pub(crate) fn in_progress_within(&self, range: &StreamRange) -> Vec<MessageId> {
+        if self.reassemblies.is_empty() { Vec::new() } else { self.reassemblies.within(range) }
+    }
+
+    /// Returns the bytes that are reserved for reassemblies.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.reassemblies.bytes()
+    }
+}
+
+/// Whether chunks go on before all are here. A propagation filter wants to see the message.
+pub(super) fn may_forward(policy: &Policy, key: &MessageId, reassembly: &Reassembly) -> bool {
+    reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
+}
+
+pub(crate) fn stop(cx: &mut Context, link: LinkId, key: &MessageId, supply: Supply) {
+    if supply != Supply::Asked {
+        send_chunk_requests(cx, key, vec![(link, ChunkSet::default())]);
+    }
+}
+
+fn send_chunk_requests(cx: &mut Context, key: &MessageId, asks: Vec<ChunkRequest>) {
+    for (link, chunks) in asks {
+        let (stream, sequence) = key.clone();
+        cx.send_control(link, ControlFrame::ChunkPull(ChunkPull { stream, sequence, chunks }));
+    }
+}
+
+/// Returns whether a message exceeds the size that this node accepts.
+pub(crate) fn is_too_large(cx: &Context, manifest: &Manifest) -> bool {
+    manifest.size() > cx.config.hold_back_bytes
+}

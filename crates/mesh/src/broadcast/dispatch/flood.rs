@@ -1,0 +1,264 @@
+//! The receive path of a batch, top to bottom: deduplicate, verify, filter, retain, forward, deliver.
+//!
+//! Each node accepts the first copy whose signature verifies (docs/protocol.md section 4).
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use peerchannel_wire::{Flood, NodeId, Route, Sequence, StreamId};
+
+use super::{Broadcast, recovery_parts, striping_parts};
+use crate::broadcast::baseline::{is_presumed_history, skip_if_history};
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::repair::compare_with_parent;
+use crate::broadcast::stream::{BatchArrival, Evidence, FollowError, Inserted, Loss};
+use crate::context::Job;
+use crate::input::LinkId;
+use crate::membership::Certification;
+use crate::output::Output;
+use crate::store::Retained;
+use crate::time::Time;
+
+impl Broadcast {
+    pub(crate) fn on_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let now_ms = env.cx.wall_ms(now);
+        if flood.stream.origin == env.cx.me.node && flood.stream.epoch >= env.cx.me.epoch {
+            return self.on_duplicate(env, now, from, &flood);
+        }
+        if self.lacks_certificate(env, from, flood.stream.origin) {
+            return self.buffer_uncertified(env, now, from, flood);
+        }
+        let inbound = match self.streams.follow(&flood.stream, Sequence::ZERO, Evidence::Received, now) {
+            Ok(inbound) => inbound,
+            Err(FollowError::Stale) => {
+                self.events
+                    .push_back(BroadcastEvent::StaleStream { link: from, stream: flood.stream.clone() });
+                return self.on_duplicate(env, now, from, &flood);
+            }
+            Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &flood.stream),
+        };
+        inbound.record_copy(now, from, last, flood.route);
+        if inbound.flow().has_backlog() {
+            compare_with_parent(env, &mut recovery_parts!(self), now, from, &flood);
+        }
+        if self.recovery.defer_until_dated(
+            env,
+            &mut recovery_parts!(self),
+            now,
+            from,
+            (&flood.stream, last),
+            flood.batch.published_ms(),
+        ) {
+            return;
+        }
+        let Some(inbound) = self.streams.get_mut(&flood.stream) else { return };
+        if inbound.has_all(first, last)
+            && !inbound.is_disproved_by(first, flood.batch.published_ms(), now, now_ms)
+        {
+            return self.on_duplicate(env, now, from, &flood);
+        }
+        // Of one that comes in chunks meanwhile the whole is welcome.
+        let in_chunks = self.chunks.is_reassembling(&flood.stream, first);
+        // A copy of a batch that is being verified counts as a source, but does not mark the batch as seen.
+        if !in_chunks && inbound.add_verifying_source(first, from) {
+            return self.on_duplicate(env, now, from, &flood);
+        }
+        if !env.cx.config.origin_auth {
+            return self.accept(env, now, flood, &[from], &[]);
+        }
+        let Some(signature) = flood.batch.signature().copied() else {
+            return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
+        };
+        if !env.cx.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
+            // Its sender has it: it is pulled when there is room.
+            self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
+            return env.cx.overloaded("verifications");
+        }
+        inbound.begin_verifying(first, last, from);
+        let signer = flood.stream.origin;
+        let transcript = flood.batch.transcript(&env.cx.me.mesh, &flood.stream);
+        let job = env.cx.jobs.add(Job::VerifyBatch(flood));
+        env.cx.push_output(Output::Verify { job, signer, transcript, signature });
+    }
+
+    pub(crate) fn on_batch_verified(&mut self, env: &mut Env<'_>, now: Time, flood: Flood, valid: bool) {
+        let sources = self
+            .streams
+            .get_mut(&flood.stream)
+            .and_then(|inbound| inbound.end_verifying(flood.batch.first()))
+            .unwrap_or_default();
+        if valid {
+            return self.accept(env, now, flood, &sources, &[]);
+        }
+        env.cx.stats.bad_signatures += 1;
+        // Every node verifies before it forwards, so the neighbor that sent this one is at
+        // fault. Others sent a copy that may be good: it will be pulled.
+        if let Some(from) = sources.first() {
+            env.cx.report_violation(*from, "a batch with a bad signature");
+        }
+        self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
+    }
+
+    /// A batch that is authentic and brings something new. It came from `sources`, and is on its
+    /// way to those who were `told` of it.
+    pub(super) fn accept(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        flood: Flood,
+        sources: &[LinkId],
+        told: &[LinkId],
+    ) {
+        let is_bulk = flood.is_bulk();
+        let Flood { stream, hops, route, batch } = flood;
+        let hops = hops.saturating_add(1);
+        let now_ms = env.cx.wall_ms(now);
+        // It may have made room for another while its signature was verified.
+        match self.streams.follow(&stream, Sequence::ZERO, Evidence::Received, now) {
+            Ok(inbound) if inbound.is_disproved_by(batch.first(), batch.published_ms(), now, now_ms) => {
+                self.streams.roll_back(&stream, (batch.first(), batch.last()), sources);
+            }
+            Ok(inbound) if !inbound.has_all(batch.first(), batch.last()) => {
+                inbound.flow_mut().note_arrived(batch.last(), is_bulk);
+            }
+            Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &stream),
+            Ok(_) | Err(FollowError::Stale) => return,
+        }
+        self.chunks.supersede(env.cx, &mut self.streams, &stream, batch.first());
+        self.recovery.update_reorder_delay(&self.streams, &stream, &batch, sources);
+        self.recovery.detect_withholding(env, &mut recovery_parts!(self), now, &stream, &batch, sources);
+        self.streams.skip_unsubscribed(&stream, batch.first());
+        // An earlier epoch of this node is relayed, but not delivered back to it.
+        let is_history = stream.origin == env.cx.me.node
+            || skip_if_history(env, &mut self.streams, &stream, &batch, sources);
+        let arrival = BatchArrival { hops, sources, is_history, baseline_known: self.baseline.is_known() };
+        let Inserted { fresh, barred, in_order } = self.streams.insert_batch(env, &stream, &batch, arrival);
+        if fresh > 0
+            && let Some(inbound) = self.streams.get_mut(&stream)
+        {
+            inbound.flow_mut().note(now, &batch);
+        }
+        self.recovery.note_activity(env, now);
+        if let Some(first) = sources.first().filter(|first| env.links.get(**first).is_some()) {
+            if fresh > 0 {
+                env.policy.note_first_copies(env.links, now, *first, fresh);
+            }
+            if !self.streams.is_striped(&stream, batch.first()) {
+                self.tree.note_first_copy(env, *first, stream.origin, route);
+            }
+        }
+        let keyed = batch.keys().next().is_some();
+        let passed_on = if barred.is_empty() {
+            Some(batch)
+        } else {
+            batch.withhold(|sequence| barred.contains(&sequence)).map(Arc::new)
+        };
+        let mut waits = false;
+        if let Some(batch) = passed_on {
+            env.store.keep(&stream, Retained { batch: batch.clone(), hops, route });
+            // What brought nothing new was passed on before: without this, copies of a batch
+            // with a withheld body would circle for as long as that body is missing.
+            if fresh > 0 {
+                let have = if told.is_empty() { Cow::from(sources) } else { [sources, told].concat().into() };
+                let flood = Flood { stream: stream.clone(), hops, route, batch };
+                waits = self.striping.forward_striped(env, &mut striping_parts!(self), now, &flood, &have)
+                    || self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &have)
+                    || !told.is_empty();
+            }
+        }
+        // On the tree of another it may be on the way of the next message, without a word before.
+        let used = waits || route != Route::OwnTree;
+        // Messages with a key come to everybody, whatever becomes of the others.
+        if fresh > 0
+            && (used || !keyed)
+            && self.tree.update_suppression(env, &mut self.streams, &stream, sources, used)
+        {
+            self.recovery.resume_streams(env, &mut recovery_parts!(self), now, std::slice::from_ref(&stream));
+        }
+        let Some(deliveries) = in_order else { return self.advance(env, now, &stream) };
+        env.cx.stats.delivered += fresh;
+        env.cx.outputs.deliver(deliveries);
+        self.acknowledge(now, &stream);
+        self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &stream);
+    }
+
+    /// Delivers the messages that are next in order, acknowledges them, and checks for missing ones.
+    pub(super) fn advance(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        if !self.baseline.is_known() {
+            return;
+        }
+        if self.streams.deliver_ready(env.cx, stream) {
+            self.acknowledge(now, stream);
+        }
+        self.recovery.detect_loss(env, &mut recovery_parts!(self), now, stream);
+    }
+
+    /// Reports lost messages as a gap, and continues the stream after them.
+    pub(super) fn give_up(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId, loss: Loss) {
+        let is_history = stream.origin == env.cx.me.node || is_presumed_history(env, &self.streams, stream);
+        let Some(is_gap) = self.streams.skip_lost(env.cx, stream, loss, is_history) else { return };
+        self.recovery.note_activity(env, now);
+        // A gap is acknowledged like a delivery.
+        self.acknowledge(now, stream);
+        // Digests omit an ended stream of which nothing arrived.
+        if is_gap
+            && self.streams.get(stream).is_some_and(|inbound| inbound.is_dated() && !inbound.is_proven())
+        {
+            self.baseline.relay_timeline(env, &self.streams, now, stream);
+        }
+        self.advance(env, now, stream);
+    }
+
+    fn acknowledge(&mut self, now: Time, stream: &StreamId) {
+        if self.streams.record_progress(now, stream) {
+            self.events.push_back(BroadcastEvent::Advanced(stream.clone()));
+        }
+    }
+
+    /// A copy too many.
+    fn on_duplicate(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
+        let was_asked_for = self.recovery.expects_duplicate(env.links, from);
+        let is_striped = self.streams.is_striped(&flood.stream, flood.batch.first());
+        if !was_asked_for && !is_striped && !self.tree.uses_fallback_push(env, now, flood) {
+            self.tree.prune_on_duplicate(env, now, from, flood.stream.origin, flood.route);
+        }
+        self.recovery.count_duplicates(env, now, from, flood.batch.count());
+    }
+
+    /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
+    pub(super) fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
+        let certification = env.membership.certification(env.cx, origin);
+        if certification == Certification::Unknown {
+            self.events.push_back(BroadcastEvent::UnknownPublisher { link, origin });
+        }
+        certification != Certification::Accepted
+    }
+
+    /// Keeps a batch whose origin has shown no certificate yet.
+    fn buffer_uncertified(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
+        if env.membership.certificates().has_expelled(flood.stream.origin) {
+            return;
+        }
+        if !self.uncertified.push(now, from, flood) {
+            env.cx.overloaded("messages of members without a certificate");
+        }
+    }
+
+    /// Processes the buffered batches of a publisher whose certificate was accepted.
+    pub(crate) fn release_uncertified(&mut self, env: &mut Env<'_>, now: Time, origin: NodeId) {
+        if self.uncertified.is_empty() || env.membership.members().get(origin).is_none() {
+            return;
+        }
+        for (from, flood) in self.uncertified.take_from(origin) {
+            // Digests recover batches that arrived on a link that has closed.
+            if env.links.get(from).is_some() {
+                self.on_flood(env, now, from, flood);
+            }
+        }
+    }
+
+    pub(crate) fn discard_uncertified(&mut self, origin: NodeId) {
+        self.uncertified.take_from(origin);
+    }
+}

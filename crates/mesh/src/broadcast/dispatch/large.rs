@@ -1,0 +1,229 @@
+//! The receive path of a large message: a manifest, then chunks.
+//!
+//! Once complete, the message is an ordinary batch that is filtered, retained and delivered in order
+//! (docs/protocol.md section 4.14).
+
+use peerchannel_wire::{Chunk, Large, Route, Sequence, StreamId};
+
+use super::{Broadcast, recovery_parts};
+use crate::broadcast::chunked::{ManifestMatch, Reassembled, is_too_large, stop};
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::repair::Advertised;
+use crate::broadcast::stream::{Evidence, FollowError, Loss};
+use crate::context::{Job, MessageId};
+use crate::input::LinkId;
+use crate::output::{GapReason, Output};
+use crate::time::Time;
+
+impl Broadcast {
+    pub(crate) fn on_large(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: Large) {
+        let key = (large.stream.clone(), large.manifest.sequence());
+
+        if key.0.origin == env.cx.me.node && key.0.epoch >= env.cx.me.epoch {
+            return self.reject_manifest(env, now, from, &large);
+        }
+        if self.lacks_certificate(env, from, key.0.origin) {
+            // Pulled like any missing message, until its origin has shown a certificate.
+            stop(env.cx, from, &key, large.supply);
+            return self.recovery.note_source(
+                env,
+                &mut recovery_parts!(self),
+                now,
+                from,
+                &key.0,
+                Advertised::partial(key.1, key.1),
+            );
+        }
+        let now_ms = env.cx.wall_ms(now);
+        let inbound = match self.streams.follow(&key.0, Sequence::ZERO, Evidence::Received, now) {
+            Ok(inbound) => inbound,
+            Err(FollowError::Stale) => return self.reject_manifest(env, now, from, &large),
+            Err(FollowError::Full) => return self.streams.refuse_stream(env.cx, now, &large.stream),
+        };
+        inbound.record_copy(now, from, key.1, large.route);
+        match self.chunks.match_manifest(now, from, &key, &large) {
+            ManifestMatch::New => {}
+            ManifestMatch::Conflicting => return self.reject_manifest(env, now, from, &large),
+            ManifestMatch::Duplicate => {
+                self.tree.prune_on_duplicate(env, now, from, key.0.origin, large.route);
+                self.recovery.count_duplicates(env, now, from, 1);
+                return self.chunks.request_chunks(env, now, &key);
+            }
+        }
+        let disproves = inbound.is_disproved_by(key.1, large.manifest.published_ms(), now, now_ms);
+        if (inbound.has(key.1) && !disproves) || inbound.is_verifying(key.1) {
+            return self.reject_manifest(env, now, from, &large);
+        }
+        let next = self.baseline.is_known() && key.1 == inbound.contiguous().next();
+        if self.recovery.defer_until_dated(
+            env,
+            &mut recovery_parts!(self),
+            now,
+            from,
+            (&key.0, key.1),
+            large.manifest.published_ms(),
+        ) {
+            return stop(env.cx, from, &key, large.supply);
+        }
+        // Of one that is too large only the signature is looked at.
+        let refused = is_too_large(env.cx, &large.manifest);
+        let room = env.cx.config.hold_back_bytes.saturating_sub(self.streams.held_bytes());
+        let fits = if refused {
+            // It waits as a gap for its turn.
+            next || self.streams.get(&key.0).is_some_and(|inbound| inbound.may_hold(0, room))
+        } else {
+            self.reserve_memory(env, now, large.manifest.size(), next)
+        };
+        if !fits || !env.cx.jobs.has_room_of(key.0.origin, large.manifest.encoded_len()) {
+            stop(env.cx, from, &key, large.supply);
+            self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
+            return env.cx.overloaded("large messages");
+        }
+        let Some(inbound) = self.streams.get_mut(&key.0) else { return };
+        inbound.begin_verifying(key.1, key.1, from);
+        let manifest = large.manifest.clone();
+        self.chunks.begin_live(env, now, from, large, inbound.sources());
+        if !env.cx.config.origin_auth {
+            return self.on_large_verified(env, now, from, &key, true);
+        }
+        let Some(signature) = manifest.signature().copied() else {
+            self.chunks.drop_reassembly(&mut self.streams, &key);
+            return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
+        };
+        let transcript = manifest.transcript(&env.cx.me.mesh, &key.0);
+        let signer = key.0.origin;
+        let job = env.cx.jobs.add(Job::VerifyLarge { from, key, bytes: manifest.encoded_len() });
+        env.cx.push_output(Output::Verify { job, signer, transcript, signature });
+    }
+
+    /// Handles the manifest of a message that was pulled as history. `awaited` is set if it was pulled from
+    /// this neighbor.
+    pub(crate) fn on_large_history(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        large: Large,
+        awaited: bool,
+    ) {
+        let key = (large.stream.clone(), large.manifest.sequence());
+        match awaited.then(|| self.chunks.match_manifest(now, from, &key, &large)) {
+            // This neighbor continues a transfer that another one began.
+            Some(ManifestMatch::Duplicate) => {}
+            Some(ManifestMatch::New) if self.reserve_memory(env, now, large.manifest.size(), true) => {
+                self.chunks.begin_history(env.cx, now, from, large);
+            }
+            _ => stop(env.cx, from, &key, large.supply),
+        }
+    }
+
+    pub(crate) fn on_large_verified(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        key: &MessageId,
+        valid: bool,
+    ) {
+        if !valid {
+            env.cx.stats.bad_signatures += 1;
+            self.chunks.drop_reassembly(&mut self.streams, key);
+            env.cx.report_violation(from, "a batch with a bad signature");
+            return self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
+        }
+        let Some(reassembly) = self.chunks.mark_verified(key) else { return };
+        let (published_ms, refused, sources) =
+            (reassembly.manifest().published_ms(), reassembly.is_refused(), reassembly.sources());
+        let now_ms = env.cx.wall_ms(now);
+        if self
+            .streams
+            .get(&key.0)
+            .is_some_and(|inbound| inbound.is_disproved_by(key.1, published_ms, now, now_ms))
+        {
+            self.streams.roll_back(&key.0, (key.1, key.1), &sources);
+        }
+        if refused {
+            return self.reject_too_large(env, now, key);
+        }
+        // It is on its way: nobody else need be asked for it.
+        self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
+        self.chunks.request_chunks(env, now, key);
+        self.tree.forward_manifest(env, &mut self.chunks, now, key);
+        self.finish_large(env, now, key);
+    }
+
+    pub(crate) fn on_chunk(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, chunk: Chunk) {
+        let is_unwanted = |link, stream: &StreamId| self.tree.is_unwanted_by(link, stream);
+        let Some((key, route)) = self.chunks.on_chunk(env, &mut self.streams, now, from, chunk, is_unwanted)
+        else {
+            return;
+        };
+        if route == Route::History {
+            self.events.push_back(BroadcastEvent::HistoryChunk(key.0.clone()));
+        }
+        self.finish_large(env, now, &key);
+    }
+
+    /// Handles the chunk timer: advances the uploads, and retries or abandons stalled reassemblies.
+    pub(crate) fn on_chunk_timeout(&mut self, env: &mut Env<'_>, now: Time) {
+        self.chunks.poll_uploads(env, now);
+        for key in self.chunks.in_progress() {
+            if self.chunks.poll_reassembly(env, now, &key) {
+                self.abandon(env, now, &key);
+            }
+        }
+        self.chunks.schedule_poll(env.cx, now);
+    }
+
+    /// Handles a large message as an ordinary batch if it is complete.
+    fn finish_large(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+        let Some(Reassembled { flood, sources, forwarded_to }) =
+            self.chunks.take_complete(env.cx, &mut self.streams, key)
+        else {
+            return;
+        };
+        if flood.route != Route::History {
+            self.accept(env, now, flood, &sources, &forwarded_to);
+        } else if let Some(from) = sources.first() {
+            self.events.push_back(BroadcastEvent::HistoryBatch { link: *from, flood });
+        }
+    }
+
+    /// Rejects a message that exceeds the size limit. Its gap is reported in order.
+    fn reject_too_large(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+        self.chunks.cancel_reassembly(env.cx, &mut self.streams, key);
+        env.cx.overloaded("a message larger than is taken");
+        self.streams.hold_too_large(&key.0, key.1);
+        self.advance(env, now, &key.0);
+    }
+
+    /// Returns whether a message of `size` bytes fits in memory, after evicting a stalled one if necessary.
+    fn reserve_memory(&mut self, env: &mut Env<'_>, now: Time, size: usize, next: bool) -> bool {
+        let limit = env.cx.config.hold_back_bytes;
+        // A message that is not next in order will be held back, so it shares the hold-back budget.
+        let held = if next { 0 } else { self.streams.held_bytes() };
+        if let Some(stalled) = self.chunks.evict_stalled(&mut self.streams, now, size + held, limit) {
+            self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &stalled.0);
+        }
+        self.chunks.reserved_bytes() + size + held <= limit
+    }
+
+    /// A neighbor told of a message that this node does not want from it.
+    fn reject_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: &Large) {
+        let key = (large.stream.clone(), large.manifest.sequence());
+        stop(env.cx, from, &key, large.supply);
+        self.tree.prune_on_duplicate(env, now, from, large.stream.origin, large.route);
+        self.recovery.count_duplicates(env, now, from, 1);
+    }
+
+    /// Abandons a reassembly that has timed out, and reports a gap if the message is next in order.
+    fn abandon(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
+        let next = self.streams.get(&key.0).is_some_and(|inbound| inbound.contiguous().next() == key.1);
+        let is_live = self.chunks.is_receiving(&key.0, key.1);
+        self.chunks.drop_reassembly(&mut self.streams, key);
+        if next && is_live && self.baseline.is_known() {
+            return self.give_up(env, now, &key.0, Loss { last: key.1, reason: GapReason::TimedOut });
+        }
+        self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
+    }
+}

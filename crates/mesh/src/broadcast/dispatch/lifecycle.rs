@@ -1,0 +1,142 @@
+//! Entry points for changes of links and members, and for this node's join, absences and pauses.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Epoch, Features, NodeId};
+
+use super::{Broadcast, recovery_parts};
+use crate::broadcast::baseline::was_apart;
+use crate::broadcast::env::Env;
+use crate::broadcast::repair::tell_ended;
+use crate::context::Context;
+use crate::input::LinkId;
+use crate::links::NeighborStatus;
+use crate::membership::Membership;
+use crate::time::Time;
+
+impl Broadcast {
+    pub(crate) fn was_apart(
+        &self,
+        env: &Env<'_>,
+        now: Time,
+        id: LinkId,
+        peer: NodeId,
+        joining: bool,
+    ) -> bool {
+        was_apart(env, now, id, peer, joining)
+    }
+
+    pub(crate) fn status_on_arrival(
+        &self,
+        membership: &Membership,
+        now: Time,
+        peer: NodeId,
+        joining: bool,
+        apart: bool,
+    ) -> NeighborStatus {
+        self.baseline.status_on_arrival(membership, now, peer, joining, apart)
+    }
+
+    pub(crate) fn tell_ended(&self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        tell_ended(env, &self.streams, now, id);
+    }
+
+    /// Sends a joining neighbor its baseline, now or as soon as this node knows its own.
+    pub(crate) fn tell_or_owe_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let event = self.baseline.send_or_defer(env, &self.streams, now, id);
+        self.events.extend(event);
+    }
+
+    pub(crate) fn send_missed_timelines(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.baseline.send_missed_timelines(env, &self.streams, now, id);
+    }
+
+    pub(crate) fn tell_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.tree.tell_trees(env, now, id);
+    }
+
+    /// Resumes the streams that a new neighbor relies on this node for: its own, or all if it lacks trees.
+    pub(crate) fn want_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
+        let all = !env.links.supports(id, Features::TREES);
+        let suppressed = self.streams.unused_where(|stream, _| all || stream.origin == peer);
+        self.recovery.resume_streams(env, &mut recovery_parts!(self), now, &suppressed);
+    }
+
+    /// Replaces a link that no longer carries messages in every tree where it led to the parent.
+    pub(crate) fn on_neighbor_down(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        let grafts = self.tree.on_neighbor_down(env.links, id);
+        self.recovery.send_grafts(env, &mut recovery_parts!(self), now, grafts);
+    }
+
+    pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.chunks.reassign_chunks(env, now, id);
+    }
+
+    pub(crate) fn cancel_uploads(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.chunks.cancel_uploads(env, now, id);
+    }
+
+    /// Drops the state of a closed link.
+    pub(crate) fn remove_link(&mut self, id: LinkId) {
+        self.streams.remove_link(id);
+        self.baseline.remove_link(id);
+        self.chunks.remove_link(id);
+        self.tree.remove_link(id);
+        self.striping.remove_link(id);
+        self.recovery.remove_link(id);
+    }
+
+    pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
+        self.streams.readmit(origin, epoch);
+    }
+
+    pub(crate) fn note_publisher_failed(&mut self, now: Time, node: NodeId) {
+        self.baseline.absence_mut().member_failed(now, node);
+    }
+
+    pub(crate) fn note_custodian_met(&mut self) {
+        self.baseline.absence_mut().note_custodian();
+    }
+
+    pub(crate) fn knows_baseline(&self) -> bool {
+        self.baseline.is_known()
+    }
+
+    pub(crate) fn awaits_baseline(&self) -> bool {
+        self.baseline.awaits_baseline()
+    }
+
+    pub(crate) fn fix_baseline(&mut self, cx: &mut Context) -> bool {
+        self.baseline.fix_baseline(cx)
+    }
+
+    /// Delivers the messages that arrived before the baseline was fixed, and starts the digests.
+    pub(crate) fn release_held(&mut self, env: &mut Env<'_>, now: Time) {
+        // This precedes delivery: messages that arrived after a neighbor connected are not history to it.
+        self.baseline.send_deferred(env, &self.streams, now);
+        let streams: Vec<_> = self.streams.iter().map(|(stream, _)| stream.clone()).collect();
+        for stream in streams {
+            self.advance(env, now, &stream);
+        }
+        self.recovery.send_digests(env, &mut recovery_parts!(self), now);
+    }
+
+    pub(crate) fn note_online(&mut self, now: Time) {
+        self.baseline.absence_mut().came_online(now);
+    }
+
+    pub(crate) fn note_offline(&mut self, now: Time) {
+        self.baseline.absence_mut().went_offline(now);
+    }
+
+    pub(crate) fn note_resumed(&mut self, now: Time, paused: Duration) {
+        self.baseline.absence_mut().resumed(now, paused);
+    }
+
+    /// Accounts for time that this node's clock did not count.
+    pub(crate) fn age_timelines(&mut self, lasted: Duration) {
+        self.baseline.absence_mut().age_by(lasted);
+        self.streams.age_by(lasted);
+    }
+}

@@ -1,0 +1,103 @@
+//! [`Broadcast`], which owns the parts and routes every input to them.
+//!
+//! `flood` and `large` are the receive path. The other files hold entry points, which make no protocol
+//! decision beyond the order of calls.
+
+mod control;
+mod flood;
+mod large;
+mod lifecycle;
+mod local;
+mod timers;
+
+use std::collections::VecDeque;
+
+use crate::broadcast::baseline::{Absence, JoinBaseline};
+use crate::broadcast::chunked::ChunkTransfers;
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::repair::LossRecovery;
+use crate::broadcast::stream::StreamTable;
+use crate::broadcast::stripes::Striping;
+use crate::broadcast::tree::Plumtree;
+use crate::broadcast::uncertified::UncertifiedBatches;
+use crate::context::{Context, Depth};
+
+/// The streams that this node follows, and the routes of their messages.
+#[derive(Debug)]
+pub(crate) struct Broadcast {
+    uncertified: UncertifiedBatches,
+    streams: StreamTable,
+    baseline: JoinBaseline,
+    chunks: ChunkTransfers,
+    tree: Plumtree,
+    striping: Striping,
+    recovery: LossRecovery,
+    events: VecDeque<BroadcastEvent>,
+}
+
+/// Borrows the parts below [`Striping`] from a [`Broadcast`].
+macro_rules! striping_parts {
+    ($owner:expr) => {
+        $crate::broadcast::stripes::StripingParts {
+            streams: &mut $owner.streams,
+            chunks: &mut $owner.chunks,
+            tree: &mut $owner.tree,
+        }
+    };
+}
+use striping_parts;
+
+/// Borrows the parts below [`LossRecovery`] from a [`Broadcast`].
+macro_rules! recovery_parts {
+    ($owner:expr) => {
+        $crate::broadcast::repair::RecoveryParts {
+            streams: &mut $owner.streams,
+            baseline: &mut $owner.baseline,
+            chunks: &mut $owner.chunks,
+            tree: &mut $owner.tree,
+            striping: &mut $owner.striping,
+            events: &mut $owner.events,
+        }
+    };
+}
+use recovery_parts;
+
+impl Broadcast {
+    pub(crate) fn new(cx: &Context) -> Self {
+        Self {
+            uncertified: UncertifiedBatches::default(),
+            streams: StreamTable::new(&cx.config),
+            baseline: JoinBaseline::new(cx.started),
+            chunks: ChunkTransfers::default(),
+            tree: Plumtree::default(),
+            striping: Striping::default(),
+            recovery: LossRecovery::new(cx.started),
+            events: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn poll_event(&mut self) -> Option<BroadcastEvent> {
+        self.events.pop_front()
+    }
+
+    pub(crate) const fn streams(&self) -> &StreamTable {
+        &self.streams
+    }
+
+    pub(crate) const fn absence(&self) -> &Absence {
+        self.baseline.absence()
+    }
+
+    /// Panics in a debug build if an invariant does not hold.
+    pub(crate) fn check(&self, env: &Env<'_>, depth: Depth) {
+        self.streams.check(&env.cx.config, env.links, depth);
+        self.baseline.check(env.links, depth);
+        self.chunks.check(&env.cx.config, env.links, depth);
+        self.tree.check(env.links, depth);
+        self.striping.check(env.links, depth);
+        self.recovery.check(env.links, depth);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! Entry points for timers, and for queues that have drained.
+
+use peerchannel_wire::StreamId;
+
+use super::{Broadcast, recovery_parts};
+use crate::broadcast::baseline::Discovery;
+use crate::broadcast::env::Env;
+use crate::input::LinkId;
+use crate::links::Level;
+use crate::time::Time;
+
+impl Broadcast {
+    /// Runs the repair of a stream, and reports a gap if it has failed.
+    pub(crate) fn on_repair_timeout(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
+        if let Some(loss) = self.recovery.poll_repair(env, &mut recovery_parts!(self), now, stream) {
+            self.give_up(env, now, stream, loss);
+        }
+    }
+
+    pub(crate) fn on_baseline_deadline(&mut self, env: &mut Env<'_>, now: Time, discovery: Discovery) {
+        let event = self.baseline.on_deadline(env, now, discovery);
+        self.events.extend(event);
+    }
+
+    pub(crate) fn send_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.recovery.send_digest(env, &mut recovery_parts!(self), now, id);
+    }
+
+    pub(crate) fn flush_ihave(&mut self, env: &mut Env<'_>, id: LinkId) {
+        self.tree.flush_ihave(env, &self.streams, id);
+    }
+
+    pub(crate) fn serve(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
+        self.recovery.serve(env, &mut recovery_parts!(self), now, to);
+    }
+
+    pub(crate) fn serve_chunks(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
+        self.chunks.serve_chunks(env, now, to);
+    }
+
+    pub(crate) fn renew_trees(&mut self, env: &mut Env<'_>, now: Time) {
+        self.tree.renew_trees(env, now);
+    }
+
+    pub(crate) fn flush_timelines(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        self.baseline.flush_timelines(env, &self.streams, now, id);
+    }
+
+    pub(crate) fn on_control_level(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: Level) {
+        self.baseline.on_control_level(env, now, id, level);
+    }
+
+    /// Expires buffered batches, unused trees and ended streams.
+    pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) {
+        self.uncertified.expire(now);
+        self.tree.expire_unwanted(&self.streams);
+        self.tree.expire_trees(now);
+        let newest = self.streams.expire(env, now);
+        self.baseline.absence_mut().note_expired(newest);
+        // Messages of expired streams are retained as history while there is capacity.
+        env.store.trim(env.cx.config.streams_max);
+    }
+}

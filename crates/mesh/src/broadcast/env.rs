@@ -1,0 +1,143 @@
+//! The lower components that broadcast uses, and the events that it reports to `node`.
+
+use peerchannel_wire::{Flood, NodeId, Position, StreamId};
+
+use crate::context::Context;
+use crate::input::LinkId;
+use crate::links::Links;
+use crate::membership::Membership;
+use crate::policy::Policy;
+use crate::store::Store;
+
+/// The lower components that [`Broadcast`] works with during one call.
+pub(crate) struct Env<'a> {
+    pub(crate) cx: &'a mut Context,
+    pub(crate) links: &'a Links,
+    pub(crate) store: &'a mut Store,
+    pub(crate) membership: &'a Membership,
+    pub(crate) policy: &'a mut Policy,
+}
+
+/// Borrows an [`Env`] from the fields of a value that has them all.
+macro_rules! broadcast_env {
+    ($owner:expr) => {
+        $crate::broadcast::Env {
+            cx: &mut $owner.cx,
+            links: &$owner.links,
+            store: &mut $owner.store,
+            membership: &$owner.membership,
+            policy: &mut $owner.policy,
+        }
+    };
+}
+
+pub(crate) use broadcast_env;
+
+/// What this component reports to `node`, which routes it to other components.
+#[derive(Debug)]
+pub(crate) enum BroadcastEvent {
+    /// Messages of a stream were delivered or given up, and are to be acknowledged.
+    Advanced(StreamId),
+    /// The position that answers roll calls about a stream moved without a delivery.
+    PositionMoved(StreamId),
+    /// A neighbor's digest lists these positions in own streams.
+    Acknowledged { link: LinkId, positions: Vec<Position> },
+    /// A digest is due on a link. A ping can share its packet.
+    DigestSent(LinkId),
+    /// All neighbors so far are joining too, so the baseline is still being looked for.
+    BaselineWanted,
+    /// No better baseline is to be expected. `from` sent it; without one, a time limit ended the wait.
+    BaselineComplete { from: Option<LinkId> },
+    /// A neighbor forwarded messages of an epoch that is over.
+    StaleStream { link: LinkId, stream: StreamId },
+    /// A neighbor forwarded messages of a publisher whose certificate is not known.
+    UnknownPublisher { link: LinkId, origin: NodeId },
+    /// A neighbor withholds messages, and its link is to be ended.
+    Unresponsive { link: LinkId, peer: NodeId },
+    /// A chunk of a message arrived that was pulled as history.
+    HistoryChunk(StreamId),
+    /// A chunked message is complete that was pulled as history.
+    HistoryBatch { link: LinkId, flood: Flood },
+}
+
+/// Fixtures for the tests of all parts.
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::num::NonZeroU32;
+    use std::sync::Arc;
+
+    use peerchannel_wire::{ChannelName, ControlFrame, Route, Sequence, UnsignedBatch};
+
+    use super::*;
+    use crate::output::Output;
+    use crate::time::Time;
+
+    /// The components that an [`Env`] borrows, with three neighbors on links 1 to 3.
+    pub(crate) struct Lower {
+        pub(crate) cx: Context,
+        pub(crate) links: Links,
+        pub(crate) store: Store,
+        pub(crate) membership: Membership,
+        pub(crate) policy: Policy,
+    }
+
+    impl Lower {
+        pub(crate) fn new() -> Self {
+            let (mut cx, mut links) = (Context::for_tests(), Links::default());
+            Arc::make_mut(&mut cx.config).origin_auth = false;
+            for n in 1..=3 {
+                links.add_neighbor(&mut cx, n);
+            }
+            cx.outputs.by_ref().for_each(drop);
+            let membership = Membership::new(&cx, NonZeroU32::MIN);
+            Self { cx, links, store: Store::new(1 << 20), membership, policy: Policy::new(Time::ZERO) }
+        }
+
+        pub(crate) fn env(&mut self) -> Env<'_> {
+            broadcast_env!(self)
+        }
+
+        /// Returns a stream of node `origin`. Nodes 1 to 3 are the neighbors.
+        pub(crate) fn stream(&self, origin: u8) -> StreamId {
+            let own = self.cx.own_stream(&ChannelName::new("c").unwrap());
+            StreamId { origin: NodeId::from_bytes([origin; 32]), ..own }
+        }
+
+        /// Drains the outputs, and returns the control frames with their link numbers.
+        pub(crate) fn control_frames(&mut self) -> Vec<(u64, ControlFrame)> {
+            let control = |output| match output {
+                Output::Control { link, frame } => Some((link.0, frame)),
+                _ => None,
+            };
+            self.cx.outputs.by_ref().filter_map(control).collect()
+        }
+
+        /// Drains the outputs, and returns the link number of each data frame.
+        pub(crate) fn data_links(&mut self) -> Vec<u64> {
+            let data = |output| match output {
+                Output::Data { link, .. } => Some(link.0),
+                _ => None,
+            };
+            self.cx.outputs.by_ref().filter_map(data).collect()
+        }
+
+        /// Drains the outputs, and returns the sequences of the delivered messages.
+        pub(crate) fn delivered(&mut self) -> Vec<u64> {
+            let delivered = |output| match output {
+                Output::Deliver(delivery) => Some(delivery.sequence.get()),
+                _ => None,
+            };
+            self.cx.outputs.by_ref().filter_map(delivered).collect()
+        }
+    }
+
+    pub(crate) fn seq(n: u64) -> Sequence {
+        Sequence::new(n).unwrap()
+    }
+
+    /// Returns an unsigned batch with one message of `bytes` bytes, one hop from its publisher.
+    pub(crate) fn flood(stream: &StreamId, sequence: u64, bytes: usize, route: Route) -> Flood {
+        let batch = UnsignedBatch::new(seq(sequence), 0, vec![vec![7; bytes].into()]).unwrap().sign(None);
+        Flood { stream: stream.clone(), hops: 1, route, batch: Arc::new(batch) }
+    }
+}

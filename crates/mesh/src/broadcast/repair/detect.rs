@@ -1,0 +1,284 @@
+//! Loss detection: tracks the messages that neighbors advertise, and starts a repair when one is missing.
+//!
+//! A missing message is first given time to arrive by push. The wait adapts to the observed reordering.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
+
+use super::slow_parent::note_unsent;
+use super::{LossRecovery, RecoveryParts};
+use crate::broadcast::baseline::{needs_timeline, request_timeline};
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::stream::{Evidence, FollowError, PULL_TIMEOUT_MIN, Repair, StreamTable, is_active};
+use crate::broadcast::tree::unsuppress;
+use crate::context::Timer;
+use crate::input::LinkId;
+use crate::time::Time;
+
+/// Shortest wait for a missing message to come by itself: the flood usually brings it.
+pub(super) const REPAIR_MIN: Duration = Duration::from_millis(20);
+
+/// Longest such wait, however late messages have come of late.
+pub(super) const REPAIR_MAX: Duration = Duration::from_secs(1);
+
+/// Where neighbors keep messages back, few come by themselves.
+const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
+
+/// The messages of a stream that a neighbor claims to have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Advertised {
+    first: Sequence,
+    last: Sequence,
+    /// Whether the neighbor has all chunks of the large messages among them.
+    is_complete: bool,
+}
+
+impl Advertised {
+    /// Returns a range of which the neighbor has every byte.
+    pub(crate) const fn complete(first: Sequence, last: Sequence) -> Self {
+        Self { first, last, is_complete: true }
+    }
+
+    /// Returns a range in which the neighbor may still be receiving large messages.
+    pub(crate) const fn partial(first: Sequence, last: Sequence) -> Self {
+        Self { first, last, is_complete: false }
+    }
+}
+
+impl LossRecovery {
+    pub(crate) fn on_ihave(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        ranges: &[StreamRange],
+    ) {
+        for range in ranges {
+            self.send_test_pull(env, parts, now, from, range.stream(), range.last());
+            // Of a large one it may have a part so far.
+            self.note_source(
+                env,
+                parts,
+                now,
+                from,
+                range.stream(),
+                Advertised::partial(range.first(), range.last()),
+            );
+            if parts.streams.is_striped(range.stream(), range.last()) {
+                parts.striping.pull_announced_stripes(env, parts.streams, from, range);
+            } else {
+                note_unsent(env.cx, parts, now, from, range);
+            }
+        }
+    }
+
+    /// A neighbor has shown that it has messages of a stream, from the first to the last.
+    pub(crate) fn note_source(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+        advertised: Advertised,
+    ) {
+        let Advertised { first, last: through, is_complete } = advertised;
+        if stream.origin == env.cx.me.node && stream.epoch >= env.cx.me.epoch {
+            return;
+        }
+        if parts.streams.is_suppressed_by(stream, from) {
+            if parts.tree.on_suppressed_position(env, parts.streams, now, from, stream, through) {
+                parts.events.push_back(BroadcastEvent::PositionMoved(stream.clone()));
+            }
+            return;
+        }
+        if parts.streams.is_dormant_through(stream, through) {
+            return; // nothing new of a stream that is silent for long
+        }
+        if env.membership.certificates().has_expelled(stream.origin) {
+            return; // its sender has not heard yet that the origin is no member any more
+        }
+        match parts.streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {
+            Ok(inbound) => {
+                let is_new = !inbound.sources().has(from, Sequence::ZERO);
+                inbound.note_advertised(from, through);
+                // Those asked before may be gone, or could not answer while they lacked the first message.
+                if (is_new || first == Sequence::ZERO.next())
+                    && parts.baseline.may_be_history(env, now, stream)
+                {
+                    request_timeline(env, parts.streams, now, stream, [from]);
+                }
+                if let Some(range) = StreamRange::new(stream.clone(), first, through) {
+                    parts.chunks.note_source(env, now, from, &range, is_complete);
+                }
+                self.detect_loss(env, parts, now, stream);
+                if let Some(repair) = parts.streams.get_mut(stream).and_then(|i| i.repair_mut())
+                    && first <= repair.missing()
+                    && repair.missing() <= through
+                {
+                    repair.record_advertised(from);
+                }
+            }
+            Err(FollowError::Full) => parts.streams.refuse_stream(env.cx, now, stream),
+            Err(FollowError::Stale) => {}
+        }
+    }
+
+    /// Begins, continues or ends the search for missing messages of a stream.
+    pub(crate) fn detect_loss(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+    ) {
+        if !parts.baseline.is_known() {
+            return;
+        }
+        let Some(route) = parts.streams.get(stream).map(|inbound| inbound.route()) else { return };
+        let fallback = parts.tree.needs_fallback_for(env, now, stream.origin, route);
+        let Some(inbound) = parts.streams.get_mut(stream) else { return };
+        // What comes in chunks is asked for in chunks, and what is behind it has time.
+        let in_chunks = |missing: &Sequence| parts.chunks.is_receiving(stream, *missing);
+        // What neighbors keep from here is not missed.
+        let missing = inbound.first_missing().filter(|next| !inbound.is_suppressed() && !in_chunks(next));
+        if let Some(repair) = inbound.repair()
+            && repair.asked().is_none()
+            && missing != Some(repair.missing())
+            && !inbound.flow().is_striped(repair.missing())
+        {
+            // It came by itself: that is how long it is worth waiting.
+            self.reorder_delay = (self.reorder_delay * 7 / 8).max(now.since(repair.since())).min(REPAIR_MAX);
+        }
+        let Some(missing) = missing else {
+            inbound.flow_mut().rest();
+            // A message whose only source disappeared is still missed, and reported in the end.
+            let next = inbound
+                .first_missing()
+                .is_none()
+                .then(|| inbound.contiguous().next())
+                .filter(|_| !inbound.is_suppressed());
+            if inbound.repair().is_some_and(|repair| Some(repair.missing()) != next) {
+                inbound.end_repair();
+                env.cx.timers.cancel(&Timer::Repair(stream.clone()));
+            }
+            return;
+        };
+        inbound.begin_waiting(now);
+        // On an own tree one parent sends everything, in order.
+        let is_hole = route == Route::OwnTree && inbound.flow().is_hole(missing);
+        let longest = match (fallback, is_hole) {
+            (true, _) => FALLBACK_DELAY_MAX,
+            (false, true) => PULL_TIMEOUT_MIN,
+            (false, false) => REPAIR_MAX,
+        };
+        let timeout = (self.reorder_delay * 3 / 2).clamp(REPAIR_MIN, longest);
+        match inbound.repair_mut() {
+            Some(repair) if repair.missing() == missing => {
+                if is_hole && repair.asked().is_none() {
+                    env.cx.timers.set_by(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
+                }
+            }
+            Some(repair) => {
+                // Progress: the neighbor that is serving goes on; refusals were about another.
+                repair.advance(missing, now);
+                let asked = repair.asked();
+                let rtt = asked.and_then(|id| env.links.get(id)).map_or(Duration::ZERO, |l| l.rtt);
+                let wait = if asked.is_some() { PULL_TIMEOUT_MIN.max(rtt * 4).max(timeout) } else { timeout };
+                let due = inbound.flow().due(env.cx.health.factor(now)).filter(|_| asked.is_none());
+                let next_poll = inbound.flow().next_poll(due.map_or(now + wait, |due| due.min(now + wait)));
+                env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
+            }
+            None => {
+                inbound.begin_repair(missing, now);
+                let rtt =
+                    inbound.sources().iter().filter_map(|(id, _)| env.links.get(id)).map(|l| l.rtt).min();
+                let wait = timeout.max(rtt.unwrap_or_default() * 3 / 2);
+                env.cx.timers.set(Timer::Repair(stream.clone()), now + wait);
+                let sources: Vec<LinkId> = inbound.sources().iter().map(|(id, _)| id).collect();
+                request_timeline(env, parts.streams, now, stream, sources);
+            }
+        }
+    }
+
+    /// Learns from what came while it was being pulled: by the neighbor that was asked, or by
+    /// itself after all, so that asking was too soon.
+    pub(crate) fn update_reorder_delay(
+        &mut self,
+        streams: &StreamTable,
+        stream: &StreamId,
+        batch: &Batch,
+        sources: &[LinkId],
+    ) {
+        let Some(repair) = streams.get(stream).and_then(|inbound| inbound.repair()) else {
+            return;
+        };
+        let Some(asked) = repair.asked() else { return };
+        if batch.first() <= repair.missing() && repair.missing() <= batch.last() {
+            self.reorder_delay = if sources.contains(&asked) {
+                self.reorder_delay * 7 / 8
+            } else {
+                (self.reorder_delay * 2).clamp(REPAIR_MIN, REPAIR_MAX)
+            };
+        }
+    }
+
+    /// Requests the timeline for a batch that looks older than this node's join, and returns whether to drop the
+    /// batch meanwhile. It is pulled again unless the timeline marks it as history: clocks only decide whether to
+    /// wait. A node that accepted it would date it as new, and so would every neighbor that it forwards it to.
+    pub(crate) fn defer_until_dated(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        (stream, last): (&StreamId, Sequence),
+        published_ms: u64,
+    ) -> bool {
+        if !needs_timeline(env, parts.streams, from, (stream, last), published_ms) {
+            return false;
+        }
+        let Some(inbound) = parts.streams.get(stream) else { return false };
+        match inbound.repair().map(Repair::since) {
+            Some(since) if now.since(since) >= env.cx.config.repair_limit / 2 => return false,
+            Some(_) => request_timeline(env, parts.streams, now, stream, [from]),
+            // The baseline has dated the old streams of active publishers, unless one was announced since.
+            None if inbound.hearsay() == Sequence::ZERO && is_active(env, stream) => return false,
+            // A new search asks every source.
+            None => self.detect_loss(env, parts, now, stream),
+        }
+        let repair = parts.streams.get(stream).and_then(|inbound| inbound.repair());
+        repair.is_some_and(|repair| repair.timeline_requested().is_some())
+    }
+
+    /// Ends the suppression of streams, and repairs the messages that are missing in them.
+    pub(crate) fn resume_streams(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        streams: &[StreamId],
+    ) {
+        unsuppress(env.cx, parts.streams, streams);
+        for stream in streams {
+            self.detect_loss(env, parts, now, stream);
+        }
+    }
+
+    /// Fetches a skipped message that a neighbor has requested, and all messages after it.
+    pub(crate) fn fetch_skipped(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+        first: Sequence,
+    ) {
+        if parts.streams.rewind_skipped(stream, first.previous()) {
+            self.resume_streams(env, parts, now, std::slice::from_ref(stream));
+            env.cx.timers.set_by(Timer::Repair(stream.clone()), now);
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! Pull scheduling: which neighbor to ask for missing messages, once they can no longer be in flight.
+//!
+//! A neighbor answers a pull with the payload, `Gone` or `NotFromMe`. When every neighbor that announced a
+//! range has refused it, or the repair limit expires, the application gets an exact gap and the stream
+//! continues (docs/protocol.md section 4).
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::BATCH_BYTES_MAX;
+use peerchannel_wire::{ControlFrame, Sequence, StreamId, StreamRange};
+
+use super::detect::{REPAIR_MAX, REPAIR_MIN};
+use super::slow_parent::{on_trial_refused, start_trial};
+use super::{LossRecovery, RecoveryParts};
+use crate::broadcast::baseline::request_timeline;
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::{Loss, PULL_TIMEOUT_MIN, Repair, StreamTable};
+use crate::context::{Context, Timer};
+use crate::incomplete::IncompleteReason;
+use crate::input::LinkId;
+use crate::output::GapReason;
+use crate::time::Time;
+
+/// After every announcer refused: long enough for the others to answer a digest. Times the local
+/// health, as waits before other verdicts.
+const GAP_GRACE: Duration = Duration::from_millis(2500);
+
+/// How often is looked whether a search can go on while no neighbor can be asked.
+pub(super) const RETRY: Duration = Duration::from_secs(1);
+
+/// Whoever was asked, and sent nothing of it for so long, is not working through a queue (a guess: a slow
+/// line of 64 KiB/s carries 320 KiB in it).
+const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The first and the last message of each hole in a stream, in order.
+type Holes = Vec<(Sequence, Sequence)>;
+
+/// What is to be asked for.
+struct PullPlan {
+    holes: Holes,
+    /// Others of the stream come meanwhile.
+    flows: bool,
+    /// How long the next batch may take, where they come slowly.
+    slow_batch_time: Option<Duration>,
+    /// Neighbors may keep them back here.
+    fallback: bool,
+}
+
+impl LossRecovery {
+    /// Waits for the missing messages of a stream, or pulls them. Returns the loss if they are unrecoverable.
+    pub(crate) fn poll_repair(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+    ) -> Option<Loss> {
+        report_lost_source(env.cx, parts.streams, now, stream);
+        if parts.baseline.awaits_timeline(env, parts.streams, now, stream) {
+            env.cx.timers.set(Timer::Repair(stream.clone()), now + REPAIR_MIN);
+            return None;
+        }
+        start_trial(env, parts, now, stream);
+        let mut holes = pullable_holes(env, parts.streams, now, stream)?;
+        let inbound = parts.streams.get(stream)?;
+        if now.since(inbound.repair()?.since()) >= env.cx.config.repair_limit
+            && let Some(last) = inbound.first_gap_end()
+        {
+            return Some(Loss { last, reason: GapReason::TimedOut });
+        }
+        if !parts.striping.skip_awaited_stripes(env, parts.streams, now, stream, &mut holes) {
+            return None;
+        }
+        let plan = self.plan_pull(env, parts, now, stream, holes)?;
+        if self.waits_to_pull(env, parts.streams, now, stream) {
+            return None;
+        }
+        self.note_unanswered(env, parts, now, stream);
+        let Some((neighbor, all_asked)) = self.select_source(env, parts, stream, &plan) else {
+            return self.on_sources_exhausted(env, parts, now, stream);
+        };
+        self.pull_from(env, parts, now, stream, plan, neighbor);
+        if all_asked {
+            // Only the parent pushes, so other neighbors may have the messages without having advertised them.
+            self.send_digests(env, parts, now);
+        }
+        None
+    }
+
+    pub(crate) fn on_refused_range(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        ranges: &[StreamRange],
+        reason: GapReason,
+    ) {
+        if let Some(link) = env.links.get(from) {
+            self.peers.of_mut(link).test_pull_sent = None;
+        }
+        for range in ranges {
+            for key in parts.chunks.in_progress_within(range) {
+                // Without a source of chunks, the message is repaired like any other.
+                if parts.chunks.on_chunks_refused(env, parts.streams, now, from, &key) {
+                    self.detect_loss(env, parts, now, &key.0);
+                }
+            }
+            if on_trial_refused(env.cx, parts.streams, now, from, range.stream()) {
+                continue;
+            }
+            let Some(inbound) = parts.streams.get_mut(range.stream()) else { continue };
+            let Some(repair) = inbound.repair_mut() else { continue };
+            if range.first() <= repair.missing() && repair.missing() <= range.last() {
+                repair.record_refusal(from, reason, range.last());
+                env.cx.timers.set_by(Timer::Repair(range.stream().clone()), now);
+                // Messages that predate the join are no gap.
+                request_timeline(env, parts.streams, now, range.stream(), [from]);
+            }
+        }
+    }
+
+    /// What to ask for now. None if it is on its way, or the neighbor that was asked still sends it: the
+    /// time to look again is set then.
+    fn plan_pull(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+        mut holes: Holes,
+    ) -> Option<PullPlan> {
+        let batch_time = env.cx.config.time_at_least_rate(BATCH_BYTES_MAX).min(REPAIR_MAX);
+        let health = env.cx.health.factor(now);
+        let route = parts.streams.get(stream)?.route();
+        let fallback = parts.tree.needs_fallback_for(env, now, stream.origin, route);
+        let has_parent = parts.tree.parent_of(parts.streams, stream).is_some();
+        let inbound = parts.streams.get_mut(stream)?;
+        let through = inbound.known_through();
+        let is_last = inbound.first_gap_end() == Some(through);
+        let repair = inbound.repair()?;
+        // Messages or copies come, only slowly, and nothing was skipped: whoever was asked works
+        // through its queue. To ask others as well would fill the way with more copies.
+        let slow_batch_time = inbound.flow().batch_time(now, batch_time).filter(|_| !repair.has_refusals());
+        // It may share the line with another.
+        let slow_batch_time = slow_batch_time.map(|time| time * 2);
+        let late =
+            self.reorder_delay.clamp(PULL_TIMEOUT_MIN, REPAIR_MAX).max(slow_batch_time.unwrap_or_default());
+        let asked = repair.asked().and_then(|id| env.links.get(id));
+        let is_silent = fallback
+            && asked.is_some_and(|link| {
+                env.policy.scores().of(link).sent.is_none()
+                    || !env.policy.scores().of(link).unanswered.is_none()
+            });
+        let serves = repair.asked().is_some() && !repair.has_refusals() && !is_silent;
+        let comes = if is_last {
+            (inbound.heard() + late * 2).min(repair.asked_at() + SERVE_TIMEOUT)
+        } else {
+            // What comes later is pushed by others, and takes its share of a slow line.
+            repair.asked_at() + slow_batch_time.filter(|_| !fallback).unwrap_or_default()
+        };
+        if serves && now < comes {
+            env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(comes));
+            return None;
+        }
+        // While messages come, many at the end are on their way: asked for, they would come twice.
+        let flows_until = match slow_batch_time {
+            Some(_) => (inbound.heard() + late * 2).min(inbound.flow().stalled_since() + SERVE_TIMEOUT),
+            None => inbound.flow().until(late, health),
+        };
+        let flows = !fallback && now < flows_until;
+        if flows {
+            inbound.flow().exclude_in_flight(&mut holes, through, slow_batch_time.is_some());
+            if holes.is_empty() {
+                env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(flows_until));
+                return None;
+            }
+        }
+        let is_new = repair.asked().is_none() && !repair.has_refusals();
+        let by_parent = has_parent && !inbound.flow().is_striped(repair.missing());
+        let may_be_queued = !flows && is_last && is_new && !fallback && by_parent;
+        if may_be_queued && inbound.flow_mut().expect_backlog(now, &holes) {
+            start_trial(env, parts, now, stream);
+            env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
+            return None;
+        }
+        Some(PullPlan { holes, flows, slow_batch_time, fallback })
+    }
+
+    /// Takes note of the neighbors that did not bring the first missing message though they should have.
+    fn note_unanswered(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+    ) {
+        let parent = parts.tree.parent_of(parts.streams, stream);
+        let health = env.cx.health.factor(now);
+        let Some(inbound) = parts.streams.get_mut(stream) else { return };
+        let Some(missing) = inbound.repair().map(Repair::missing) else { return };
+        // Who pushes them slowly would send them slowly, too.
+        let overdue = inbound.flow().due(health).is_some_and(|due| due <= now);
+        let skips_parent = overdue && !inbound.flow().is_striped(missing);
+        let Some(repair) = inbound.repair_mut() else { return };
+        if let Some(parent) = parent.filter(|_| skips_parent) {
+            repair.skip_as_first_choice(parent);
+        }
+        // Who lacks it as well says nothing: only of those that said they have it an answer is due.
+        let due = |asked: &LinkId| !repair.is_refused_by(*asked) && repair.is_advertised_by(*asked);
+        if let Some(asked) = repair.asked().filter(due) {
+            let asked_at = repair.asked_at();
+            self.on_unanswered_pull(env, parts, now, asked, asked_at);
+        }
+    }
+
+    /// Whom to ask: the nearest that has it and was not asked yet; and whether every neighbor was asked
+    /// once now. None if all said no, or some did and the others do not have it either.
+    fn select_source(
+        &mut self,
+        env: &Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        stream: &StreamId,
+        plan: &PullPlan,
+    ) -> Option<(LinkId, bool)> {
+        // Only the publisher is sure to have a batch that its forwarder did not deliver.
+        let publisher =
+            plan.holes.first().and_then(|hole| parts.streams.striping_publisher(env.links, stream, hole.0));
+        let inbound = parts.streams.get_mut(stream)?;
+        // Who fetches for others goes towards the origin: there somebody has it.
+        let behind = inbound.processed() > inbound.contiguous();
+        let parent = behind.then(|| parts.tree.parent_on(stream.origin, inbound.route())).flatten();
+        let preferred = publisher.or(parent);
+        let repair = inbound.repair()?;
+        // Who left a question open is asked after all others, and before them, where that happens, who
+        // never sent anything new.
+        let candidates: Vec<((bool, bool, Duration), LinkId)> = inbound
+            .sources()
+            .iter()
+            .filter(|(id, has)| *has >= repair.missing() && !repair.is_refused_by(*id))
+            .filter_map(|(id, _)| {
+                let link = env
+                    .links
+                    .get(id)
+                    .filter(|link| link.carries_floods() && !env.policy.scores().of(link).evicted)?;
+                Some((
+                    (
+                        !env.policy.scores().of(link).unanswered.is_none(),
+                        plan.fallback && env.policy.scores().of(link).sent.is_none(),
+                        link.rtt,
+                    ),
+                    id,
+                ))
+            })
+            .collect();
+        let is_first = repair.is_unasked();
+        let has_room = |id: &LinkId| !is_first || self.peers.by_id(*id).pulls.has_room();
+        let (_, nearest) = *candidates.iter().min_by_key(|(rank, id)| (!has_room(id), *rank, *id))?;
+        // Some refused, and all others were asked in vain, who only sent what comes later: they
+        // miss it themselves, as after a split, and would wait for this node as it for them.
+        let is_exhausted = |(_, id): &(_, LinkId)| repair.was_tried(*id) && !repair.is_advertised_by(*id);
+        if repair.has_refusals() && candidates.iter().all(is_exhausted) {
+            return None;
+        }
+        let repair = inbound.repair_mut()?;
+        repair.clear_refused_by_all();
+        let untried = candidates.iter().filter(|(_, id)| !repair.was_tried(*id) && has_room(id));
+        let untried = untried.min_by_key(|(rank, id)| (Some(*id) != preferred, *rank, *id));
+        if let Some((_, best)) = untried {
+            return Some((*best, false));
+        }
+        // Begin again with the nearest.
+        Some((nearest, repair.restart_round()))
+    }
+
+    fn pull_from(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+        plan: PullPlan,
+        neighbor: LinkId,
+    ) {
+        let Some(link) = env.links.get(neighbor) else { return };
+        let (rtt, window) = (link.rtt, &mut self.peers.of_mut(link).pulls);
+        window.note_pull(now, stream);
+        let catching_up = window.is_catching_up();
+        let Some(inbound) = parts.streams.get_mut(stream) else { return };
+        let is_hole = plan.flows && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
+        let route = inbound.route();
+        let Some(missing) = inbound.repair().map(Repair::missing) else { return };
+        let by_tree = !catching_up && !inbound.flow().is_striped(missing);
+        if let Some(repair) = inbound.repair_mut() {
+            repair.record_pull(now, neighbor, plan.holes.last().map_or(missing, |(_, last)| *last));
+        }
+        let range = |(first, last)| StreamRange::new(stream.clone(), first, last);
+        env.cx.send_control(neighbor, ControlFrame::Pull(plan.holes.into_iter().filter_map(range).collect()));
+        // A parent that goes on with what comes behind a hole does push, and had the hole itself.
+
+        if by_tree && !(is_hole && parts.tree.tolerate_hole(stream.origin, route)) {
+            parts.tree.graft_to_source(env, now, neighbor, stream.origin, route);
+        }
+        let answer_by = now + PULL_TIMEOUT_MIN.max(rtt * 4).max(plan.slow_batch_time.unwrap_or_default());
+        let next_poll =
+            parts.streams.get(stream).map_or(answer_by, |inbound| inbound.flow().next_poll(answer_by));
+        env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
+    }
+
+    /// Handles a repair whose known sources have all refused or gone. Returns the loss after a last wait.
+    fn on_sources_exhausted(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+    ) -> Option<Loss> {
+        // An overloaded machine delays answers too.
+        let grace = GAP_GRACE * env.cx.health.factor(now);
+        let inbound = parts.streams.get_mut(stream)?;
+        let gap_end = inbound.first_gap_end();
+        let repair = inbound.repair_mut()?;
+        let Some(gap_end) = gap_end.filter(|_| repair.has_refusals()) else {
+            // Either the source is gone and a digest may name another, or the message is being verified.
+            env.cx.timers.set(Timer::Repair(stream.clone()), now + RETRY);
+            return None;
+        };
+        let earlier = repair.mark_refused_by_all(now);
+        let since = earlier.unwrap_or(now);
+        if now.since(since) >= grace {
+            return Some(repair.refused_loss(gap_end));
+        }
+        env.cx.timers.set(Timer::Repair(stream.clone()), since + grace);
+        if earlier.is_none() {
+            // Other neighbors may have the message without having advertised it.
+            self.compare_before_gap(env, parts, now, stream);
+        }
+        None
+    }
+}
+
+/// Reports messages that were announced only on links that are gone. No gap would ever name them.
+fn report_lost_source(cx: &mut Context, streams: &mut StreamTable, now: Time, stream: &StreamId) {
+    let absent = cx.is_suspended() || now.since(cx.woke) < cx.config.repair_limit;
+    let Some(inbound) = streams.get_mut(stream) else { return };
+    let unoffered = inbound.first_missing().is_none() && inbound.processed() == inbound.contiguous();
+    let Some(repair) = inbound.repair().filter(|_| unoffered && !absent) else { return };
+    if now.since(repair.asked_at()) >= cx.config.repair_limit {
+        inbound.end_repair();
+        streams.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::SourceLost);
+    }
+}
+
+/// What is missing. None if nobody can be asked now, and the time to look again is set, or if it was
+/// missed for too long and is given up.
+fn pullable_holes(
+    env: &mut Env<'_>,
+    streams: &mut StreamTable,
+    now: Time,
+    stream: &StreamId,
+) -> Option<Holes> {
+    let isolated = env.links.flooding().next().is_none();
+    let inbound = streams.get_mut(stream)?;
+    let holes = inbound.missing(inbound.known_through());
+    let has_backlog = inbound.flow().has_backlog();
+    let repair = inbound.repair_mut()?;
+    let next_poll = if isolated {
+        // The limit counts from when somebody can be asked.
+        repair.restart_deadline(now);
+        now + RETRY
+    } else if holes.is_empty() {
+        // Everything known is here or being verified.
+        now + RETRY
+    } else if has_backlog && now < env.cx.woke + PULL_TIMEOUT_MIN {
+        // What came while this node did not run is still to be read.
+        env.cx.woke + PULL_TIMEOUT_MIN
+    } else {
+        return Some(holes);
+    };
+    env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
+    None
+}

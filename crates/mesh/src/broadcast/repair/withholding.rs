@@ -1,0 +1,212 @@
+//! Reports unresponsive neighbors, which announce messages but never send them, to the peer scores.
+//!
+//! Each one delays a message until another neighbor is asked. With four Sybils per honest member, asking
+//! them in turn takes too long. So `policy::scores` evicts a neighbor that leaves several pulls unanswered
+//! and puts it in backoff, which lets an eclipsed node recover. This file acts on the result: it requests
+//! the disconnect, changes the parent, or starts the digests that test all neighbors.
+
+use peerchannel_wire::{Batch, ControlFrame, Sequence, StreamId, StreamRange};
+
+use super::{LossRecovery, RecoveryParts};
+use crate::broadcast::env::{BroadcastEvent, Env};
+use crate::broadcast::stream::PULL_TIMEOUT_MIN;
+use crate::broadcast::tree::FALLBACK_PAYLOAD_MAX;
+use crate::input::LinkId;
+use crate::links::{Link, Links};
+use crate::policy::{DELIVERS_FOR, Unanswered};
+use crate::time::Time;
+
+/// Streams in which a message is looked for that a neighbor can be tried out with.
+const TEST_STREAMS_MAX: usize = 8;
+
+/// Own streams that are considered when a neighbor is tried out (a guess).
+const TEST_LOCAL_STREAMS_MAX: usize = 256;
+
+impl LossRecovery {
+    /// A message that was asked for has come. Whoever said it had it, never sent any and left the
+    /// question open keeps messages back. Before it came, they may have been invented.
+    pub(crate) fn detect_withholding(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        stream: &StreamId,
+        batch: &Batch,
+        sources: &[LinkId],
+    ) {
+        let Some(inbound) = parts.streams.get(stream) else { return };
+
+        let Some(repair) = inbound.repair() else { return };
+        if parts.tree.is_busy(stream.origin, inbound.route()) {
+            return;
+        }
+        let silent = |link: &Link| {
+            env.policy.scores().of(link).sent.is_none()
+                && !env.policy.scores().of(link).unanswered.is_none()
+                && !sources.contains(&link.id)
+        };
+        if (batch.first()..=batch.last()).contains(&repair.missing())
+            && repair.tried().any(|id| env.links.get(id).is_some_and(silent))
+        {
+            self.report_withholding(env, parts, now);
+        }
+    }
+
+    /// A neighbor that sent no message, or none for long, says that it has one which is here already, and is
+    /// asked for it: while this node selects by score, or relies on few. Who sends it is relied on from
+    /// now on, and who sends none is soon dropped. Says whether there is nothing more to ask it.
+    pub(super) fn send_test_pull(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+        last: Sequence,
+    ) -> bool {
+        let Some(link) =
+            env.links.get(from).filter(|link| link.carries_floods() && !env.policy.scores().of(link).evicted)
+        else {
+            return true;
+        };
+        let (asked, doubted, rtt) = (
+            self.peers.of(link).test_pull_sent,
+            !env.policy.scores().of(link).unanswered.is_none(),
+            link.rtt,
+        );
+        let is_tried = match env.policy.scores().of(link).sent {
+            Some(at) => {
+                env.policy.scores().last_activity().since(at) < DELIVERS_FOR / 2
+                    || !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
+            }
+            None => {
+                !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
+                    && !env.policy.relies_on_few(env.cx, env.links, env.membership)
+            }
+        };
+        if is_tried || env.cx.health.factor(now) > 1 {
+            return true;
+        }
+        // Own messages have no stream that comes in, and are as good to ask for.
+        let is_busy = parts
+            .streams
+            .get(stream)
+            .is_some_and(|inbound| parts.tree.is_busy(stream.origin, inbound.route()));
+        let Some(held) = env.store.find(stream, last).filter(|_| !is_busy) else { return false };
+        let request = StreamRange::new(stream.clone(), held.batch.first(), held.batch.last());
+        if held.batch.payload_bytes() > FALLBACK_PAYLOAD_MAX {
+            return false;
+        }
+        if let Some(asked) = asked {
+            if now < asked + PULL_TIMEOUT_MIN.max(rtt * 4) {
+                return true;
+            }
+            // Once may be chance.
+            if doubted {
+                self.report_withholding(env, parts, now);
+            }
+            self.on_unanswered_pull(env, parts, now, from, asked);
+        }
+        let Some(link) =
+            env.links.get(from).filter(|link| link.carries_floods() && !env.policy.scores().of(link).evicted)
+        else {
+            return true;
+        };
+        self.peers.of_mut(link).test_pull_sent = Some(now);
+        self.peers.of_mut(link).duplicates_expected =
+            self.peers.of(link).duplicates_expected.saturating_add(1);
+        env.cx.send_control(from, ControlFrame::Pull(request.into_iter().collect()));
+        true
+    }
+
+    /// A neighbor says that it has all there is here: it is tried out with any of the latest messages.
+    pub(super) fn test_neighbor(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        from: LinkId,
+    ) {
+        if !env.policy.selects_by_score(env.cx, env.links, env.membership, now)
+            && !env.policy.relies_on_few(env.cx, env.links, env.membership)
+        {
+            return;
+        }
+        let known = parts.streams.iter().filter(|(_, inbound)| inbound.is_proven());
+        let mut latest: Vec<_> =
+            known.map(|(stream, inbound)| (inbound.progress(), stream, inbound.contiguous())).collect();
+        latest.sort_unstable_by_key(|(progress, ..)| std::cmp::Reverse(*progress));
+        let others =
+            latest.into_iter().take(TEST_STREAMS_MAX).map(|(_, stream, last)| (stream.clone(), last));
+        let ids: Vec<_> = others
+            .chain(parts.streams.local().sent_between(env.cx, None, None).take(TEST_LOCAL_STREAMS_MAX))
+            .collect();
+        for (stream, last) in ids {
+            if self.send_test_pull(env, parts, now, from, &stream, last) {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether a duplicate from this neighbor is expected, as the answer to a test pull.
+    pub(crate) fn expects_duplicate(&self, links: &Links, from: LinkId) -> bool {
+        links.get(from).is_some_and(|link| self.peers.of(link).duplicates_expected > 0)
+    }
+
+    pub(crate) fn count_duplicates(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, count: usize) {
+        let count = count as u64;
+        env.cx.stats.duplicates += count;
+        let Some(link) = env.links.get(from) else { return };
+        let neighbor = self.peers.of_mut(link);
+        neighbor.duplicates_expected = neighbor.duplicates_expected.saturating_sub(1);
+        if neighbor.test_pull_sent.take().is_some() {
+            env.policy.note_test_passed(env.links, from);
+        }
+        env.policy.note_copies(env.links, now, from, count);
+    }
+
+    /// A neighbor was asked for messages that it had announced, and did not answer in time.
+    pub(super) fn on_unanswered_pull(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        by: LinkId,
+        asked: Time,
+    ) {
+        // In a small mesh publishers are neighbors, and there is nobody to take instead.
+        if !env.membership.is_large(env.cx) {
+            return;
+        }
+        let Some(link) =
+            env.links.get(by).filter(|link| link.carries_floods() && !env.policy.scores().of(link).evicted)
+        else {
+            return;
+        };
+        // A neighbor that is entirely silent has failed or sleeps, which the failure detector finds.
+        if now < asked + PULL_TIMEOUT_MIN.max(link.rtt * 4) || link.heard <= asked {
+            return;
+        }
+        let peer = link.peer;
+        let Unanswered { began_selecting, evict } =
+            env.policy.note_unanswered(env.cx, env.links, env.membership, now, by);
+        if began_selecting {
+            self.send_digests(env, parts, now);
+        }
+        if evict {
+            env.cx.stats.unhelpful_dropped += 1;
+            tracing::debug!(target: "peerchannel_mesh::unhelpful", peer = %peer.short(), "a neighbor sends no messages, asked or not");
+            parts.events.push_back(BroadcastEvent::Unresponsive { link: by, peer });
+        } else if env.policy.needs_fallback(env.cx, env.links, now) {
+            let grafts = parts.tree.demote_parent(by);
+            self.send_grafts(env, parts, now, grafts);
+        }
+    }
+
+    /// A neighbor is proven to withhold messages.
+    fn report_withholding(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
+        if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
+            self.send_digests(env, parts, now);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The pace of a congested parent, and the schedule for trying other neighbors in its place.
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::BATCH_BYTES_MAX;
+
+use super::repair::PULL_TIMEOUT_MIN;
+use crate::input::LinkId;
+use crate::time::Time;
+
+/// Another neighbor is tried when the parent has been behind for so long; then after twice as long.
+pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
+
+/// The longest pause between two trials, each of which costs a slow line a batch that comes twice.
+const TRIAL_DELAY_MAX: Duration = Duration::from_secs(8);
+
+/// How many times as fast as the parent a neighbor has to be to take its place.
+const FASTER: u128 = 4;
+
+/// What the parent sent longer ago than this counts half.
+const LATELY: Duration = Duration::from_secs(8);
+
+/// How a parent gets on with a long queue.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    /// Since when it has one, and what new came of it since then, in bytes.
+    since: Time,
+    pushed: usize,
+    /// When another neighbor is tried, and how long after the trial before.
+    try_at: Time,
+    pause: Duration,
+    /// Who was asked for one message, and when.
+    trial: Option<(LinkId, Time)>,
+}
+
+impl Backlog {
+    pub(crate) const fn new(since: Time, try_at: Time) -> Self {
+        Self { since, pushed: 0, try_at, pause: TRIAL_DELAY, trial: None }
+    }
+
+    pub(crate) fn note_pushed(&mut self, now: Time, bytes: usize) {
+        self.pushed += bytes;
+        let since = now.since(self.since);
+        if since > LATELY {
+            (self.since, self.pushed) = (self.since + since / 2, self.pushed / 2);
+        }
+    }
+
+    /// How long the next batch may take: as long as the parent took for so many bytes lately. None: not
+    /// long, or nothing comes of the parent. `most`: what the largest one takes at the least rate.
+    pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
+        let since = now.since(self.since);
+        if self.pushed == 0 {
+            return (since < most).then_some(most);
+        }
+        let time = since.as_micros() * BATCH_BYTES_MAX as u128 / self.pushed as u128;
+        let time = Duration::from_micros(u64::try_from(time).unwrap_or(u64::MAX)).min(most);
+        (time >= PULL_TIMEOUT_MIN / 2).then_some(time)
+    }
+
+    pub(crate) const fn try_at(&self) -> Time {
+        self.try_at
+    }
+
+    /// Whether another neighbor is to be tried now. One that did not answer yet while messages come
+    /// shares a slow line with the parent.
+    pub(crate) fn is_due(&mut self, now: Time) -> bool {
+        if now < self.try_at {
+            return false;
+        }
+        if self.pushed > 0 {
+            self.pause = (self.pause * 2).min(TRIAL_DELAY_MAX);
+        }
+        self.try_at = now + self.pause;
+        let waits = |(_, asked_at): (LinkId, Time)| now.since(asked_at) < TRIAL_DELAY_MAX;
+        self.pushed == 0 || !self.trial.is_some_and(waits)
+    }
+
+    /// The neighbor that was tried sent so many bytes after so long. Says whether it is much faster than
+    /// the parent, of which as much may be half here.
+    pub(crate) fn is_outperformed(&mut self, now: Time, bytes: usize, after: Duration) -> bool {
+        let parent = (self.pushed + bytes) as u128 * after.as_micros().max(1000);
+        let outdone = bytes as u128 * now.since(self.since).as_micros() >= FASTER * parent;
+        if !outdone && self.pushed > 0 {
+            self.pause = TRIAL_DELAY_MAX;
+            self.try_at = now + self.pause;
+        }
+        outdone
+    }
+
+    /// Records that a neighbor was asked for one message, to compare its speed with the parent's.
+    pub(crate) const fn begin_trial(&mut self, now: Time, link: LinkId) {
+        self.trial = Some((link, now));
+    }
+
+    /// Ends the trial if it is this neighbor's, and returns when it began.
+    pub(crate) fn end_trial(&mut self, link: LinkId) -> Option<Time> {
+        self.trial.take_if(|(tried, _)| *tried == link).map(|(_, began)| began)
+    }
+
+    /// Returns the neighbor that is on trial.
+    pub(crate) fn trial_link(&self) -> Option<LinkId> {
+        self.trial.map(|(link, _)| link)
+    }
+
+    /// Returns whether the parent has sent nothing new since its backlog began.
+    pub(crate) const fn is_stalled(&self) -> bool {
+        self.pushed == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(ms: u64) -> Time {
+        Time::ZERO + Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn a_batch_takes_as_long_as_the_parent_took_for_as_much() {
+        let ms = |ms| Some(Duration::from_millis(ms));
+        for (pushed, after, expected) in [
+            (0, 999, Some(SECOND)),
+            (0, 1000, None), // nothing comes
+            (BATCH_BYTES_MAX, 600, ms(600)),
+            (BATCH_BYTES_MAX * 4, 2000, ms(500)),
+            (BATCH_BYTES_MAX, 3000, Some(SECOND)),
+            (BATCH_BYTES_MAX * 100, 1000, None), // not worth waiting for
+        ] {
+            let backlog = Backlog { pushed, ..Backlog::new(at(0), at(250)) };
+            assert_eq!(backlog.batch_time(at(after), SECOND), expected, "{pushed} B after {after} ms");
+        }
+    }
+
+    #[test]
+    fn only_who_is_much_faster_outdoes_the_parent() {
+        for (pushed, bytes, after, outdone) in [
+            (0, 8192, 10, true),
+            (0, 8192, 200, false), // a batch of the parent may be half here
+            (8192, 8192, 10, true),
+            (65_536, 8192, 30, false),
+            (65_536, 65_536, 50, true),
+        ] {
+            let mut backlog = Backlog { pushed, ..Backlog::new(at(0), at(250)) };
+            let came = at(500 + after);
+            let context = format!("{bytes} B after {after} ms, {pushed} B of the parent");
+            assert_eq!(
+                backlog.is_outperformed(came, bytes, Duration::from_millis(after)),
+                outdone,
+                "{context}"
+            );
+            let rests = !outdone && pushed > 0;
+            assert_eq!(backlog.try_at == came + TRIAL_DELAY_MAX, rests, "{context}");
+        }
+    }
+
+    #[test]
+    fn nobody_is_tried_while_an_answer_may_be_behind_what_the_parent_sends() {
+        let mut backlog = Backlog::new(at(0), at(250));
+        assert!(!backlog.is_due(at(249)) && backlog.is_due(at(250)));
+        backlog.trial = Some((LinkId(1), at(250)));
+        assert!(backlog.is_due(at(500)), "nothing comes of the parent");
+        backlog.trial = Some((LinkId(2), at(500)));
+        backlog.pushed = 1000;
+        let due = (6..200).map(|n| n * 100).find(|ms| backlog.is_due(at(*ms)));
+        assert!(due.is_some_and(|ms| ms >= 8500), "eight seconds after the trial at the earliest: {due:?}");
+    }
+}

@@ -1,0 +1,101 @@
+//! The timelines of streams, which date their messages, and the skipping of messages that predate the join.
+
+use std::time::Duration;
+
+use peerchannel_wire::{Position, Sequence, StreamId};
+
+use super::table::{Evidence, FollowError, StreamTable};
+use crate::context::{Context, Moment, Timeline};
+use crate::input::LinkId;
+use crate::time::Time;
+
+impl StreamTable {
+    /// Returns whether this node is a custodian.
+    pub(crate) fn is_custodian(&self) -> bool {
+        self.custodian
+    }
+
+    /// Only a custodian dates messages as they arrive.
+    pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
+        self.custodian = custodian;
+        if custodian {
+            self.checkpoint_all(now);
+        }
+    }
+
+    /// Dates all messages received so far.
+    pub(crate) fn checkpoint_all(&mut self, now: Time) {
+        for (_, inbound) in self.table.iter_mut() {
+            inbound.checkpoint(now);
+        }
+    }
+
+    /// Ages all timelines by time that this node's clock did not count.
+    pub(crate) fn age_by(&mut self, lasted: Duration) {
+        self.table.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
+        self.local.age_by(lasted);
+    }
+
+    /// The position and timeline of a stream that has begun. Uncommitted own messages are left out:
+    /// they are history to nobody.
+    pub(crate) fn timeline_of(&self, cx: &Context, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
+        let found = if cx.is_own(stream) {
+            self.local.committed(&stream.channel)
+        } else {
+            let inbound = self.get(stream).filter(|inbound| inbound.proven || !inbound.presumed_old);
+            inbound.map(|inbound| (inbound.processed(), &inbound.timeline))
+        };
+        found.filter(|(position, _)| *position > Sequence::ZERO)
+    }
+
+    /// Returns the last message that a stream's timeline dates before `moment`.
+    pub(crate) fn last_before(&self, stream: &StreamId, moment: Moment) -> Sequence {
+        self.table.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
+    }
+
+    /// Starts a stream after a position of an undated baseline, and dates the skipped messages at `dated`.
+    pub(crate) fn start_after(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        position: &Position,
+        dated: Moment,
+    ) -> Result<(), FollowError> {
+        let inbound = self.follow(&position.stream, position.contiguous, Evidence::Advertised, now)?;
+        let dropped = inbound.skip_to(position.contiguous);
+        inbound.progress = now;
+        inbound.sources.note(from, position.contiguous);
+        inbound.timeline.record(dated, position.contiguous);
+        self.held_bytes -= dropped;
+        self.fingerprint = None;
+        Ok(())
+    }
+
+    /// Marks a stream as predating the join, and skips its messages up to `through`.
+    pub(crate) fn skip_history(&mut self, stream: &StreamId, through: Sequence) {
+        if let Some(inbound) = self.table.get_mut(stream) {
+            inbound.is_past = true;
+            self.held_bytes -= inbound.skip_to(through);
+            self.fingerprint = None;
+        }
+    }
+
+    /// Skips the messages up to `history`, which the timeline of a neighbor at `position` dates before the
+    /// join. `is_late` is set if the timeline arrived after the baseline.
+    pub(crate) fn skip_dated(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        position: &Position,
+        history: Sequence,
+        is_late: bool,
+    ) {
+        let Some(inbound) = self.table.get_mut(&position.stream) else { return };
+        inbound.is_past |= is_late;
+        inbound.progress = now;
+        inbound.repair = None;
+        inbound.sources.note(from, position.contiguous);
+        self.held_bytes -= inbound.skip_to(history);
+        self.fingerprint = None;
+    }
+}

@@ -1,0 +1,158 @@
+//! This node's own streams: their sent and committed positions, and the neighbors' acknowledgements.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use peerchannel_wire::{ChannelName, Features, Position, Sequence, StreamId};
+
+use crate::context::{Context, Moment, Timeline};
+use crate::input::LinkId;
+use crate::links::{Links, PerLink};
+use crate::time::Time;
+
+/// The positions of one local stream.
+#[derive(Debug, Default)]
+struct LocalStream {
+    /// The last message that was retained and sent.
+    sent: Sequence,
+    /// The last message that a custodian has.
+    committed: Sequence,
+    /// The commit times of the messages.
+    timeline: Timeline,
+}
+
+/// The streams that this node publishes in its current epoch.
+#[derive(Debug, Default)]
+pub(crate) struct LocalStreams {
+    streams: BTreeMap<ChannelName, LocalStream>,
+    /// The last message that each neighbor has acknowledged, by channel.
+    acked: PerLink<BTreeMap<ChannelName, Sequence>>,
+}
+
+impl LocalStreams {
+    pub(super) fn set_sent(&mut self, channel: &ChannelName, last: Sequence) {
+        self.streams.entry(channel.clone()).or_default().sent = last;
+    }
+
+    pub(super) fn restart(&mut self, positions: Vec<(ChannelName, Sequence)>) {
+        let restarted = |(channel, sent)| (channel, LocalStream { sent, ..LocalStream::default() });
+        self.streams = positions.into_iter().map(restarted).collect();
+    }
+
+    pub(crate) fn note_committed(&mut self, now: Time, channel: &ChannelName, through: Sequence) {
+        if let Some(stream) = self.streams.get_mut(channel) {
+            stream.committed = through;
+            stream.timeline.record(Moment::at(now), through);
+        }
+    }
+
+    /// Records a neighbor's position in a local stream. Returns whether it advanced.
+    pub(crate) fn note_acked(
+        &mut self,
+        links: &Links,
+        id: LinkId,
+        channel: &ChannelName,
+        through: Sequence,
+    ) -> bool {
+        let Some(link) = links.get(id) else { return false };
+        let acked = self.acked.of_mut(link).entry(channel.clone()).or_default();
+        let advanced = through > *acked;
+        *acked = through.max(*acked);
+        advanced
+    }
+
+    /// Drops the acknowledgements of a released channel. Those of legacy neighbors are retained, because they
+    /// show which streams such a neighbor follows.
+    pub(crate) fn remove_acks(&mut self, links: &Links, channel: &ChannelName) {
+        for link in links.iter().filter(|link| link.features.contains(Features::CUSTODY)) {
+            self.acked.of_mut(link).remove(channel);
+        }
+    }
+
+    pub(super) fn remove_link(&mut self, id: LinkId) {
+        self.acked.remove(id);
+    }
+
+    pub(super) fn age_by(&mut self, lasted: Duration) {
+        self.streams.values_mut().for_each(|local| local.timeline.age_by(lasted));
+    }
+
+    /// Returns the channels in which a neighbor has acknowledged a message.
+    pub(crate) fn acked_channels(&self, id: LinkId) -> impl Iterator<Item = &ChannelName> {
+        let acked = self.acked.by_id(id).iter();
+        acked.filter(|(_, through)| **through > Sequence::ZERO).map(|(channel, _)| channel)
+    }
+
+    /// Returns the last message of a channel that a neighbor has acknowledged.
+    pub(crate) fn acked_by(&self, id: LinkId, channel: &ChannelName) -> Sequence {
+        self.acked.by_id(id).get(channel).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.streams.len()
+    }
+
+    pub(crate) fn channels(&self) -> impl Iterator<Item = &ChannelName> {
+        self.streams.keys()
+    }
+
+    pub(super) fn sent(&self, channel: &ChannelName) -> Sequence {
+        self.streams.get(channel).map_or(Sequence::ZERO, |local| local.sent)
+    }
+
+    pub(super) fn committed(&self, channel: &ChannelName) -> Option<(Sequence, &Timeline)> {
+        self.streams.get(channel).map(|local| (local.committed, &local.timeline))
+    }
+
+    /// Returns the committed positions, for a baseline. Uncommitted messages are not history to any node.
+    pub(crate) fn committed_positions(&self, cx: &Context) -> Vec<Position> {
+        let position = |(channel, local): (&ChannelName, &LocalStream)| Position {
+            stream: cx.own_stream(channel),
+            contiguous: local.committed,
+        };
+        self.streams.iter().map(position).collect()
+    }
+
+    /// Returns the sent positions of the streams in `from..until`, in order.
+    pub(crate) fn sent_between(
+        &self,
+        cx: &Context,
+        from: Option<&StreamId>,
+        until: Option<&StreamId>,
+    ) -> impl Iterator<Item = (StreamId, Sequence)> {
+        self.between(cx, from, until).map(|(channel, local)| (cx.own_stream(channel), local.sent))
+    }
+
+    /// Returns the number of streams in `from..until`.
+    pub(crate) fn count_between(
+        &self,
+        cx: &Context,
+        from: Option<&StreamId>,
+        until: Option<&StreamId>,
+    ) -> usize {
+        self.between(cx, from, until).count()
+    }
+
+    fn between(
+        &self,
+        cx: &Context,
+        from: Option<&StreamId>,
+        until: Option<&StreamId>,
+    ) -> impl Iterator<Item = (&ChannelName, &LocalStream)> {
+        let join = (cx.me.node, cx.me.epoch);
+        // A neighbor chooses the bounds, and `range` panics on reversed ones.
+        let overlaps = from.is_none_or(|id| (id.origin, id.epoch) <= join)
+            && until.is_none_or(|id| (id.origin, id.epoch) >= join && from < until);
+        let from =
+            from.filter(|id| cx.is_own(id)).map_or(Bound::Unbounded, |id| Bound::Included(&id.channel));
+        let until =
+            until.filter(|id| cx.is_own(id)).map_or(Bound::Unbounded, |id| Bound::Excluded(&id.channel));
+        overlaps.then(|| self.streams.range::<ChannelName, _>((from, until))).into_iter().flatten()
+    }
+
+    /// Panics in a debug build if an acknowledgement has outlived its link.
+    pub(super) fn check(&self, links: &Links) {
+        self.acked.check(links);
+    }
+}

@@ -1,0 +1,144 @@
+//! Queries for the positions of local and remote streams, and their cached fingerprint.
+
+use std::time::Duration;
+
+use peerchannel_wire::{ChannelName, Epoch, Features, Fingerprint, NodeId, Sequence, StreamId};
+
+use super::expiry::has_ended;
+use super::table::StreamTable;
+use crate::broadcast::env::Env;
+use crate::config::LEGACY_CHANNELS_MAX;
+use crate::context::Context;
+use crate::input::LinkId;
+use crate::links::{Link, Links};
+use crate::time::Time;
+
+/// Streams that ended this long ago are no longer compared, since each node forgets them in its
+/// own time; a returning neighbor is told of them (`catch_up`).
+pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
+
+/// A fingerprint of all positions is used again for this long while none of them changes: at
+/// one digest a second sent and as many received, most are. What changes by time alone, that a
+/// stream which ended is no longer compared, is noticed that much later.
+const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
+
+pub(crate) type Positions = Vec<(StreamId, Sequence)>;
+
+/// What this node's positions came to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CachedFingerprint {
+    at: Time,
+    /// Of all positions; `None` if there are none.
+    fingerprint: Option<Fingerprint>,
+}
+
+impl StreamTable {
+    /// Records the last message that was sent in a local stream.
+    pub(crate) fn record_sent(&mut self, channel: &ChannelName, last: Sequence) {
+        self.local.set_sent(channel, last);
+        self.fingerprint = None;
+    }
+
+    /// Starts the local streams of a new epoch after these positions.
+    pub(crate) fn restart_local(&mut self, positions: Vec<(ChannelName, Sequence)>) {
+        self.local.restart(positions);
+        self.fingerprint = None;
+    }
+
+    /// Up to where this node has a stream, and after which message nothing of it is missing.
+    pub(crate) fn held_range(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
+        if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
+            return (self.local.sent(&stream.channel), Sequence::ZERO);
+        }
+        let inbound = self.get(stream);
+        inbound.map_or_else(Default::default, |inbound| (inbound.contiguous, inbound.gapless_after))
+    }
+
+    /// Up to where this node had a stream's messages.
+    pub(crate) fn position_of(&self, cx: &Context, stream: &StreamId) -> Sequence {
+        if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
+            return self.local.sent(&stream.channel);
+        }
+        self.get(stream).map_or(Sequence::ZERO, |inbound| inbound.contiguous)
+    }
+
+    /// Whether messages of a stream may still come to this node.
+    pub(crate) fn follows(&self, cx: &Context, stream: &StreamId) -> bool {
+        let own = stream.origin == cx.me.node && stream.epoch == cx.me.epoch;
+        own || self.get(stream).is_some()
+    }
+
+    /// Whether a join has more streams than a neighbor of an earlier release follows.
+    pub(crate) fn exceeds_legacy_limit(
+        &self,
+        cx: &Context,
+        link: &Link,
+        origin: NodeId,
+        epoch: Epoch,
+    ) -> bool {
+        let is_own = (origin, epoch) == (cx.me.node, cx.me.epoch);
+        let count = || if is_own { self.local.len() } else { self.count(origin, epoch) };
+        !link.features.contains(Features::CUSTODY) && count() > LEGACY_CHANNELS_MAX
+    }
+
+    /// Whether the publisher has striped this message or a later one. Its path says nothing about the tree.
+    pub(crate) fn is_striped(&self, stream: &StreamId, sequence: Sequence) -> bool {
+        self.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
+    }
+
+    /// The link to the publisher, if [`is_striped`](Self::is_striped).
+    pub(crate) fn striping_publisher(
+        &self,
+        links: &Links,
+        stream: &StreamId,
+        sequence: Sequence,
+    ) -> Option<LinkId> {
+        if !self.is_striped(stream, sequence) {
+            return None;
+        }
+        let is_publisher = |link: &&Link| link.peer == stream.origin && link.epoch == Some(stream.epoch);
+        links.iter().filter(is_publisher).find(|link| link.is_present()).map(|link| link.id)
+    }
+
+    /// The fingerprint of all positions, if there are any.
+    pub(crate) fn fingerprint_all(&mut self, env: &Env<'_>, now: Time) -> Option<Fingerprint> {
+        if let Some(summed) = self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME) {
+            return summed.fingerprint;
+        }
+        let own = self.local.sent_between(env.cx, None, None).collect();
+        let mut positions = self.positions(env, now, &own, None, None).peekable();
+        let fingerprint = positions.peek().is_some().then(|| Fingerprint::of(positions));
+        self.fingerprint = Some(CachedFingerprint { at: now, fingerprint });
+        fingerprint
+    }
+
+    /// This node's positions in a range of streams, in order, its own among them.
+    pub(crate) fn positions<'a>(
+        &'a self,
+        env: &Env<'_>,
+        now: Time,
+        own: &'a Positions,
+        from: Option<&'a StreamId>,
+        until: Option<&'a StreamId>,
+    ) -> impl Iterator<Item = (&'a StreamId, Sequence)> {
+        let inside =
+            move |id: &StreamId| from.is_none_or(|from| from <= id) && until.is_none_or(|until| id < until);
+        let mut others = self
+            .table
+            .between(from, until)
+            .filter(move |(id, inbound)| {
+                // What ended before this node came is history to it, and nobody's business.
+                let fresh = inbound.proven && now.since(inbound.progress) < COMPARED_AFTER_END;
+                fresh || !(inbound.over || has_ended(env.cx, env.membership, id))
+            })
+            .map(|(id, inbound)| (id, inbound.contiguous))
+            .peekable();
+        let mut own = own.iter().map(|(id, at)| (id, *at)).peekable();
+        let merged = std::iter::from_fn(move || match (own.peek(), others.peek()) {
+            (Some(mine), Some(theirs)) if mine > theirs => others.next(),
+            (Some(_), _) => own.next(),
+            (None, _) => others.next(),
+        });
+        merged.filter(move |(id, at)| *at > Sequence::ZERO && inside(id))
+    }
+}

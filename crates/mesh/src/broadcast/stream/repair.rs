@@ -1,0 +1,205 @@
+//! The state of one stream's repair: the first missing message, and the neighbors that were asked for it.
+//!
+//! It is stored with the stream, so that the receive path needs no second lookup. `LossRecovery` drives it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use peerchannel_wire::Sequence;
+
+use crate::input::LinkId;
+use crate::output::GapReason;
+use crate::time::Time;
+
+/// Shortest wait for an asked neighbor before another is asked.
+pub(crate) const PULL_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+
+/// The messages of a stream that cannot be recovered: from the first missing one up to `last`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Loss {
+    pub(crate) last: Sequence,
+    pub(crate) reason: GapReason,
+}
+
+/// The search for missing messages of one stream.
+#[derive(Debug)]
+pub(crate) struct Repair {
+    /// The first missing message; refusals below are about it.
+    missing: Sequence,
+    /// When the search for it began, or last made progress.
+    since: Time,
+    /// The neighbor asked last.
+    asked: Option<LinkId>,
+    /// When it was, or when it last sent some of it.
+    asked_at: Time,
+    /// The last message it was asked for.
+    asked_to: Sequence,
+    /// Neighbors asked in this round.
+    tried: BTreeSet<LinkId>,
+    /// Neighbors whose position said since then that it is not missing there. Of others that
+    /// sent what comes after it, nobody knows.
+    advertised_by: BTreeSet<LinkId>,
+    /// Neighbors that cannot serve it, why, and up to which sequence.
+    refused: BTreeMap<LinkId, (GapReason, Sequence)>,
+    /// Since when every announcer has refused.
+    refused_by_all: Option<Time>,
+    /// All neighbors were asked how far they are, since nobody served it who was known to go on.
+    compared: bool,
+    /// The source whose timeline the first pull waits for, and when it was asked.
+    timeline_requested: Option<(LinkId, Time)>,
+}
+
+impl Repair {
+    pub(super) fn new(missing: Sequence, now: Time) -> Self {
+        Self {
+            missing,
+            since: now,
+            asked: None,
+            asked_at: now,
+            asked_to: Sequence::ZERO,
+            tried: BTreeSet::new(),
+            advertised_by: BTreeSet::new(),
+            refused: BTreeMap::new(),
+            timeline_requested: None,
+            refused_by_all: None,
+            compared: false,
+        }
+    }
+
+    /// A neighbor was asked for everything up to a message that it is known to have.
+    pub(crate) fn ask(&mut self, now: Time, link: LinkId, through: Sequence) {
+        self.record_pull(now, link, through);
+        self.advertised_by.insert(link);
+    }
+
+    /// Records that a neighbor was asked for the messages up to `through`.
+    pub(crate) fn record_pull(&mut self, now: Time, link: LinkId, through: Sequence) {
+        (self.asked, self.asked_at, self.asked_to) = (Some(link), now, through);
+        self.tried.insert(link);
+    }
+
+    /// Extends the outstanding pull to `through` without postponing its timeout.
+    pub(crate) const fn extend_pull(&mut self, through: Sequence) {
+        self.asked_to = through;
+    }
+
+    /// Moves on to a later missing message. An outstanding pull that covers it stays valid, and refusals expire.
+    pub(crate) fn advance(&mut self, missing: Sequence, now: Time) {
+        let asked = self.asked.filter(|_| missing <= self.asked_to);
+        *self = Self { asked, asked_to: self.asked_to, ..Self::new(missing, now) };
+    }
+
+    /// Restarts the repair limit.
+    pub(crate) const fn restart_deadline(&mut self, now: Time) {
+        self.since = now;
+    }
+
+    /// Counts a neighbor as tried if the round has not begun, so that another one is asked first.
+    pub(crate) fn skip_as_first_choice(&mut self, link: LinkId) {
+        if self.tried.is_empty() {
+            self.tried.insert(link);
+        }
+    }
+
+    /// Starts a new round of pulls. Returns `true` only at the end of the first round.
+    pub(crate) fn restart_round(&mut self) -> bool {
+        self.tried.clear();
+        !std::mem::replace(&mut self.compared, true)
+    }
+
+    /// Records that a neighbor has advertised the first missing message.
+    pub(crate) fn record_advertised(&mut self, link: LinkId) {
+        self.advertised_by.insert(link);
+    }
+
+    /// Records that a neighbor cannot serve the messages from the first missing one up to `last`.
+    pub(crate) fn record_refusal(&mut self, link: LinkId, reason: GapReason, last: Sequence) {
+        self.refused.insert(link, (reason, last));
+    }
+
+    /// Records that no source is left to ask. Returns since when, if that was already recorded.
+    pub(crate) fn mark_refused_by_all(&mut self, now: Time) -> Option<Time> {
+        let earlier = self.refused_by_all;
+        self.refused_by_all.get_or_insert(now);
+        earlier
+    }
+
+    pub(crate) const fn clear_refused_by_all(&mut self) {
+        self.refused_by_all = None;
+    }
+
+    /// Returns the part of the first hole, which ends at `gap_end`, that every refusal covers.
+    pub(crate) fn refused_loss(&self, gap_end: Sequence) -> Loss {
+        let is_filtered = self.refused.values().any(|(reason, _)| *reason == GapReason::Filtered);
+        let last = self.refused.values().map(|(_, last)| *last).fold(gap_end, Sequence::min);
+        Loss { last, reason: if is_filtered { GapReason::Filtered } else { GapReason::Gone } }
+    }
+
+    pub(crate) const fn set_timeline_requested(&mut self, requested: Option<(LinkId, Time)>) {
+        self.timeline_requested = requested;
+    }
+
+    pub(super) fn remove_link(&mut self, link: LinkId) {
+        self.refused.remove(&link);
+        self.tried.remove(&link);
+        self.advertised_by.remove(&link);
+        if self.asked == Some(link) {
+            self.asked = None;
+        }
+    }
+
+    /// Whether nobody was asked yet.
+    pub(crate) fn is_unasked(&self) -> bool {
+        self.asked.is_none() && self.tried.is_empty() && self.refused.is_empty()
+    }
+
+    /// Whether a neighbor was asked in this round, or serves since an earlier one.
+    pub(crate) fn has_asked(&self, link: LinkId) -> bool {
+        self.asked == Some(link) || self.tried.contains(&link)
+    }
+
+    /// Returns the neighbors that were asked in this round.
+    pub(crate) fn tried(&self) -> impl Iterator<Item = LinkId> {
+        self.tried.iter().copied()
+    }
+
+    pub(crate) fn was_tried(&self, link: LinkId) -> bool {
+        self.tried.contains(&link)
+    }
+
+    pub(crate) fn is_advertised_by(&self, link: LinkId) -> bool {
+        self.advertised_by.contains(&link)
+    }
+
+    pub(crate) fn is_refused_by(&self, link: LinkId) -> bool {
+        self.refused.contains_key(&link)
+    }
+
+    pub(crate) fn has_refusals(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    pub(crate) const fn missing(&self) -> Sequence {
+        self.missing
+    }
+
+    pub(crate) const fn since(&self) -> Time {
+        self.since
+    }
+
+    pub(crate) const fn asked(&self) -> Option<LinkId> {
+        self.asked
+    }
+
+    pub(crate) const fn asked_at(&self) -> Time {
+        self.asked_at
+    }
+
+    pub(crate) const fn asked_to(&self) -> Sequence {
+        self.asked_to
+    }
+
+    pub(crate) const fn timeline_requested(&self) -> Option<(LinkId, Time)> {
+        self.timeline_requested
+    }
+}

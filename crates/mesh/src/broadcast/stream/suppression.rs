@@ -1,0 +1,217 @@
+//! The state of streams that this node has opted out of: the suppressing neighbors and the skipped messages.
+//!
+//! `Plumtree` decides when a stream is suppressed (docs/protocol.md section 4.12).
+
+use peerchannel_wire::{ChannelName, HistoryPart, Position, Route, Sequence, StreamId, StreamRange};
+
+use super::inbound::Inbound;
+use super::table::StreamTable;
+use crate::input::LinkId;
+use crate::store::Store;
+use crate::time::Time;
+
+/// Batches in a row for which there was no use, until the stream is done without (a guess: what
+/// it costs to say so is saved by the next two).
+const UNUSED_BATCHES_MAX: u8 = 8;
+
+/// The suppression state of one stream: what this node skips, or has skipped.
+#[derive(Debug, Default)]
+pub(crate) struct Suppression {
+    /// Neighbors that were told so, and tell positions only.
+    by: Vec<LinkId>,
+    /// Messages after the first of these and up to the second may never have come here.
+    skipped: (Sequence, Sequence),
+    /// Up to here the application is done with the stream: what comes of it comes for others.
+    done: Sequence,
+}
+
+impl StreamTable {
+    /// Returns whether any message was skipped for lack of interest, which leaves the store incomplete.
+    pub(crate) fn has_skipped(&self) -> bool {
+        self.skipped
+    }
+
+    /// Streams that count as unsubscribed, and for which this is true.
+    pub(crate) fn unused_where(&self, of: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
+        let unused_batches = self.iter().filter(|(_, inbound)| inbound.unused_batches > 0);
+        unused_batches
+            .filter(|(stream, inbound)| of(stream, inbound))
+            .map(|(stream, _)| stream.clone())
+            .collect()
+    }
+
+    /// A neighbor that keeps a stream's messages says how far it is.
+    pub(crate) fn is_suppressed_by(&self, stream: &StreamId, link: LinkId) -> bool {
+        self.get(stream).is_some_and(|inbound| inbound.is_suppressed_by(link))
+    }
+
+    /// Skips the messages before `first` if the stream is unsubscribed, so that they are not repaired.
+    pub(crate) fn skip_unsubscribed(&mut self, stream: &StreamId, first: Sequence) {
+        if let Some(inbound) = self.table.get_mut(stream).filter(|inbound| inbound.is_unsubscribed()) {
+            self.skipped |= first.previous() > inbound.contiguous;
+            self.held_bytes -= inbound.skip_unwanted(first.previous());
+            self.fingerprint = None;
+        }
+    }
+
+    /// Advances a suppressed stream to the position that a neighbor announced. Returns the stream's route if
+    /// the position moved.
+    pub(crate) fn skip_suppressed(
+        &mut self,
+        now: Time,
+        from: LinkId,
+        stream: &StreamId,
+        through: Sequence,
+    ) -> Option<Route> {
+        let inbound = self.table.get_mut(stream)?;
+        inbound.sources.note(from, through);
+        if through <= inbound.contiguous {
+            return None;
+        }
+        self.held_bytes -= inbound.skip_unwanted(through);
+        (inbound.progress, inbound.heard) = (now, now);
+        inbound.checkpoint(now);
+        self.fingerprint = None;
+        self.skipped = true;
+        Some(inbound.route)
+    }
+
+    /// Rewinds a stream to fetch skipped messages after `position`. Returns `false` if the stream is unknown.
+    pub(crate) fn rewind_skipped(&mut self, stream: &StreamId, position: Sequence) -> bool {
+        let Some(inbound) = self.table.get_mut(stream) else { return false };
+        inbound.rewind_to(position);
+        self.fingerprint = None;
+        true
+    }
+
+    /// What this node retains of a channel, without what is surely not the newest of its stream.
+    pub(crate) fn retained_history(
+        &self,
+        store: &Store,
+        channel: &ChannelName,
+        part: HistoryPart,
+    ) -> (Vec<StreamRange>, Vec<Position>) {
+        let (mut ranges, ends) = store.history(channel, part);
+        if matches!(part, HistoryPart::Last(_)) {
+            let later = |range: &StreamRange| {
+                let inbound = self.get(range.stream());
+                inbound.is_some_and(|i| i.contiguous > range.last() && i.was_skipped(range.last().next()))
+            };
+            ranges.retain(|range| !later(range));
+        }
+        (ranges, ends)
+    }
+}
+
+impl Inbound {
+    /// Whether neighbors keep its messages to themselves.
+    pub(crate) fn is_suppressed(&self) -> bool {
+        self.suppression.as_ref().is_some_and(|suppression| !suppression.by.is_empty())
+    }
+
+    /// Whether there was no use for it for so long that it is done without.
+    pub(crate) const fn is_unsubscribed(&self) -> bool {
+        self.unused_batches == UNUSED_BATCHES_MAX
+    }
+
+    /// Nothing after this one was passed over.
+    pub(super) fn truncate_skipped(&mut self, position: Sequence) {
+        if let Some(suppression) = &mut self.suppression {
+            suppression.done = suppression.done.min(position);
+            let (after, through) = suppression.skipped;
+            suppression.skipped = (after.min(position), through.min(position));
+        }
+    }
+
+    /// Up to where the application is done with it.
+    pub(crate) fn processed(&self) -> Sequence {
+        self.suppression.as_ref().map_or(self.contiguous, |suppression| suppression.done.max(self.contiguous))
+    }
+
+    /// Whether a message may be missing because it was not wanted.
+    pub(crate) fn was_skipped(&self, sequence: Sequence) -> bool {
+        let skipped = self.suppression.as_ref().map(|suppression| suppression.skipped);
+        skipped.is_some_and(|(after, through)| after < sequence && sequence <= through)
+    }
+
+    /// Moves on past messages that nobody here wants. Returns the hold-back bytes it freed.
+    fn skip_unwanted(&mut self, through: Sequence) -> usize {
+        if through <= self.contiguous {
+            return 0;
+        }
+        let skipped = &mut self.suppression.get_or_insert_default().skipped;
+        if skipped.0 == skipped.1 {
+            skipped.0 = self.contiguous;
+        }
+        skipped.1 = through;
+        self.skip_to(through)
+    }
+
+    /// Goes back, to get messages that somebody else wants.
+    fn rewind_to(&mut self, position: Sequence) {
+        let suppression = self.suppression.get_or_insert_default();
+        suppression.done = suppression.done.max(self.contiguous);
+        suppression.skipped.1 = position.max(suppression.skipped.0);
+        self.contiguous = position;
+        self.gapless_after = self.gapless_after.min(position);
+    }
+
+    pub(crate) fn remove_suppressor(&mut self, link: LinkId) {
+        if let Some(suppression) = &mut self.suppression {
+            suppression.by.retain(|by| *by != link);
+        }
+    }
+
+    /// Returns whether a neighbor announces the stream's positions instead of pushing its messages.
+    fn is_suppressed_by(&self, link: LinkId) -> bool {
+        self.suppression.as_ref().is_some_and(|suppression| suppression.by.contains(&link))
+    }
+
+    /// Returns whether the latest batch was needed by neither this node nor a neighbor.
+    pub(crate) const fn has_unused_batches(&self) -> bool {
+        self.unused_batches > 0
+    }
+
+    pub(crate) fn count_unused_batch(&mut self) {
+        self.unused_batches = (self.unused_batches + 1).min(UNUSED_BATCHES_MAX);
+    }
+
+    /// Records that a neighbor is asked to suppress the stream. Returns `false` if it already does.
+    pub(crate) fn add_suppressor(&mut self, link: LinkId) -> bool {
+        let by = &mut self.suppression.get_or_insert_default().by;
+        let is_new = !by.contains(&link);
+        if is_new {
+            by.push(link);
+        }
+        is_new
+    }
+
+    /// Marks the stream as needed again, and returns the neighbors that suppress it.
+    pub(crate) fn end_suppression(&mut self) -> Vec<LinkId> {
+        self.unused_batches = 0;
+        self.suppression.as_mut().map(|suppression| std::mem::take(&mut suppression.by)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seq(n: u64) -> Sequence {
+        Sequence::new(n).unwrap()
+    }
+
+    #[test]
+    fn what_was_passed_over_can_come_again_and_is_delivered_to_nobody() {
+        let mut inbound = Inbound::new(seq(10), Time::ZERO);
+        inbound.skip_unwanted(seq(20));
+        inbound.skip_unwanted(seq(15));
+        let spared = |inbound: &Inbound| (1..=30).filter(|n| inbound.was_skipped(seq(*n))).count();
+        assert_eq!((inbound.contiguous, spared(&inbound)), (seq(20), 10));
+        inbound.rewind_to(seq(12));
+        assert_eq!((inbound.contiguous, inbound.processed(), spared(&inbound)), (seq(12), seq(20), 2));
+        assert!(!inbound.has(seq(13)) && inbound.has(seq(12)));
+        inbound.skip_unwanted(seq(40));
+        assert_eq!((inbound.processed(), spared(&inbound)), (seq(40), 20));
+    }
+}

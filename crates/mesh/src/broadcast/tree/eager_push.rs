@@ -1,0 +1,243 @@
+//! Eager push: sends a batch on the edges of its tree, except to the neighbors that it came from.
+//!
+//! A neighbor whose queue is above its low watermark gets an announcement instead, and pulls.
+
+use std::time::Duration;
+
+use peerchannel_wire::{DataFrame, Features, Flood, Large, NodeId, Route, StreamRange, Supply, Tree};
+
+use super::Plumtree;
+use super::state::TreeState;
+use crate::broadcast::chunked::{ChunkTransfers, is_sent_in_chunks};
+use crate::broadcast::env::Env;
+use crate::broadcast::stream::{ENDED_STREAM_LIFETIME_CROWDED, StreamTable};
+use crate::context::{Context, MessageId, Moment};
+use crate::input::LinkId;
+use crate::links::{Level, Link, Links};
+use crate::output::Output;
+use crate::time::Time;
+
+/// Where every member is every other's neighbor, a newcomer is so after a few dials. Until then
+/// what is published is passed on to it.
+const NEWCOMER: Duration = Duration::from_secs(10);
+
+impl Plumtree {
+    /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells
+    /// whether there are any.
+    pub(crate) fn forward(
+        &mut self,
+        env: &mut Env<'_>,
+        streams: &StreamTable,
+        chunks: &mut ChunkTransfers,
+        now: Time,
+        flood: &Flood,
+        have: &[LinkId],
+    ) -> bool {
+        let (first, last) = (flood.batch.first(), flood.batch.last());
+        let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return false };
+        let (mut edges, mut others) = self.partition_peers(env, now, messages, flood.route, have);
+        let waits = !edges.is_empty();
+        let fallback = self.needs_fallback_for(env, now, flood.stream.origin, flood.route);
+        if self.uses_fallback_push(env, now, flood) {
+            edges.extend(self.take_fallback_peers(env, flood, &mut others));
+        }
+        omit_later_joiners(env, streams, now, flood, &mut edges);
+        for id in edges {
+            self.push(env, chunks, now, id, flood);
+        }
+        // So far only this node has what it says itself.
+        let is_first = flood.hops == 0 && flood.stream.origin == env.cx.me.node;
+        if flood.route == Route::OwnTree || fallback || is_first {
+            self.lazy_push(env, streams, now, flood, others, fallback);
+        }
+        waits
+    }
+
+    pub(crate) fn forward_manifest(
+        &mut self,
+        env: &mut Env<'_>,
+        chunks: &mut ChunkTransfers,
+        now: Time,
+        key: &MessageId,
+    ) {
+        let Some(reassembly) = chunks.forwardable(env.policy, key) else {
+            return;
+        };
+        let Some(messages) = StreamRange::new(key.0.clone(), key.1, key.1) else { return };
+        let (hops, route, manifest) = (reassembly.hops(), reassembly.route(), reassembly.manifest().clone());
+        let have = reassembly.sources();
+        let (edges, _) = self.partition_peers(env, now, messages, route, &have);
+        // Who does without the stream is told of it when all is here.
+        let takes = |link: &Link| {
+            link.features.contains(Features::LARGE_MESSAGES) && !self.peers.of(link).unwanted.contains(&key.0)
+        };
+        let edges: Vec<LinkId> =
+            edges.into_iter().filter(|id| env.links.get(*id).is_some_and(takes)).collect();
+        for id in &edges {
+            let (stream, manifest) = (key.0.clone(), manifest.clone());
+            self.push_manifest(
+                env,
+                chunks,
+                now,
+                *id,
+                Large { stream, hops, route, supply: Supply::Asked, manifest },
+            );
+        }
+        chunks.record_forwarded(key, edges);
+    }
+
+    /// The neighbors to which messages of a route go on from here, and the others, without those who
+    /// have them.
+    fn partition_peers(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        messages: StreamRange,
+        route: Route,
+        have: &[LinkId],
+    ) -> (Vec<LinkId>, Vec<LinkId>) {
+        let origin = messages.stream().origin;
+        let tree = route.tree(origin);
+        if let Some(tree) = tree {
+            self.note_tree_use(env.cx, now, tree, messages);
+        }
+        let state = tree.and_then(|tree| self.trees.get(&tree));
+        env.links
+            .flooding()
+            .filter(|link| link.peer != origin && !have.contains(&link.id))
+            .map(|link| link.id)
+            .partition(|id| {
+                env.links.get(*id).is_some_and(|link| is_edge(env.cx, env.links, now, link, tree, state))
+            })
+    }
+
+    /// The neighbors to which a roll call goes on: those that get the messages of this origin and route
+    /// from here.
+    pub(crate) fn onward(
+        &self,
+        cx: &Context,
+        links: &Links,
+        now: Time,
+        asker: Option<LinkId>,
+        origin: NodeId,
+        route: Route,
+    ) -> Vec<LinkId> {
+        let tree = route.tree(origin);
+        let state = tree.and_then(|tree| self.trees.get(&tree));
+        let others = links.flooding().filter(|link| Some(link.id) != asker && link.peer != origin);
+        others
+            .filter(|link| link.features.contains(Features::RECEIPTS))
+            .filter(|link| is_edge(cx, links, now, link, tree, state))
+            .map(|link| link.id)
+            .collect()
+    }
+
+    /// Pushes a batch to a neighbor, or notes that it is to be announced.
+    pub(crate) fn push(
+        &mut self,
+        env: &mut Env<'_>,
+        chunks: &mut ChunkTransfers,
+        now: Time,
+        id: LinkId,
+        flood: &Flood,
+    ) {
+        let (batch, hops) = (&flood.batch, flood.hops);
+        let Some(link) = env.links.get(id) else { return };
+        // All neighbors of an origin hold its messages for it, and all members the latest values.
+        let sparable = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
+        if sparable && self.peers.of(link).unwanted.contains(&flood.stream) {
+            return self.queue_position(env, now, id, &flood.stream, (batch.first(), batch.last()));
+        }
+        let in_chunks =
+            link.features.contains(Features::LARGE_MESSAGES) && is_sent_in_chunks(batch.payload_bytes());
+        if in_chunks && let Some(manifest) = batch.manifest() {
+            let Flood { stream, hops, route, .. } = flood.clone();
+            let manifest = manifest.clone();
+            return self.push_manifest(
+                env,
+                chunks,
+                now,
+                id,
+                Large { stream, hops, route, supply: Supply::Asked, manifest },
+            );
+        }
+        // Own messages wait at the door while a queue is high, so the few accepted before that
+        // was known still fit; those of others are announced instead.
+        let level = if flood.is_bulk() { link.level.max(link.bulk) } else { link.level };
+        let free = level == Level::Low || (hops == 0 && level == Level::High);
+        if free && batch.fits_frame() {
+            if hops > 0 {
+                env.cx.stats.forwarded += batch.count() as u64;
+            }
+            env.cx.push_output(Output::Data { link: id, frame: DataFrame::Flood(flood.clone()) });
+            return;
+        }
+        self.queue_ihave(
+            env,
+            now,
+            id,
+            StreamRange::new(flood.stream.clone(), batch.first(), batch.last()).as_slice(),
+        );
+    }
+
+    /// Sends the manifest of a large message. Its chunks follow without a request only on a tree edge, so that
+    /// no large payload is sent twice.
+    fn push_manifest(
+        &self,
+        env: &mut Env<'_>,
+        chunks: &mut ChunkTransfers,
+        now: Time,
+        id: LinkId,
+        large: Large,
+    ) {
+        let state = large.route.tree(large.stream.origin).and_then(|tree| self.trees.get(&tree));
+        let edge = state.is_some_and(|state| state.parent == Some(id) || state.children.contains(&id));
+        chunks.send_manifest(env, now, id, large, edge);
+    }
+}
+
+/// Whether messages of a tree are pushed to a neighbor.
+fn is_edge(
+    cx: &Context,
+    links: &Links,
+    now: Time,
+    link: &Link,
+    tree: Option<Tree>,
+    state: Option<&TreeState>,
+) -> bool {
+    let Some(tree) = tree.filter(|_| link.features.contains(Features::TREES)) else { return true };
+    let probed = state.filter(|state| state.round > 0 || state.root == Some(cx.me.node));
+    match (tree, probed) {
+        // The origin, or somebody on the way, takes it for a tree that nobody knows here.
+        (Tree::Own(origin), None) if links.up_to(origin).is_none() => true,
+        (Tree::Own(_), _) => {
+            // Without a probe the origin believes that everybody is its neighbor: not who came
+            // just now, unless that one says so.
+            let newcomer = probed.is_none() && now.since(link.since) < NEWCOMER;
+            state.is_some_and(|state| state.children.contains(&link.id))
+                || (newcomer && state.is_none_or(|state| !state.declined.contains(&link.id)))
+        }
+        (Tree::Shared(_), None) => true,
+        (Tree::Shared(_), Some(state)) => {
+            // A root that nobody follows is one by its own word alone.
+            let followed = state.root == Some(cx.me.node) && !state.children.is_empty();
+            let lost = state.parent.is_none() && !followed;
+            lost || state.parent == Some(link.id) || state.children.contains(&link.id)
+        }
+    }
+}
+
+/// Keeps a batch that was repaired late from the neighbors to which it is history. Their baseline may have left
+/// its stream out, and they would take it for new.
+fn omit_later_joiners(
+    env: &Env<'_>,
+    streams: &StreamTable,
+    now: Time,
+    flood: &Flood,
+    links: &mut Vec<LinkId>,
+) {
+    let predates = |moment| flood.batch.last() <= streams.last_before(&flood.stream, moment);
+    if !links.is_empty() && predates(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED / 2)) {
+        links.retain(|id| !env.links.get(*id).and_then(|link| link.status.joined()).is_some_and(predates));
+    }
+}

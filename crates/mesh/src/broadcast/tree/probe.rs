@@ -1,0 +1,196 @@
+//! Tree construction with probes.
+//!
+//! A root floods a small probe. Each node grafts to the neighbor that delivered it first, which builds a
+//! lowest-latency tree without duplicate payloads (docs/protocol.md section 4.4).
+
+use std::time::Duration;
+
+use peerchannel_wire::limits::TREE_PROBES_MAX;
+use peerchannel_wire::{ControlFrame, Features, MemberStatus, NodeId, StreamRange, Tree, TreeProbe};
+
+use super::Plumtree;
+use super::fallback::ignores_probes_from;
+use super::graft::{Grafts, send_graft};
+use super::state::{ProbeOutcome, ROUND, TREES_MAX, TreeState};
+use crate::broadcast::env::Env;
+use crate::context::{Context, Timer};
+use crate::input::LinkId;
+use crate::membership::Membership;
+use crate::time::Time;
+
+/// A new round begins so long after the message that showed it to be due: who changes its parent
+/// while a message is on its way may miss it, or have it twice.
+const RENEW_DELAY: Duration = Duration::from_secs(1);
+
+/// Trees that nobody used for so long are forgotten. The next message costs a flood over every
+/// link, as the first one did.
+const TREE_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Probes one neighbor may send in [`ROUND`]: each tree once, and as much again for new links and for
+/// busy trees, which renew themselves up to six times. Of these some 300 fit, which carry 2000 messages a
+/// second together; beyond, some of their rounds are lost on the way and the next one counts.
+const PROBES_MAX: usize = 2 * TREES_MAX;
+
+/// Probes of trees that carried nothing lately here which one neighbor may send at once: all there can
+/// be, as one that is new sends them. They come back within [`IDLE_PROBES_WINDOW`], for trees that begin.
+const IDLE_PROBES_MAX: usize = TREES_MAX;
+
+const IDLE_PROBES_WINDOW: Duration = Duration::from_secs(600);
+
+impl Plumtree {
+    /// Sends a probe of a tree whose root this node is, or becomes, once there is somebody to send it to.
+    pub(super) fn probe_tree(&mut self, env: &mut Env<'_>, now: Time, tree: Tree) {
+        if env.links.flooding().next().is_none() {
+            return;
+        }
+        let (me, round) = (env.cx.me.node, env.cx.wall_ms(now));
+        let state = self.trees.entry(tree, now);
+        state.begin(me, round, now);
+        let probe = TreeProbe { tree, root: me, round: state.round, distance_us: 0, limb: 0 };
+        env.cx.stats.tree_rounds += 1;
+        flood_probes(env, &[probe], None);
+    }
+
+    /// Tells a new neighbor of the trees in use: one that joins finds its place in them, and two
+    /// parts of a mesh that meet become one tree.
+    pub(crate) fn tell_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+        if !env.links.supports(id, Features::TREES) {
+            return;
+        }
+        if let Some(own) = self.trees.get_mut(&Tree::Own(env.cx.me.node)) {
+            own.add_child(id);
+        }
+        let in_use =
+            |state: &TreeState| (state.is_used(now) || state.is_forming(now)) && !state.is_overdue(now);
+        let in_use = self.trees.iter().filter(|(_, state)| in_use(state));
+        let probes: Vec<TreeProbe> =
+            in_use.filter_map(|(tree, state)| state.probe(*tree)).take(TREE_PROBES_MAX).collect();
+        if !probes.is_empty() {
+            env.cx.send_control(id, ControlFrame::TreeProbes(probes));
+        }
+    }
+
+    pub(crate) fn on_tree_probes(
+        &mut self,
+        env: &mut Env<'_>,
+        now: Time,
+        from: LinkId,
+        probes: Vec<TreeProbe>,
+    ) {
+        let Some(link) = env.links.get(from) else { return };
+        if !link.features.contains(Features::TREES) {
+            return env.cx.report_violation(from, "a tree probe on a link without the feature");
+        }
+        let (peer, rtt) = (link.peer, link.rtt);
+        if ignores_probes_from(env, now, from) {
+            return;
+        }
+        let limb = env.cx.me.node.as_bytes().first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes));
+        let half = u32::try_from(rtt.as_micros() / 2).unwrap_or(u32::MAX).max(1);
+        let (mut onward, mut grafts, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut left = Grafts::new();
+        for probe in probes {
+            if !env
+                .links
+                .get(from)
+                .is_some_and(|link| self.peers.of_mut(link).probes.take(now, PROBES_MAX, ROUND))
+            {
+                env.cx.overloaded("tree probes of a neighbor");
+                break;
+            }
+            if probe.root == env.cx.me.node
+                || is_gone(env, probe.root)
+                || has_unknown_origin(env.membership, &probe)
+            {
+                continue;
+            }
+            let is_used = self.trees.get(&probe.tree).is_some_and(|state| state.is_used(now));
+            if !is_used
+                && !env.links.get(from).is_some_and(|link| {
+                    self.peers.of_mut(link).idle_probes.take(now, IDLE_PROBES_MAX, IDLE_PROBES_WINDOW)
+                })
+            {
+                env.cx.overloaded("probes of silent trees by a neighbor");
+                continue;
+            }
+            let gone =
+                self.trees.get(&probe.tree).and_then(|b| b.root).is_some_and(|root| is_gone(env, root));
+            let distance_us = probe.distance_us.saturating_add(half);
+            let state = self.trees.entry(probe.tree, now);
+            match state.classify(&probe, now, gone) {
+                ProbeOutcome::New => {
+                    let limb = if peer == probe.root { limb } else { probe.limb };
+                    let before = state.parent.filter(|parent| *parent != from);
+                    state.follow(&probe, from, (distance_us, limb), now);
+                    // Where messages are many, the next one shows whether the old parent is faster
+                    // after all. Where they are few, that copy would cost what the tree saves.
+                    if let Some(before) = before.filter(|_| !state.busy) {
+                        left.entry(before).or_default().push(probe.tree);
+                    }
+                    // Also to the same parent as before: it may have forgotten the tree.
+                    grafts.push(probe.tree);
+                    onward.push(TreeProbe { distance_us, limb, ..probe });
+                }
+                ProbeOutcome::Copy => state.record_path(from, &probe, distance_us),
+                ProbeOutcome::Worse => answers.extend(state.probe(probe.tree)),
+                ProbeOutcome::Old => {}
+            }
+        }
+        send_graft(env.cx, from, &grafts);
+        // Before the probe, by which the old parent may become a child.
+        for (before, trees) in left {
+            env.cx.stats.cuts += trees.len() as u64;
+            env.cx.send_control(before, ControlFrame::Cut(trees));
+        }
+        flood_probes(env, &onward, Some(from));
+        if !answers.is_empty() {
+            env.cx.send_control(from, ControlFrame::TreeProbes(answers));
+        }
+    }
+
+    /// A message goes along a tree: its root sees to it that it stays a good one.
+    pub(crate) fn note_tree_use(&mut self, cx: &mut Context, now: Time, tree: Tree, messages: StreamRange) {
+        let me = cx.me.node;
+        if let Some(state) = self.trees.get_mut(&tree)
+            && state.note_use(now, messages)
+            && state.root == Some(me)
+        {
+            cx.timers.set_by(Timer::Renew, now + RENEW_DELAY);
+        }
+    }
+
+    pub(crate) fn renew_trees(&mut self, env: &mut Env<'_>, now: Time) {
+        let me = Some(env.cx.me.node);
+        let due = self.trees.iter().filter(|(_, state)| state.root == me && state.is_due(now));
+        let due: Vec<Tree> = due.map(|(tree, _)| *tree).collect();
+        for tree in due {
+            self.probe_tree(env, now, tree);
+        }
+    }
+
+    pub(crate) fn expire_trees(&mut self, now: Time) {
+        self.trees.remove_unused(now, TREE_LIFETIME);
+    }
+}
+
+fn flood_probes(env: &mut Env<'_>, probes: &[TreeProbe], except: Option<LinkId>) {
+    for id in env.links.flooding_ids() {
+        if Some(id) != except && env.links.supports(id, Features::TREES) {
+            for chunk in probes.chunks(TREE_PROBES_MAX) {
+                env.cx.send_control(id, ControlFrame::TreeProbes(chunk.to_vec()));
+            }
+        }
+    }
+}
+
+pub(super) fn is_gone(env: &Env<'_>, node: NodeId) -> bool {
+    node != env.cx.me.node
+        && env.membership.members().get(node).is_some_and(|member| member.status != MemberStatus::Alive)
+}
+
+/// Whether a probe is of the own tree of somebody who does not exist. Of a shared tree's root
+/// the record may still be on its way.
+fn has_unknown_origin(membership: &Membership, probe: &TreeProbe) -> bool {
+    let informed = membership.is_synced() && membership.members().is_complete();
+    informed && matches!(probe.tree, Tree::Own(origin) if membership.members().get(origin).is_none())
+}
