@@ -9,7 +9,7 @@ use crate::membership::Membership;
 use crate::policy::Policy;
 use crate::store::Store;
 
-/// The lower components that [`Broadcast`] works with during one call.
+/// The lower components that broadcast works with during one call.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -33,30 +33,30 @@ macro_rules! broadcast_env {
 
 pub(crate) use broadcast_env;
 
-/// What this component reports to `node`, which routes it to other components.
+/// An event for `node`, which routes it to other components.
 #[derive(Debug)]
 pub(crate) enum BroadcastEvent {
-    /// Messages of a stream were delivered or given up, and are to be acknowledged.
+    /// Messages of a stream were delivered or reported as lost, and must be acknowledged.
     Advanced(StreamId),
     /// The position that answers roll calls about a stream moved without a delivery.
     PositionMoved(StreamId),
-    /// A neighbor's digest lists these positions in own streams.
+    /// A neighbor's digest lists these positions in this node's own streams.
     Acknowledged { link: LinkId, positions: Vec<Position> },
     /// A digest is due on a link. A ping can share its packet.
     DigestSent(LinkId),
-    /// All neighbors so far are joining too, so the baseline is still being looked for.
+    /// All neighbors so far are joining too, so the baseline is still unknown.
     BaselineWanted,
-    /// No better baseline is to be expected. `from` sent it; without one, a time limit ended the wait.
+    /// No better baseline is expected. `from` sent it, or is `None` if the wait timed out.
     BaselineComplete { from: Option<LinkId> },
     /// A neighbor forwarded messages of an epoch that is over.
     StaleStream { link: LinkId, stream: StreamId },
     /// A neighbor forwarded messages of a publisher whose certificate is not known.
     UnknownPublisher { link: LinkId, origin: NodeId },
-    /// A neighbor withholds messages, and its link is to be ended.
+    /// A neighbor withholds messages, and its link must be closed.
     Unresponsive { link: LinkId, peer: NodeId },
-    /// A chunk of a message arrived that was pulled as history.
+    /// A chunk arrived of a message that was pulled as history.
     HistoryChunk(StreamId),
-    /// A chunked message is complete that was pulled as history.
+    /// A chunked message that was pulled as history is complete.
     HistoryBatch { link: LinkId, flood: Flood },
 }
 

@@ -22,19 +22,19 @@ use crate::input::LinkId;
 use crate::links::{Link, Links, PerLink};
 use crate::time::Time;
 
-/// How long a stream waits for a forwarder: twice what a batch takes at the least rate.
+/// Timeout for a batch from a forwarder: twice the time that a batch takes at the minimum rate.
 pub(crate) const STRIPE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// After a timeout, the forwarder's stripes are pulled without waiting for this long (a guess).
+/// Time after a forwarder's timeout during which its stripes are pulled without waiting (a guess).
 const DISTRUST: Duration = Duration::from_secs(60);
 
-/// Most notices kept of one publisher: four seconds of its highest batch rate.
+/// Maximum number of notices per publisher: four seconds at its highest batch rate.
 const NOTICES_MAX: usize = 4096;
 
 /// The striped batches that one neighbor has announced.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
-    /// By channel and last message.
+    /// The stripes, by channel and last message.
     stripes: BTreeMap<(ChannelName, Sequence), Stripe>,
     /// When forwarders timed out. Entries expire after [`DISTRUST`].
     timed_out: BTreeMap<LinkId, Time>,
@@ -44,7 +44,7 @@ pub(crate) struct Notices {
 struct Stripe {
     first: Sequence,
     last: Sequence,
-    /// The link that it is awaited on, until that times out.
+    /// The link on which the stripe is awaited, until that link times out.
     from: Option<LinkId>,
     role: Role,
 }
@@ -53,7 +53,7 @@ struct Stripe {
 enum Role {
     /// This node is the forwarder.
     Forward,
-    /// Another node is.
+    /// Another node is the forwarder.
     Receive,
     /// Not striped: batches still in the publisher's queue, which a notice has overtaken.
     Direct,
@@ -75,7 +75,7 @@ impl Notices {
         self.of(channel, sequence).next().copied().filter(|stripe| stripe.first <= sequence)
     }
 
-    /// Adds a notice, and forgets those up to `contiguous`.
+    /// Adds a notice, and drops those up to `contiguous`.
     fn add(&mut self, channel: &ChannelName, stripe: Stripe, contiguous: Sequence) {
         let done = (channel.clone(), Sequence::ZERO)..=(channel.clone(), contiguous);
         self.stripes.extract_if(done, |_, _| true).for_each(drop);
@@ -96,7 +96,7 @@ impl Notices {
         self.timed_out.get(&link).is_none_or(|at| now.since(*at) >= DISTRUST)
     }
 
-    /// The parts of a range that are awaited on a link.
+    /// Returns the parts of a range that are awaited on a link.
     fn awaited_from(&self, from: LinkId, range: &StreamRange) -> impl Iterator<Item = (Sequence, Sequence)> {
         let stripes =
             self.of(&range.stream().channel, range.first()).take_while(|stripe| stripe.first <= range.last());
@@ -104,7 +104,7 @@ impl Notices {
         owed.map(|stripe| (stripe.first.max(range.first()), stripe.last.min(range.last())))
     }
 
-    /// What is left of a range without the stripes that are still awaited.
+    /// Returns the parts of a range that are not covered by awaited stripes.
     fn unawaited(
         &self,
         links: &Links,
@@ -182,7 +182,8 @@ impl Striping {
         }
     }
 
-    /// Forwards a batch if this node is its forwarder. Returns whether it is striped, and so takes no tree.
+    /// Forwards a batch if this node is its forwarder. Returns whether the batch is striped, and so bypasses
+    /// the tree.
     pub(crate) fn forward_striped(
         &mut self,
         env: &mut Env<'_>,
@@ -201,7 +202,7 @@ impl Striping {
                 let whole = |stripe: &Stripe| (stripe.first, stripe.last) == (first, flood.batch.last());
                 stripe.filter(whole).map_or(Role::Direct, |stripe| stripe.role)
             }
-            // The notices went with the publisher's link, and this may be the only copy.
+            // The notices were dropped with the publisher's link, and this may be the only copy.
             None if flood.hops == 1 => Role::Forward,
             None => Role::Direct,
         };
@@ -218,7 +219,7 @@ impl Striping {
         role != Role::Direct
     }
 
-    /// A congested sender announces batches instead of pushing them: pulls those that are awaited from it.
+    /// Pulls the awaited stripes that a congested sender has announced instead of pushing.
     pub(crate) fn pull_announced_stripes(
         &self,
         env: &mut Env<'_>,
@@ -284,7 +285,7 @@ impl Striping {
         }
     }
 }
-/// Sends an own batch to its forwarder, and to the neighbors without the feature.
+/// Sends a local batch to its forwarder, and to the neighbors that do not support stripes.
 pub(crate) fn send_striped(
     env: &mut Env<'_>,
     parts: &mut StripingParts<'_>,

@@ -10,19 +10,19 @@ use peerchannel_wire::{Flood, NodeId};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Bytes of messages that may wait for the certificates of their origins. A guess: a hundred
-/// members that join at once and speak at once.
+/// Maximum bytes of batches that wait for their publishers' certificates. A guess: a hundred members that
+/// join and publish at the same time.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// How long they wait. What came too early is found again by comparing streams.
+/// Maximum time for which a batch waits. Digests recover a batch that expires.
 const WAITING_MAX: Duration = Duration::from_secs(10);
 
-/// The batches that wait.
+/// The batches that wait for their publishers' certificates.
 #[derive(Debug, Default)]
 pub(crate) struct UncertifiedBatches {
-    // Invariant: the oldest first.
+    // Invariant: sorted by arrival, the oldest first.
     waiting: VecDeque<Waiting>,
-    // Invariant: the sum of their sizes.
+    // Invariant: the sum of the sizes of `waiting`.
     waiting_bytes: usize,
 }
 
@@ -34,7 +34,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// What it takes, so that many small ones do not take more than a few large ones.
+    /// Returns the memory that the entry takes, including overhead, so that small batches are bounded too.
     fn size(&self) -> usize {
         size_of::<Self>() + self.flood.batch.encoded().len()
     }

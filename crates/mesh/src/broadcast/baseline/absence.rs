@@ -8,32 +8,32 @@ use peerchannel_wire::{NodeId, PeerStatus};
 use crate::context::{Moment, TokenBucket};
 use crate::time::Time;
 
-/// Links are noticed to be dead this long after their last frame at most (the idle timeout, rounded up).
+/// Maximum time from a link's last frame until it is detected as dead (the idle timeout, rounded up).
 pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A member is declared failed within about this time of its last frame.
+/// Approximate time from a member's last frame until it is declared failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(15);
 
-/// Failed members that are remembered: as many as are dialed to heal a partition.
+/// Maximum number of failed members to remember. It equals the number that are dialed to heal a partition.
 const FAILURES_MAX: usize = 256;
 
-/// A returning node finds its neighbors, and a partition heals, within this time.
+/// Time within which a returning node finds its neighbors and a partition heals.
 const HEALING_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Absence {
     joined: Moment,
-    /// When the latest time without a neighbor began, and when it ended.
+    /// The start of the latest period without a neighbor. `back` is its end.
     absent_since: Moment,
     back: Option<Time>,
     met_custodian: bool,
-    /// The latest pause of the process: when it began and ended.
+    /// The start and end of the latest pause of the process.
     pause: Option<(Moment, Time)>,
-    /// The time of the newest message of any forgotten stream.
+    /// The time of the newest message in any expired stream.
     forgotten: Option<Moment>,
-    /// When members were last declared failed, oldest first. They may be across a partition.
+    /// The members that were declared failed, and when, oldest first. They may be across a partition.
     failures: VecDeque<(NodeId, Moment)>,
-    /// Stands for the failures that no longer fit.
+    /// The time of the last failure evicted from `failures`, which is assumed for all unlisted members.
     evicted_failure: Option<Moment>,
     reports: TokenBucket,
 }
@@ -64,7 +64,7 @@ impl Absence {
         }
     }
 
-    /// The process did not run for a while. Its links survive a short pause only.
+    /// Records that the process was paused. Its links survive only a short pause.
     pub(crate) fn resumed(&mut self, now: Time, paused: Duration) {
         self.pause = Some((Moment::at(now).minus(paused), now));
     }
@@ -84,7 +84,7 @@ impl Absence {
         self.met_custodian = true;
     }
 
-    /// A stream whose newest message dates from `newest` was forgotten.
+    /// Records that a stream expired whose newest message dates from `newest`.
     pub(crate) fn note_expired(&mut self, newest: Option<Moment>) {
         self.forgotten = self.forgotten.max(newest);
     }
@@ -97,23 +97,24 @@ impl Absence {
         self.failures.push_back((node, Moment::at(now).minus(FAILURE_DETECTION)));
     }
 
-    /// Since when a member that is not known to be alive may have been across a partition.
+    /// Returns since when a member that is not known to be alive may have been across a partition.
     pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
     }
 
-    /// Whether a long absence is not reported yet.
+    /// Returns whether the rate limit allows reporting a long absence now.
     pub(super) fn admit_report(&mut self, now: Time) -> bool {
         self.reports.take(now, 1, HEALING_TIME)
     }
 
-    /// Messages published before this are history to this node.
+    /// Returns the time of the join. Messages published before it are history to this node.
     pub(crate) const fn joined(&self) -> Moment {
         self.joined
     }
 
-    /// Since when this node has had no neighbor, or only links that may have died in a pause. An absence
-    /// counts for a while after it ended: the first neighbor may be too young to know what was missed.
+    /// Returns since when this node has had no neighbor, or only links that may have died during a pause. An
+    /// absence still counts for a while after its end, because the first neighbor may have joined too
+    /// recently to know what was missed.
     pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
         self.absence_within(now, HEALING_TIME)
     }
@@ -124,7 +125,7 @@ impl Absence {
         recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
     }
 
-    /// This node's status, without its role.
+    /// Returns this node's status, without its role.
     pub(crate) fn status(&self, now: Time) -> PeerStatus {
         let mut status = PeerStatus::default();
         status.was_offline = self.absent_since(now).is_some();

@@ -13,45 +13,45 @@ use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// A neighbor that tells no baseline has nothing to tell.
+/// Timeout for a neighbor's baseline. A neighbor that sends none by then is assumed to have none.
 const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The same while a long baseline keeps arriving: 65,536 streams at 100 KB/s.
+/// Timeout for a long baseline that keeps arriving: enough for 65,536 streams at 100 KB/s.
 const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
 
-/// How often nodes that join together look whether they still have to wait for one that knows
-/// where the streams stand. Nothing is lost by it, only delivered that much later.
+/// Interval at which nodes that join together check whether to keep waiting for a neighbor with a baseline.
+/// The wait delays delivery, but loses no message.
 const BASELINE_POLL: Duration = Duration::from_millis(20);
 
-/// How long at most while the resolvers are being asked (a guess).
+/// Maximum wait for a baseline while a resolver query is outstanding (a guess).
 const BASELINE_GRACE_RESOLVING: Duration = Duration::from_millis(250);
 
-/// How long at most while links are being made: some round trips, and well below the time a
-/// leaving neighbor waits for its messages to be acknowledged.
+/// Maximum wait for a baseline while dials are pending: a few round trips, and well below the time that a
+/// leaving neighbor waits for acknowledgements.
 const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
 
-/// How long at most where nodes answer resolvers each for itself: those that join hear of each other
-/// first, and would take what the mesh said before for new. Others are heard of a good second later, and
-/// then there is a link to be made.
+/// Maximum wait for a baseline when each node answers resolver queries for itself. Joining nodes then
+/// discover each other first, and would treat the mesh's earlier messages as new. Established members are
+/// discovered over a second later, and must still be dialed.
 const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 
-/// What was published this long before a node joined is history even if its baseline did not
-/// say so. A guess: longer than a message is under way, and wall clocks rarely differ by more.
+/// Age at the join, in ms, from which a message is history even if no baseline covers it. A guess: longer
+/// than a message is in flight, and wall clocks rarely differ by more.
 const HISTORY_AFTER_MS: u64 = 60_000;
 
 /// The state of the resolvers, which may still name a node that knows the baseline.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Discovery {
-    /// An answer is outstanding.
+    /// Whether a query is outstanding.
     pub(crate) asking: bool,
-    /// The first answer may lack nodes that the second one names.
+    /// Whether answers arrive in parts, so that a later one may name further nodes.
     pub(crate) in_parts: bool,
 }
 
 impl JoinBaseline {
-    /// A joining neighbor is told where the streams stand, at once or when this node knows.
+    /// Sends a joining neighbor its baseline, or defers that until this node knows its own.
     ///
-    /// Two nodes that join together must not tell each other that there is no history.
+    /// Two nodes that join together must not send each other an empty baseline.
     pub(crate) fn send_or_defer(
         &mut self,
         env: &mut Env<'_>,
@@ -91,13 +91,13 @@ impl JoinBaseline {
         if env.links.supports(id, Features::CUSTODY) {
             return self.send_dated_baseline(env, streams, now, id);
         }
-        // Of those that ended before that nobody tells who joined since.
+        // Omit streams that ended this long ago: no neighbor advertises them to a node that joined later.
         let old = |at: Time| now.since(at) >= ENDED_STREAM_LIFETIME_CROWDED;
         let others = streams
             .iter()
             .filter(|(_, inbound)| !inbound.is_over() || !old(inbound.progress()))
             .map(|(stream, inbound)| Position { stream: stream.clone(), contiguous: inbound.processed() });
-        // The neighbor waits only 5 s for its baseline, so what it follows by default comes first.
+        // The neighbor waits only 5 s for its baseline, so the streams within its default limit come first.
         let mut ranks = JoinRanks::default();
         let (mut positions, further): (Vec<Position>, Vec<Position>) = own
             .into_iter()
@@ -118,7 +118,7 @@ impl JoinBaseline {
         }
     }
 
-    /// Whether all neighbors so far join themselves.
+    /// Returns whether the baseline is still unknown because no neighbor so far could provide a final one.
     pub(crate) fn awaits_baseline(&self) -> bool {
         !self.known && self.waiting_since.is_some()
     }
@@ -150,8 +150,8 @@ impl JoinBaseline {
         }
     }
 
-    /// A neighbor has sent all of its baseline. A transient neighbor dates messages late, so a
-    /// custodian waits briefly for a better one.
+    /// Handles the end of a neighbor's baseline. A transient neighbor dates messages late, so a custodian
+    /// waits briefly for a better baseline.
     pub(crate) fn on_baseline_end(
         &mut self,
         env: &mut Env<'_>,
@@ -167,7 +167,7 @@ impl JoinBaseline {
         Some(self.await_baseline(env.cx, now))
     }
 
-    /// Without anyone who knows, there is nothing to know.
+    /// Handles the baseline timer. Completes the baseline once no neighbor with a better one can be expected.
     pub(crate) fn on_deadline(
         &mut self,
         env: &mut Env<'_>,
@@ -175,7 +175,7 @@ impl JoinBaseline {
         discovery: Discovery,
     ) -> Option<BroadcastEvent> {
         let since = self.waiting_since.filter(|_| !self.known)?;
-        // A neighbor that does not join itself tells first of all.
+        // A neighbor that is not joining will send its baseline, so wait for it.
         if env.links.flooding().any(|link| {
             self.peers.of(link).owed_baseline.is_none() && !self.peers.of(link).provisional_baseline
         }) {
@@ -210,18 +210,18 @@ impl JoinBaseline {
         BroadcastEvent::BaselineWanted
     }
 
-    /// Fixes the baseline where the streams stand now. Returns `false` if it was fixed before.
+    /// Fixes the baseline at the current stream positions. Returns `false` if it was already fixed.
     pub(crate) fn fix_baseline(&mut self, cx: &mut Context) -> bool {
         cx.timers.cancel(&Timer::Baseline);
         !std::mem::replace(&mut self.known, true)
     }
 }
 
-/// Whether a batch is from before this node joined, though no baseline told of it. What
-/// comes before it is history then as well, and will not be missed.
+/// Returns whether a batch predates this node's join although no baseline covered it. If so, the messages
+/// before it are skipped as history too.
 ///
-/// Where tables of members are samples, a neighbor that knows that an origin is gone forgets
-/// its streams long before others stop comparing them.
+/// This happens with sampled member tables: a neighbor that knows that a publisher is gone expires its
+/// streams long before other neighbors drop them from their digests.
 pub(crate) fn skip_if_history(
     env: &Env<'_>,
     streams: &mut StreamTable,
@@ -235,7 +235,7 @@ pub(crate) fn skip_if_history(
             .iter()
             .filter_map(|id| env.links.get(*id))
             .any(|link| !link.features.contains(Features::CUSTODY));
-    // Of an earlier join of a member that is there again: whoever passes it on now says it anew.
+    // The publisher has rejoined, so this batch of an earlier epoch is only being relayed late.
     let is_over = env
         .membership
         .members()
@@ -245,7 +245,7 @@ pub(crate) fn skip_if_history(
         return false;
     }
     let Some(inbound) = streams.get(stream) else { return false };
-    // What nobody had told of, or comes by itself, is news, whatever the clocks say.
+    // A message that was not advertised, or arrived without a pull, is new whatever the clocks show.
     let pulled = |repair: &Repair| sources.iter().any(|link| repair.has_asked(*link));
     let begun = inbound.contiguous() > Sequence::ZERO || inbound.repair().is_some_and(pulled);
     // Once a message of the stream has arrived as new, the rest is new too, whatever the clocks show.
@@ -257,8 +257,8 @@ pub(crate) fn skip_if_history(
     is_history
 }
 
-/// The same of a stream of which nothing at all can be had any more: its origin joined
-/// before this node and takes no part, as far as is known.
+/// Returns whether a stream of which no message can be recovered is presumed to be history: its publisher
+/// joined before this node and is not known to be alive.
 pub(crate) fn is_presumed_history(env: &Env<'_>, streams: &StreamTable, stream: &StreamId) -> bool {
     !env.membership.members().is_complete()
         && stream.epoch <= env.cx.me.epoch

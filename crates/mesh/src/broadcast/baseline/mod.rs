@@ -28,7 +28,7 @@ use crate::time::Time;
 pub(crate) struct JoinBaseline {
     /// Whether the baseline is fixed. Until then, nothing is delivered.
     known: bool,
-    /// Since when no neighbor has known the baseline either.
+    /// When this node began to wait for a neighbor with a final baseline.
     waiting_since: Option<Time>,
     /// When a full frame of timelines last arrived, so that more of a baseline is likely to follow.
     last_full_frame: Option<Time>,

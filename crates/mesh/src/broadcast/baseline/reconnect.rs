@@ -15,11 +15,12 @@ use crate::links::{Arrival, NeighborStatus};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Whoever came back is told by all who become its neighbors for so long, and not by the first alone.
+/// Time after a member's return during which every new neighbor treats it as returning, not only the first.
 const LATELY: Duration = Duration::from_secs(60);
 
 impl JoinBaseline {
-    /// What is known of a new neighbor before it sends its status. Call before its record is taken.
+    /// Returns a new neighbor's status as inferred before it sends one. Call this before its record is
+    /// merged.
     pub(crate) fn status_on_arrival(
         &self,
         membership: &Membership,
@@ -28,7 +29,7 @@ impl JoinBaseline {
         joining: bool,
         apart: bool,
     ) -> NeighborStatus {
-        // After its own absence, this node may hold messages that nobody else has.
+        // After its own absence, this node may hold messages that no other node has.
         let arrival = match (joining, apart || self.absence.absent_since(now).is_some()) {
             (true, _) => Arrival::Joining,
             (false, true) => Arrival::Returning,
@@ -42,8 +43,8 @@ impl JoinBaseline {
         NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
     }
 
-    /// Messages up to this age were published and forgotten while this node could not receive them.
-    /// The neighbors that shared its side of a partition missed them too.
+    /// Reports that messages up to `age` old were published and expired while this node was unreachable. Also
+    /// notifies the neighbors on this side of a partition, which missed them too.
     pub(crate) fn report_absence(
         &mut self,
         env: &mut Env<'_>,
@@ -57,7 +58,7 @@ impl JoinBaseline {
         if Moment::at(now).minus(age) >= self.absence.joined() {
             streams.report_incomplete(env.cx, now, None, IncompleteReason::LongAbsence);
         }
-        // Its own absence explains the loss, and is no concern of the others.
+        // If this node's own absence explains the loss, its neighbors are not affected.
         if self.absence.absent_since(now).is_some_and(|since| since <= Moment::at(now).minus(age)) {
             return;
         }
@@ -68,9 +69,8 @@ impl JoinBaseline {
     }
 }
 
-/// Whether a node that becomes a neighbor may have missed something since it joined, as far as this
-/// one knows: it was gone, or joined in another part of the mesh. To be asked before its new record
-/// is taken.
+/// Returns whether a new neighbor may have missed messages since it joined, because it was gone or joined in
+/// another partition. Call this before its new record is merged.
 pub(crate) fn was_apart(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
     if joining {
         return false;
@@ -81,7 +81,7 @@ pub(crate) fn was_apart(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, join
         _ if heals => true,
         Some(member) if was_gone(member) => true,
         Some(_) => env.membership.members().since(peer).is_some_and(|at| now.since(at) < LATELY),
-        // Of a sample most are not known.
+        // Most members are missing from a sampled table.
         None => env.membership.members().is_complete(),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use peerchannel_wire::StreamId;
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 
-/// Streams whose timelines a neighbor is owed.
+/// The streams whose timelines are still to be sent to a neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct TimelineQueue {
     streams: BTreeSet<StreamId>,
@@ -23,7 +23,7 @@ impl TimelineQueue {
         }
     }
 
-    /// The frame that empties the queue will complete the neighbor's baseline.
+    /// Marks the frame that empties the queue as the end of the neighbor's baseline.
     pub(super) const fn end_with_baseline(&mut self) {
         self.ends_baseline = true;
     }
@@ -32,12 +32,12 @@ impl TimelineQueue {
         self.congested = congested;
     }
 
-    /// Whether a frame can be sent now.
+    /// Returns whether a frame can be sent now.
     pub(super) fn is_ready(&self) -> bool {
         !self.congested && (self.ends_baseline || !self.streams.is_empty())
     }
 
-    /// The streams of the next frame, and whether it completes the baseline.
+    /// Removes the streams of the next frame. Also returns whether that frame ends the baseline.
     pub(super) fn next_frame(&mut self) -> (Vec<StreamId>, bool) {
         let streams = std::iter::from_fn(|| self.streams.pop_first()).take(EXTENSION_STREAMS_MAX).collect();
         if !self.streams.is_empty() {

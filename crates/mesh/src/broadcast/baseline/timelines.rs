@@ -1,7 +1,7 @@
-//! When neighbors send each other timelines, and what the receiver skips.
+//! The exchange of timelines, and the skipping of the messages that they date before the join.
 //!
-//! Timelines are sent to a joining neighbor, to one that was out of reach, on request, and for
-//! messages that this node will never forward because it skipped or lost them.
+//! Timelines are sent to a joining neighbor, to one that was unreachable, on request, and for messages that
+//! this node will never forward because it skipped or lost them.
 
 use std::time::Duration;
 
@@ -17,20 +17,21 @@ use crate::input::LinkId;
 use crate::links::{Level, Link};
 use crate::time::Time;
 
-/// Pause between two frames on a link: the driver reports a congested lane meanwhile.
+/// Interval between two timeline frames on a link, which lets the driver report a congested lane.
 const FRAME_PAUSE: Duration = Duration::from_millis(1);
 
-/// How long a requested timeline may take. At 5 % packet loss, retransmissions can exceed a second.
+/// Timeout for a requested timeline. At 5 % packet loss, retransmissions can exceed a second.
 const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
-/// A node's first digests show it the old streams of publishers outside its sampled table. Later it neither
-/// awaits their timelines nor asks again, which would help neighbors that withhold messages (a guess).
+/// Time after the join during which digests reveal old streams of publishers outside the sampled table. After
+/// it, their timelines are neither awaited nor requested again, since that would help neighbors that withhold
+/// messages (a guess).
 const NEWCOMER_FOR: Duration = Duration::from_secs(10);
 
-/// After this long, digests have shown every stream that a known member had before (two rounds).
+/// Time after which digests have revealed every existing stream of a known member (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
-/// A message published this long before a join, in ms, may still have been in flight then (a guess).
+/// Maximum age at the join, in ms, of a message that may still have been in flight (a guess).
 const IN_FLIGHT_MS: u64 = 2000;
 
 /// The effect of a received timeline on its stream.
@@ -62,7 +63,8 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Sends a neighbor that was out of reach the streams since its join that digests may omit.
+    /// Sends a neighbor that was unreachable the timelines of streams that advanced since its join and that
+    /// digests may omit.
     pub(crate) fn send_missed_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -84,7 +86,8 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// This node passed over messages. Neighbors that joined before them must learn that they exist.
+    /// Sends the timeline of a stream in which this node skipped messages. Neighbors that joined before those
+    /// messages must learn that they exist.
     pub(crate) fn relay_timeline(
         &mut self,
         env: &mut Env<'_>,
@@ -105,14 +108,16 @@ impl JoinBaseline {
         }
     }
 
-    /// Whether a stream that has not begun here is likely enough to predate the join to wait for its timeline.
+    /// Returns whether a stream that has not begun here probably predates the join, so that its timeline is
+    /// worth waiting for.
     pub(crate) fn may_be_history(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
         let is_newcomer = Moment::at(now).since(self.absence.joined()) < NEWCOMER_FOR;
         has_ended(env.cx, env.membership, stream)
             || (is_newcomer && !env.membership.members().is_alive(stream.origin))
     }
 
-    /// Whether the first pull of a stream waits for its timeline: the stream may be history.
+    /// Returns whether the first pull of a stream must wait for its timeline, because the stream may be
+    /// history.
     pub(crate) fn awaits_timeline(
         &self,
         env: &Env<'_>,
@@ -240,7 +245,7 @@ impl JoinBaseline {
         TimelineOutcome::Skipped
     }
 
-    /// Whether a timeline that arrives after the baseline may still mark messages as history.
+    /// Returns whether a timeline that arrives after the baseline may still mark messages as history.
     fn may_skip_late(
         &self,
         env: &Env<'_>,
@@ -272,7 +277,8 @@ impl JoinBaseline {
         !begun && !familiar && !wanted
     }
 
-    /// A subscription needs every message of some channels from this time on, also of streams that turn up late.
+    /// Records that a subscription needs every message of some channels from `since` on, including those of
+    /// streams that are discovered late.
     pub(crate) fn want_since(&mut self, channels: Channels, since: Moment) {
         let earliest = self.wanted_since.entry(channels).or_insert(since);
         *earliest = since.min(*earliest);
@@ -296,12 +302,12 @@ pub(crate) fn request_timeline(
     let Some(inbound) = streams.get_mut(stream).filter(|_| is_undated) else { return };
     let has_begun = inbound.processed() > Sequence::ZERO;
     let Some(mut requested) = inbound.repair().map(Repair::timeline_requested) else { return };
-    // A source that has nothing undated would answer with the same timeline, and be asked again.
+    // A source without undated messages would answer with the same timeline, and be asked again.
     let can_extend = |id: &LinkId| !has_begun || inbound.sources().has(*id, inbound.dated_through().next());
     for id in sources.into_iter().filter(can_extend) {
         if env.links.get(id).is_some_and(Link::is_up) && env.links.supports(id, Features::CUSTODY) {
             env.links.send_extension(env.cx, id, &Extension::TimelineRequest(stream.clone()));
-            // Only the loss of that source restarts the wait: silent ones must not prolong it.
+            // Restart the wait only if the asked source is gone, so that silent sources cannot prolong it.
             if requested.is_none_or(|(asked, _)| env.links.get(asked).is_none()) {
                 requested = Some((id, now));
             }
@@ -331,7 +337,7 @@ pub(crate) fn needs_timeline(
         && env.links.get(from).is_some_and(dates)
 }
 
-/// Whether a timeline could still mark missing messages of a stream as history.
+/// Returns whether a timeline could still mark missing messages of a stream as history.
 fn lacks_timeline(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     if inbound.processed() == Sequence::ZERO {
         return !inbound.is_dated();
@@ -339,8 +345,8 @@ fn lacks_timeline(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     inbound.known_through() > inbound.dated_through() && is_inactive_and_unseen(env, stream, inbound)
 }
 
-/// Whether a stream may have ended and none of it has arrived here. The neighbor that dated its beginning may
-/// have been cut off before its end.
+/// Returns whether a dated stream may have ended and none of its messages has arrived. The neighbor that
+/// dated its beginning may have been partitioned before its end.
 fn is_inactive_and_unseen(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     !inbound.is_proven() && inbound.is_dated() && !is_active(env, stream)
 }

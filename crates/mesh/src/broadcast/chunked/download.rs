@@ -20,8 +20,8 @@ use crate::input::LinkId;
 use crate::policy::Policy;
 use crate::time::Time;
 
-/// A neighbor that was asked for chunks has this long at least to send the next: where a link is
-/// slow, or the way to this node, it takes some 100 ms (a guess).
+/// Minimum timeout for the next chunk from a source. On a slow link or path, a chunk takes about 100 ms (a
+/// guess).
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a received manifest relates to the reassemblies in progress.
@@ -135,7 +135,7 @@ impl ChunkTransfers {
         }
         let Chunk { stream, sequence, index, data } = chunk;
         let (key, index) = ((stream, sequence), index as usize);
-        // One that comes late, after the message is complete or was given up.
+        // Ignore a chunk that arrives after its message was completed or abandoned.
         let reassembly = self.reassemblies.get_mut(&key).filter(|reassembly| !reassembly.refused)?;
         let first = !reassembly.has_begun();
         let (put, cancellations) = reassembly.put(from, index, &data, now);
@@ -146,7 +146,7 @@ impl ChunkTransfers {
                 return None;
             }
             Put::Wrong => {
-                // Its origin gave it another message of this number.
+                // The publisher gave this neighbor a different message with the same sequence.
                 reassembly.forget(from);
                 send_chunk_requests(env.cx, &key, vec![(from, ChunkSet::default())]);
                 self.request_chunks(env, now, &key);
@@ -171,8 +171,8 @@ impl ChunkTransfers {
         Some((key, route))
     }
 
-    /// The first chunk is here: whoever waits for its turn elsewhere may have the message from
-    /// this node, if it has time.
+    /// Announces a message after its first chunk, if an upload slot is free. Neighbors that wait for a slot
+    /// elsewhere can then fetch it from this node.
     fn announce_large(
         &mut self,
         env: &mut Env<'_>,
@@ -231,13 +231,13 @@ impl ChunkTransfers {
         Some(Reassembled { flood, sources, forwarded_to })
     }
 
-    /// Asks neighbors for what nobody is asked for.
+    /// Requests the missing chunks of a message that are not assigned to a source.
     pub(crate) fn request_chunks(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let mut nearest: Vec<(Duration, LinkId)> =
             env.links.flooding().map(|link| (link.rtt, link.id)).collect();
         nearest.sort_unstable();
         let nearest: Vec<LinkId> = nearest.into_iter().map(|(_, id)| id).collect();
-        // Before that only who sent the manifest unasked has a word in it.
+        // Until the manifest is verified, chunks come only from neighbors that pushed it.
         let Some(reassembly) = self.reassemblies.get_mut(key).filter(|reassembly| reassembly.verified) else {
             return;
         };
@@ -245,7 +245,8 @@ impl ChunkTransfers {
         send_chunk_requests(env.cx, key, asks);
     }
 
-    /// A neighbor has shown that it has messages of a stream, or gets them.
+    /// Adds a neighbor as a source for the reassemblies in a range. `whole` is set if it has all of their
+    /// chunks.
     pub(crate) fn note_source(
         &mut self,
         env: &mut Env<'_>,
@@ -322,7 +323,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// A link carries nothing more: others are asked for what it was to send.
+    /// Cancels the uploads on a link that no longer carries messages, and requests its chunks from other
+    /// sources.
     pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.cancel_uploads(env, now, id);
         for key in self.reassemblies.keys() {
@@ -402,7 +404,8 @@ impl ChunkTransfers {
     }
 }
 
-/// Whether chunks go on before all are here. A propagation filter wants to see the message.
+/// Returns whether chunks may be forwarded before the message is complete. A propagation filter needs the
+/// whole message first.
 pub(super) fn may_forward(policy: &Policy, key: &MessageId, reassembly: &Reassembly) -> bool {
     reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
 }

@@ -8,7 +8,7 @@
 //!    │            │                                 source sends yet    │ of another source
 //!    └─ pause ── Silent ◄── timeout                                     ▼
 //! ```
-//! This file only keeps state. `receive` sends the requests (docs/protocol.md section 4.14).
+//! This file only holds state. `download` sends the requests (docs/protocol.md section 4.14).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,32 +21,33 @@ use crate::context::MessageId;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Neighbors that are asked for parts of one message at a time.
+/// Maximum number of sources among which the missing chunks of a message are divided at once.
 const SHARES: usize = 3;
 
-/// A share of fewer chunks is not split once more: half of it is on its way (a guess).
+/// Minimum number of chunks in a share that is split again. Of a smaller share, half is already in flight (a
+/// guess).
 const SPLIT_MIN: usize = 8;
 
-/// After this long one neighbor is not enough, if others have all of a message (a guess).
+/// Duration of a transfer after which a source with the complete message takes over part of it (a guess).
 const LONG: Duration = Duration::from_secs(1);
 
-/// A message of which nothing came for so long makes room for another (a guess).
+/// Time without a new chunk after which a reassembly may be evicted for another (a guess).
 const STALLED: Duration = Duration::from_secs(2);
 
-/// How a neighbor stands to a message.
+/// The state of one source of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SourceState {
-    /// It has the message, or gets it.
+    /// The source has the message, or is receiving it.
     Known,
-    /// It is to send its share.
+    /// The source is expected to send its share.
     Asked,
-    /// It serves others first.
+    /// The source serves other neighbors first.
     Deferred,
-    /// It has time now.
+    /// The source has a free upload slot now.
     Ready,
-    /// It sent its share.
+    /// The source has sent its share.
     Done,
-    /// It did not send what it was asked for.
+    /// The source did not send the requested chunks in time.
     TimedOut,
 }
 
@@ -54,17 +55,17 @@ enum SourceState {
 struct Source {
     link: LinkId,
     standing: SourceState,
-    /// What it is to send. Shares of those that were asked do not overlap once chunks come.
+    /// The chunks that the source is to send. Once chunks arrive, the shares of asked sources do not overlap.
     share: ChunkSet,
-    /// When it was asked, or sent something.
+    /// When the source was last asked, or last sent a chunk.
     heard: Time,
-    /// It sent the same manifest: its chunks fit, or it is to blame.
+    /// Whether the source sent the same manifest, which makes it accountable for invalid chunks.
     sent_manifest: bool,
-    /// It has all of it.
+    /// Whether the source has the complete message.
     whole: bool,
 }
 
-/// What to tell a neighbor: which chunks it is to send, none to stop it.
+/// The chunks that a neighbor is to send. An empty set cancels the request.
 pub(crate) type ChunkRequest = (LinkId, ChunkSet);
 
 /// The reassembly of one large message.
@@ -73,16 +74,16 @@ pub(crate) struct Reassembly {
     pub(super) hops: u32,
     pub(super) route: Route,
     assembly: Assembly,
-    /// Its origin signed it. Nothing is passed on before that is known.
+    /// Whether the publisher's signature is verified. No chunk is forwarded before that.
     pub(super) verified: bool,
     sources: Vec<Source>,
-    /// Neighbors that had the manifest from here: to them it is on its way.
+    /// The neighbors to which this node forwarded the manifest.
     pub(super) forwarded_to: Vec<LinkId>,
-    /// When the first chunk came.
+    /// When the first chunk arrived.
     began: Option<Time>,
-    /// When a chunk came that was missing; at first, when the manifest did.
+    /// When the last new chunk arrived, or the manifest if no chunk has.
     pub(super) progress: Time,
-    /// It is too large for this node, which takes no chunk of it.
+    /// Whether the message exceeds this node's size limit, so that no chunk is accepted.
     pub(super) refused: bool,
 }
 
@@ -111,7 +112,7 @@ impl Reassembly {
         self.refused
     }
 
-    /// Bytes of memory it takes, or will.
+    /// Returns the bytes of memory that the complete message takes.
     fn cost(&self) -> usize {
         if self.refused { 0 } else { self.manifest().size() }
     }
@@ -124,17 +125,17 @@ impl Reassembly {
         self.assembly.chunk(index)
     }
 
-    /// Whether it is to be delivered as it comes, not pulled as history.
+    /// Returns whether the message is for live delivery, rather than pulled as history.
     pub(super) fn is_live(&self) -> bool {
         self.route != Route::History
     }
 
-    /// Whether any of it is here.
+    /// Returns whether any chunk has arrived.
     pub(super) const fn has_begun(&self) -> bool {
         self.began.is_some()
     }
 
-    /// Whether it comes, or is about to.
+    /// Returns whether chunks have arrived or have been requested.
     pub(super) fn is_arriving(&self) -> bool {
         self.has_begun() || self.sources.iter().any(|source| source.standing == SourceState::Asked)
     }
@@ -143,36 +144,35 @@ impl Reassembly {
         self.sources.iter().any(|source| source.link == link)
     }
 
-    /// Neighbors that have it or get it.
+    /// Returns the neighbors that have the message or are receiving it.
     pub(crate) fn sources(&self) -> Vec<LinkId> {
         self.sources.iter().map(|source| source.link).collect()
     }
 
-    /// Nobody is known who has it.
     pub(super) fn has_no_source(&self) -> bool {
         self.sources.is_empty()
     }
 
-    /// What is here, and its sources; those first that sent the last of it.
+    /// Returns the received chunks and the sources, the most recently active source first.
     pub(super) fn into_parts(mut self) -> (Assembly, Vec<LinkId>) {
         self.sources.sort_by_key(|source| std::cmp::Reverse(source.heard));
         let sources = self.sources();
         (self.assembly, sources)
     }
 
-    /// Tells all that were asked that nothing more is wanted.
+    /// Returns a cancellation for every source that was asked for chunks.
     pub(super) fn cancellations(&self) -> Vec<ChunkRequest> {
         let idle = |source: &&Source| matches!(source.standing, SourceState::Known | SourceState::TimedOut);
         let asked = self.sources.iter().filter(|source| !idle(source));
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
 
-    /// Whether a neighbor that sent a wrong chunk is to blame for it: it sent the manifest, too.
+    /// Returns whether an invalid chunk from a neighbor is a violation, because it sent the manifest too.
     pub(super) fn is_accountable(&self, link: LinkId) -> bool {
         self.sources.iter().any(|source| source.link == link && source.sent_manifest)
     }
 
-    /// A neighbor is said to have the message, or says so itself.
+    /// Adds a neighbor that has advertised the message. If it had deferred the upload, it is ready now.
     pub(super) fn add_source(&mut self, link: LinkId, whole: bool, now: Time) {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
@@ -188,7 +188,7 @@ impl Reassembly {
         }
     }
 
-    /// A neighbor sent the same manifest, and says how its chunks come.
+    /// Records that a neighbor sent the same manifest, and how it supplies the chunks.
     pub(super) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
         self.add_source(link, false, now);
         let all = || self.assembly.missing().clone();
@@ -199,13 +199,13 @@ impl Reassembly {
         };
         let Some(source) = self.sources.iter_mut().find(|source| source.link == link) else { return };
         source.sent_manifest = true;
-        // Else what it was asked for stands.
+        // With `Supply::Asked`, an earlier request stays valid.
         if supply != Supply::Asked {
             (source.standing, source.share, source.heard) = (standing, share, now);
         }
     }
 
-    /// A neighbor serves others first.
+    /// Records that a source serves other neighbors first.
     pub(super) fn postpone(&mut self, link: LinkId) {
         let asked = |source: &&mut Source| source.link == link && source.standing == SourceState::Asked;
         if let Some(source) = self.sources.iter_mut().find(asked) {
@@ -213,12 +213,12 @@ impl Reassembly {
         }
     }
 
-    /// A neighbor does not have it, or is one no longer.
+    /// Removes a source that lacks the message or has disconnected.
     pub(super) fn forget(&mut self, link: LinkId) {
         self.sources.retain(|source| source.link != link);
     }
 
-    /// Takes a chunk. Tells what it was, and who need not send it any more.
+    /// Stores a chunk. Returns the outcome, and cancellations for the sources that would send duplicates.
     pub(super) fn put(
         &mut self,
         from: LinkId,
@@ -244,11 +244,11 @@ impl Reassembly {
         let mut cancellations = Vec::new();
         for source in self.sources.iter_mut().filter(|s| s.link != from && s.share.contains(index)) {
             if was_assigned {
-                // It would send the same.
+                // This source would send the same chunks as the sender.
                 (source.standing, source.share) = (SourceState::Known, ChunkSet::default());
                 cancellations.push((source.link, ChunkSet::default()));
             } else {
-                // From one that was replaced meanwhile.
+                // The sender was replaced as a source, so only this chunk is no longer needed.
                 source.share.remove(index);
                 if source.share.is_empty() {
                     source.standing = SourceState::Done;
@@ -258,7 +258,8 @@ impl Reassembly {
         (put, cancellations)
     }
 
-    /// Whom to ask for what now. `nearest`: the neighbors that can be asked, the nearest first.
+    /// Assigns unrequested chunks to sources, and returns the requests. `nearest` lists the available
+    /// neighbors by ascending RTT.
     pub(super) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<ChunkRequest> {
         let asked = self.sources.iter().filter(|source| source.standing == SourceState::Asked);
         let open = asked.fold(self.missing().clone(), |open, source| open.without(&source.share));
@@ -276,14 +277,15 @@ impl Reassembly {
         if open.is_empty() {
             return self.help(now, &able);
         }
-        // Before anything came, one is enough: whoever sends first is kept.
+        // Before the first chunk, one source is enough: the first to send is retained.
         let parts = if self.has_begun() { SHARES.min(able.len()) } else { 1 };
         let shares = open.split(parts);
         able.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }
 
-    /// Who sent its share takes half of the largest that is left. If it takes long, so does one that
-    /// has all of it: the sender may be slow, or have a slow way to the origin.
+    /// Gives half of the largest remaining share to a source that has finished its own. In a long transfer, a
+    /// source with the complete message qualifies too, since the sender or its path from the publisher may be
+    /// slow.
     fn help(&mut self, now: Time, able: &[(usize, usize)]) -> Vec<ChunkRequest> {
         let long = self.began.is_some_and(|began| now.since(began) >= LONG);
         let helps = |source: &Source| source.standing == SourceState::Done || long && source.whole;
@@ -307,8 +309,8 @@ impl Reassembly {
         (source.link, share)
     }
 
-    /// Those that sent nothing for so long are to stop, if there is anybody else to ask. When all
-    /// were asked in vain, they are asked again.
+    /// Returns cancellations for the sources that have exceeded their timeout. When all sources have timed
+    /// out, they become eligible again.
     pub(super) fn time_out_sources(
         &mut self,
         now: Time,
@@ -335,7 +337,7 @@ impl Reassembly {
     }
 }
 
-/// A large message as a neighbor told of it.
+/// A manifest, with the hop count and route with which it arrived.
 #[derive(Debug)]
 pub(crate) struct ManifestHeader {
     pub(super) hops: u32,
@@ -347,7 +349,7 @@ pub(crate) struct ManifestHeader {
 #[derive(Debug, Default)]
 pub(crate) struct Reassemblies {
     table: BTreeMap<MessageId, Reassembly>,
-    // Invariant: the sizes of all.
+    // Invariant: the sum of the reassemblies' costs.
     bytes: usize,
 }
 
@@ -368,7 +370,7 @@ impl Reassemblies {
         self.table.get_mut(key)
     }
 
-    /// Those of a range of messages.
+    /// Returns the ids of the reassemblies within a range of messages.
     pub(super) fn within(&self, range: &StreamRange) -> Vec<MessageId> {
         let key = |sequence| (range.stream().clone(), sequence);
         self.table.range(key(range.first())..=key(range.last())).map(|(key, _)| key.clone()).collect()
@@ -391,7 +393,7 @@ impl Reassemblies {
         Some(reassembly)
     }
 
-    /// The message that stands still for longest, if it has to make room for one of this size.
+    /// Returns the longest-stalled reassembly, if `size` more bytes would exceed `limit`.
     pub(super) fn eviction_candidate(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
         let crowded = self.bytes + size > limit;
         let still = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);

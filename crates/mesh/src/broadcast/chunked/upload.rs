@@ -1,8 +1,8 @@
 //! The chunk scheduler: which chunks each neighbor is to be sent, and in which order.
 //!
 //! Sharing an uplink among many neighbors delays the message for all of them. So a message that occupies the
-//! uplink for long is sent to three neighbors at a time. The others are told to wait, and may get it from
-//! those three sooner (docs/protocol.md section 4.14).
+//! uplink for long is sent to three neighbors at a time. The others are deferred, and may get it sooner from
+//! those three (docs/protocol.md section 4.14).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,39 +24,38 @@ use crate::links::Level;
 use crate::output::Output;
 use crate::time::Time;
 
-/// A message up to this size goes whole, and to all neighbors at once: it takes an uplink of
-/// 100 Mbit/s 20 ms for each, about as long as asking somebody else (a guess).
+/// Maximum size of a message that is sent whole and to all neighbors at once. At 100 Mbit/s each copy takes
+/// 20 ms, about as long as a request to another source (a guess).
 const UNCHUNKED_MAX: usize = 256 * 1024;
 
-/// Neighbors that are sent a larger message at a time. Two would let each begin sooner, four more
-/// of them begin at once (protocol.md section 4: out-degree 2 to 3).
+/// Number of neighbors to which a chunked message is uploaded at a time. With two, each would start
+/// forwarding sooner, and with four, more would start at once (protocol.md section 4: out-degree 2 to 3).
 const UPLOAD_SLOTS: usize = 3;
 
-/// One that does not take a message within this time is served beside the next: a slow neighbor
-/// stands in nobody's way.
+/// Time after which an unfinished upload stops occupying a slot, so that a slow neighbor blocks no other.
 const TURN: Duration = Duration::from_secs(1);
 
-/// Most messages of which a neighbor is owed chunks. It asks again for what is left out.
+/// Maximum number of pending uploads per neighbor. The neighbor repeats a request that is dropped.
 pub(super) const UPLOADS_MAX: usize = 256;
 
-/// Bytes of chunks ordered in one go: the queue tells how full it is after each.
+/// Maximum bytes of chunks in one burst. The driver reports the queue level after each burst.
 const BURST: usize = 256 * 1024;
 
-/// How often is looked who is to be served next.
+/// Interval at which uploads and reassemblies are polled.
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
-/// Whether a message goes in chunks from here, to some neighbors at a time.
+/// Returns whether a message of this size is sent in chunks, to a few neighbors at a time.
 pub(crate) const fn is_sent_in_chunks(size: usize) -> bool {
     size > UNCHUNKED_MAX
 }
 
-/// What one neighbor is to be sent of one message.
+/// The upload of one message to one neighbor.
 #[derive(Debug)]
 struct Upload {
     link: LinkId,
-    /// Empty: all is on its way to it.
+    /// The chunks still to send. Empty once all are in flight.
     wanted: ChunkSet,
-    /// Since when it is served; not yet, if others are first.
+    /// When the upload got a slot, or `None` while it waits for one.
     since: Option<Time>,
 }
 
@@ -64,13 +63,13 @@ struct Upload {
 #[derive(Debug, Default)]
 pub(crate) struct UploadQueue {
     by_message: BTreeMap<MessageId, Vec<Upload>>,
-    /// For each neighbor the messages it is owed chunks of, in turn: streams take turns, the
-    /// messages of one come one after the other.
+    /// The pending messages of each neighbor, in sending order. Streams are served round-robin, and the
+    /// messages of one stream in sequence.
     by_link: BTreeMap<LinkId, VecDeque<MessageId>>,
 }
 
 impl UploadQueue {
-    /// Most messages any neighbor is owed chunks of.
+    /// Returns the largest number of pending uploads to any neighbor.
     pub(super) fn most(&self) -> usize {
         self.by_link.values().map(VecDeque::len).max().unwrap_or_default()
     }
@@ -79,8 +78,8 @@ impl UploadQueue {
         self.by_message.get_mut(key)?.iter_mut().find(|due| due.link == link)
     }
 
-    /// Notes what a neighbor wants; it is served at once if that is its turn. `None`: it is owed
-    /// too much already.
+    /// Records the chunks that a neighbor wants. Returns whether the upload has a slot, or `None` if the
+    /// neighbor has too many pending uploads.
     fn enqueue(
         &mut self,
         key: &MessageId,
@@ -106,7 +105,7 @@ impl UploadQueue {
         Some(now_served)
     }
 
-    /// The neighbor wants nothing more of a message.
+    /// Removes the upload of a message to a neighbor.
     fn settle(&mut self, key: &MessageId, link: LinkId) {
         if let Some(uploads) = self.by_message.get_mut(key) {
             uploads.retain(|due| due.link != link);
@@ -126,7 +125,7 @@ impl UploadQueue {
         }
     }
 
-    /// A chunk was sent: the next is of another stream, if the neighbor is owed some.
+    /// Moves a stream to the back of a neighbor's queue after one of its chunks was sent.
     fn rotate_streams(&mut self, key: &MessageId, link: LinkId) {
         let Some(queue) = self.by_link.get_mut(&link) else { return };
         if queue.iter().any(|(stream, _)| *stream != key.0) {
@@ -137,17 +136,18 @@ impl UploadQueue {
         }
     }
 
-    /// Whether a neighbor is owed chunks.
+    /// Returns whether any upload to a neighbor is pending.
     pub(super) fn has_pending(&self, link: LinkId) -> bool {
         self.by_link.contains_key(&link)
     }
 
-    /// Whether one more neighbor would be served at once.
+    /// Returns whether another upload of a message could start at once.
     pub(super) fn has_free_slot(&self, key: &MessageId, now: Time) -> bool {
         self.by_message.get(key).is_none_or(|uploads| may_begin(uploads, UNCHUNKED_MAX + 1, now))
     }
 
-    /// Neighbors of a message whose turn it is now, if they still want it.
+    /// Assigns the free slots of a message to waiting neighbors, and returns those. They must request the
+    /// chunks again.
     fn begin_next(&mut self, key: &MessageId, size: usize, now: Time) -> Vec<LinkId> {
         let Some(uploads) = self.by_message.get_mut(key) else { return Vec::new() };
         let mut begun = Vec::new();
@@ -167,8 +167,7 @@ fn may_begin(uploads: &[Upload], size: usize, now: Time) -> bool {
 }
 
 impl ChunkTransfers {
-    /// Tells a neighbor of a large message. Its chunks follow if the neighbor certainly takes such
-    /// messages from here: nobody is sent a large body twice to find that out.
+    /// Sends a manifest. Its chunks follow without a request only if the link is a tree `edge`.
     pub(crate) fn send_manifest(
         &mut self,
         env: &mut Env<'_>,
@@ -180,7 +179,7 @@ impl ChunkTransfers {
         let key = (large.stream.clone(), large.manifest.sequence());
 
         let (size, chunks) = (large.manifest.size(), large.manifest.chunks());
-        // On its way to this node it may be late itself.
+        // This node may itself still be waiting for the chunks.
         let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
         large.supply = Supply::Asked;
         if edge && let Some(served) = self.uploads.enqueue(&key, id, ChunkSet::first_of(chunks), size, now) {
@@ -196,7 +195,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Sends a message that was pulled as history and fits no frame. `false`: it cannot go there.
+    /// Sends a message that was pulled as history and fits no frame. Returns `false` if it cannot be sent to
+    /// this neighbor in chunks.
     pub(crate) fn send_large_history(
         &mut self,
         env: &mut Env<'_>,
@@ -244,8 +244,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// A large message for a neighbor that asked for it, without its body; `None` if it is none, or
-    /// if the neighbor takes it whole.
+    /// Returns the manifest frame that answers a pull, or `None` if the message is unavailable or is sent to
+    /// this neighbor whole.
     pub(crate) fn manifest_frame(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
         if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;
@@ -263,7 +263,7 @@ impl ChunkTransfers {
         Some(Large { stream: key.0.clone(), hops, route, supply: Supply::Asked, manifest })
     }
 
-    /// That of a message of which this node has chunks it may pass on.
+    /// Returns the manifest of a message whose chunks this node may forward.
     fn manifest_of(&self, env: &Env<'_>, key: &MessageId) -> Option<Arc<Manifest>> {
         if let Some(reassembly) = self.reassemblies.get(key) {
             return Some(reassembly.manifest().clone()).filter(|_| may_forward(env.policy, key, reassembly));
@@ -271,7 +271,7 @@ impl ChunkTransfers {
         env.store.find(&key.0, key.1)?.batch.manifest().cloned()
     }
 
-    /// Chunks of a message that came just now go on at once.
+    /// Forwards a chunk that has just arrived to the neighbors with an active upload.
     pub(super) fn forward_chunk(
         &mut self,
         env: &mut Env<'_>,
@@ -299,8 +299,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// A neighbor is owed nothing more of a message. Where neighbors take turns it says itself
-    /// when it has all, which makes room for the next.
+    /// Ends an upload of which all chunks were sent. The slot of a chunked message stays occupied until the
+    /// neighbor confirms that it is complete.
     fn finish_upload(&mut self, env: &Env<'_>, key: &MessageId, link: LinkId) {
         let size = self.manifest_of(env, key).map_or(0, |manifest| manifest.size());
         if is_sent_in_chunks(size) {
@@ -310,7 +310,7 @@ impl ChunkTransfers {
         }
     }
 
-    /// Sends a neighbor chunks that are here, while its queue is low.
+    /// Sends a neighbor the available chunks, while its queue is below the low watermark.
     pub(crate) fn serve_chunks(&mut self, env: &mut Env<'_>, now: Time, to: LinkId) {
         let mut sent = 0;
         while let Some(link) = env.links.get(to)
@@ -318,7 +318,7 @@ impl ChunkTransfers {
             && link.bulk == Level::Low
         {
             if sent >= BURST {
-                // After the queue has told how full it is.
+                // Continue after the driver has reported the queue level.
                 return env.cx.timers.set_by(Timer::Serve(to), now + Duration::from_nanos(1));
             }
             let Some((key, index, data)) = self.next_chunk(env, to) else { return };
@@ -338,7 +338,7 @@ impl ChunkTransfers {
         }
     }
 
-    /// The next chunk a neighbor is owed and this node has.
+    /// Returns the next chunk that a neighbor wants and this node has.
     fn next_chunk(&mut self, env: &mut Env<'_>, to: LinkId) -> Option<(MessageId, usize, Bytes)> {
         let mut place = 0;
         loop {
@@ -371,7 +371,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Tells those whose turn it is. They may get it from somebody else by now: who wants it asks.
+    /// Announces a message to the neighbors that get a slot now. They may have found another source
+    /// meanwhile, so they must request it again.
     fn serve_next(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let Some(size) = self.manifest_of(env, key).map(|manifest| manifest.size()) else { return };
         for link in self.uploads.begin_next(key, size, now) {
@@ -380,12 +381,12 @@ impl ChunkTransfers {
         }
     }
 
-    /// Looks after those who wait for their turn.
+    /// Removes finished and unservable uploads, and assigns the free slots.
     pub(crate) fn poll_uploads(&mut self, env: &mut Env<'_>, now: Time) {
         let keys: Vec<MessageId> = self.uploads.by_message.keys().cloned().collect();
         for key in keys {
             let retained = self.manifest_of(env, &key).is_some();
-            // Who has everything and does not say so is forgotten.
+            // An upload that was fully sent but never confirmed expires.
             let has_all = |due: &Upload| {
                 due.wanted.is_empty() && due.since.is_some_and(|since| now.since(since) >= TURN)
             };
@@ -406,7 +407,7 @@ impl ChunkTransfers {
         !self.uploads.by_message.is_empty()
     }
 
-    /// A link carries nothing more.
+    /// Cancels the uploads on a link that no longer carries messages.
     pub(crate) fn cancel_uploads(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         for key in self.uploads.by_link.remove(&id).unwrap_or_default() {
             self.uploads.settle(&key, id);
@@ -414,12 +415,12 @@ impl ChunkTransfers {
         }
     }
 
-    /// When a neighbor was last sent a chunk.
+    /// Returns when a neighbor was last sent a chunk.
     pub(crate) fn last_chunk_to(&self, id: LinkId) -> Time {
         *self.last_sent.by_id(id)
     }
 
-    /// Whether a neighbor is still to be sent chunks.
+    /// Returns whether any upload to a neighbor is pending.
     pub(crate) fn uploads_to(&self, id: LinkId) -> bool {
         self.uploads.has_pending(id)
     }
@@ -432,7 +433,7 @@ fn send_chunk(cx: &mut Context, link: LinkId, key: &MessageId, index: usize, dat
     cx.push_output(Output::Data { link, frame: DataFrame::Chunk(chunk) });
 }
 
-/// Others may be asked for a message that is not retained here any more.
+/// Reports that a message is no longer retained here, so that the neighbor asks another source.
 fn refuse_chunks(cx: &mut Context, to: LinkId, key: &MessageId) {
     let range = StreamRange::new(key.0.clone(), key.1, key.1);
     cx.send_control(to, ControlFrame::Gone(range.into_iter().collect()));

@@ -58,7 +58,7 @@ impl Broadcast {
         {
             return self.on_duplicate(env, now, from, &flood);
         }
-        // Of one that comes in chunks meanwhile the whole is welcome.
+        // A whole copy of a message that is being reassembled is accepted.
         let in_chunks = self.chunks.is_reassembling(&flood.stream, first);
         // A copy of a batch that is being verified counts as a source, but does not mark the batch as seen.
         if !in_chunks && inbound.add_verifying_source(first, from) {
@@ -71,7 +71,7 @@ impl Broadcast {
             return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
         if !env.cx.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
-            // Its sender has it: it is pulled when there is room.
+            // The sender has the batch, so it is pulled when there is capacity.
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
             return env.cx.overloaded("verifications");
         }
@@ -92,16 +92,16 @@ impl Broadcast {
             return self.accept(env, now, flood, &sources, &[]);
         }
         env.cx.stats.bad_signatures += 1;
-        // Every node verifies before it forwards, so the neighbor that sent this one is at
-        // fault. Others sent a copy that may be good: it will be pulled.
+        // Every node verifies before it forwards, so the sender of this copy is at fault. Copies from other
+        // neighbors may be valid, and will be pulled.
         if let Some(from) = sources.first() {
             env.cx.report_violation(*from, "a batch with a bad signature");
         }
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
     }
 
-    /// A batch that is authentic and brings something new. It came from `sources`, and is on its
-    /// way to those who were `told` of it.
+    /// Stores, forwards and delivers an authentic batch. It came from `sources`, and its manifest was already
+    /// forwarded to `forwarded_to`.
     pub(super) fn accept(
         &mut self,
         env: &mut Env<'_>,
@@ -114,7 +114,7 @@ impl Broadcast {
         let Flood { stream, hops, route, batch } = flood;
         let hops = hops.saturating_add(1);
         let now_ms = env.cx.wall_ms(now);
-        // It may have made room for another while its signature was verified.
+        // The stream may have been evicted while the signature was being verified.
         match self.streams.follow(&stream, Sequence::ZERO, Evidence::Received, now) {
             Ok(inbound) if inbound.is_disproved_by(batch.first(), batch.published_ms(), now, now_ms) => {
                 self.streams.roll_back(&stream, (batch.first(), batch.last()), sources);
@@ -157,8 +157,8 @@ impl Broadcast {
         let mut waits = false;
         if let Some(batch) = passed_on {
             env.store.keep(&stream, Retained { batch: batch.clone(), hops, route });
-            // What brought nothing new was passed on before: without this, copies of a batch
-            // with a withheld body would circle for as long as that body is missing.
+            // A batch without new messages was forwarded before. Forwarding it again would make a batch with
+            // a withheld body circulate for as long as that body is missing.
             if fresh > 0 {
                 let have = if told.is_empty() { Cow::from(sources) } else { [sources, told].concat().into() };
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
@@ -167,9 +167,9 @@ impl Broadcast {
                     || !told.is_empty();
             }
         }
-        // On the tree of another it may be on the way of the next message, without a word before.
+        // On a shared tree, this node may have to relay the next message without notice.
         let used = waits || route != Route::OwnTree;
-        // Messages with a key come to everybody, whatever becomes of the others.
+        // Keyed messages are pushed to all members, so they never count towards suppression.
         if fresh > 0
             && (used || !keyed)
             && self.tree.update_suppression(env, &mut self.streams, &stream, sources, used)
@@ -216,7 +216,7 @@ impl Broadcast {
         }
     }
 
-    /// A copy too many.
+    /// Counts a duplicate, and prunes the link that it arrived on unless it was expected.
     fn on_duplicate(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: &Flood) {
         let was_asked_for = self.recovery.expects_duplicate(env.links, from);
         let is_striped = self.streams.is_striped(&flood.stream, flood.batch.first());
@@ -226,7 +226,7 @@ impl Broadcast {
         self.recovery.count_duplicates(env, now, from, flood.batch.count());
     }
 
-    /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
+    /// Returns whether a publisher has no accepted certificate. Requests the record of an unknown publisher.
     pub(super) fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
         let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {
@@ -235,7 +235,7 @@ impl Broadcast {
         certification != Certification::Accepted
     }
 
-    /// Keeps a batch whose origin has shown no certificate yet.
+    /// Buffers a batch until its publisher's certificate arrives.
     fn buffer_uncertified(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         if env.membership.certificates().has_expelled(flood.stream.origin) {
             return;

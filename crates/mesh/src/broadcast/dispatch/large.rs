@@ -23,7 +23,7 @@ impl Broadcast {
             return self.reject_manifest(env, now, from, &large);
         }
         if self.lacks_certificate(env, from, key.0.origin) {
-            // Pulled like any missing message, until its origin has shown a certificate.
+            // The message is pulled like any missing one, until its publisher's certificate arrives.
             stop(env.cx, from, &key, large.supply);
             return self.recovery.note_source(
                 env,
@@ -65,11 +65,11 @@ impl Broadcast {
         ) {
             return stop(env.cx, from, &key, large.supply);
         }
-        // Of one that is too large only the signature is looked at.
+        // Of a message that is too large, only the signature is verified.
         let refused = is_too_large(env.cx, &large.manifest);
         let room = env.cx.config.hold_back_bytes.saturating_sub(self.streams.held_bytes());
         let fits = if refused {
-            // It waits as a gap for its turn.
+            // Only a placeholder for the gap is held back.
             next || self.streams.get(&key.0).is_some_and(|inbound| inbound.may_hold(0, room))
         } else {
             self.reserve_memory(env, now, large.manifest.size(), next)
@@ -145,7 +145,7 @@ impl Broadcast {
         if refused {
             return self.reject_too_large(env, now, key);
         }
-        // It is on its way: nobody else need be asked for it.
+        // The chunks are on their way, so the repair of this message can end.
         self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
         self.chunks.request_chunks(env, now, key);
         self.tree.forward_manifest(env, &mut self.chunks, now, key);
@@ -208,7 +208,7 @@ impl Broadcast {
         self.chunks.reserved_bytes() + size + held <= limit
     }
 
-    /// A neighbor told of a message that this node does not want from it.
+    /// Declines the chunks of an unwanted manifest, and counts it as a duplicate.
     fn reject_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: &Large) {
         let key = (large.stream.clone(), large.manifest.sequence());
         stop(env.cx, from, &key, large.supply);

@@ -1,9 +1,9 @@
 //! Catch-up after an absence, for streams whose publishers have gone in the meantime.
 //!
 //! Digests omit ended streams, because nodes expire them at different times. A node that was partitioned,
-//! asleep or suspended would never learn of those. This file classifies a new neighbor as joining or
-//! returning, and sends a returning one the positions of ended streams, unless it supports timelines. Normal
-//! repair then fetches the messages, and the flood carries them to the rest of that partition.
+//! asleep or suspended would never learn of those. So a returning neighbor is sent the positions of ended
+//! streams, unless it supports timelines. Normal repair then fetches the messages, and the flood carries them
+//! to the rest of that partition.
 
 use std::time::Duration;
 
@@ -15,22 +15,22 @@ use crate::broadcast::stream::{COMPARED_AFTER_END, ENDED_STREAM_LIFETIME, Stream
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Most streams that a neighbor is told of: those that ended last.
+/// Maximum number of ended streams sent to a neighbor. The most recent ones are chosen.
 const ENDED_STREAMS_MAX: usize = 1024;
 
-/// How far wall clocks of members may differ: what ended so long before a member joined is told to it,
-/// too (a guess, as for baselines).
+/// Assumed maximum skew between wall clocks. Streams that ended up to this long before a member joined are
+/// sent to it too (a guess, as for baselines).
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
-/// Tells a neighbor without timelines where streams stand that ended while it was gone. Wall clocks
-/// decide which of them ended before it joined.
+/// Sends a neighbor without timeline support the positions of streams that ended during its absence. Wall
+/// clocks decide which of them ended before it joined.
 pub(crate) fn tell_ended(env: &mut Env<'_>, streams: &StreamTable, now: Time, id: LinkId) {
     if env.links.supports(id, Features::CUSTODY) {
         return;
     }
     let Some(joined) = env.links.get(id).and_then(|link| link.epoch) else { return };
     let is_news = |at: Time| env.cx.wall_ms(at + CLOCK_SKEW) >= joined.get();
-    // Nobody could verify the others.
+    // Messages of a publisher without a known certificate could not be verified.
     let is_certain = |origin| {
         env.membership.certificates().own().is_none() || env.membership.members().get(origin).is_some()
     };

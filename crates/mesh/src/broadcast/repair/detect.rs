@@ -16,13 +16,13 @@ use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Shortest wait for a missing message to come by itself: the flood usually brings it.
+/// Minimum wait before a missing message is pulled, since the flood usually brings it.
 pub(super) const REPAIR_MIN: Duration = Duration::from_millis(20);
 
-/// Longest such wait, however late messages have come of late.
+/// Maximum wait before a missing message is pulled, whatever the observed reordering.
 pub(super) const REPAIR_MAX: Duration = Duration::from_secs(1);
 
-/// Where neighbors keep messages back, few come by themselves.
+/// Maximum wait before a pull while neighbors withhold messages, since few then arrive by push.
 const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
 
 /// The messages of a stream that a neighbor claims to have.
@@ -57,7 +57,7 @@ impl LossRecovery {
     ) {
         for range in ranges {
             self.send_test_pull(env, parts, now, from, range.stream(), range.last());
-            // Of a large one it may have a part so far.
+            // The neighbor may have only some chunks of a large message.
             self.note_source(
                 env,
                 parts,
@@ -74,7 +74,7 @@ impl LossRecovery {
         }
     }
 
-    /// A neighbor has shown that it has messages of a stream, from the first to the last.
+    /// Records that a neighbor has advertised messages of a stream, and repairs those that are missing.
     pub(crate) fn note_source(
         &mut self,
         env: &mut Env<'_>,
@@ -104,7 +104,8 @@ impl LossRecovery {
             Ok(inbound) => {
                 let is_new = !inbound.sources().has(from, Sequence::ZERO);
                 inbound.note_advertised(from, through);
-                // Those asked before may be gone, or could not answer while they lacked the first message.
+                // The sources asked earlier may be gone, or could not answer while they lacked the first
+                // message.
                 if (is_new || first == Sequence::ZERO.next())
                     && parts.baseline.may_be_history(env, now, stream)
                 {
@@ -126,7 +127,7 @@ impl LossRecovery {
         }
     }
 
-    /// Begins, continues or ends the search for missing messages of a stream.
+    /// Starts, updates or ends the repair of a stream, according to its first missing message.
     pub(crate) fn detect_loss(
         &mut self,
         env: &mut Env<'_>,
@@ -140,21 +141,21 @@ impl LossRecovery {
         let Some(route) = parts.streams.get(stream).map(|inbound| inbound.route()) else { return };
         let fallback = parts.tree.needs_fallback_for(env, now, stream.origin, route);
         let Some(inbound) = parts.streams.get_mut(stream) else { return };
-        // What comes in chunks is asked for in chunks, and what is behind it has time.
+        // A message that is being reassembled is requested in chunks, and later messages can wait.
         let in_chunks = |missing: &Sequence| parts.chunks.is_receiving(stream, *missing);
-        // What neighbors keep from here is not missed.
+        // Messages that neighbors suppress at this node's request are not missing.
         let missing = inbound.first_missing().filter(|next| !inbound.is_suppressed() && !in_chunks(next));
         if let Some(repair) = inbound.repair()
             && repair.asked().is_none()
             && missing != Some(repair.missing())
             && !inbound.flow().is_striped(repair.missing())
         {
-            // It came by itself: that is how long it is worth waiting.
+            // The message arrived without a pull, which shows how long it is worth waiting.
             self.reorder_delay = (self.reorder_delay * 7 / 8).max(now.since(repair.since())).min(REPAIR_MAX);
         }
         let Some(missing) = missing else {
             inbound.flow_mut().rest();
-            // A message whose only source disappeared is still missed, and reported in the end.
+            // A message whose only source disappeared still counts as missing, and is eventually reported.
             let next = inbound
                 .first_missing()
                 .is_none()
@@ -167,7 +168,7 @@ impl LossRecovery {
             return;
         };
         inbound.begin_waiting(now);
-        // On an own tree one parent sends everything, in order.
+        // On a publisher's own tree, one parent pushes all messages in order.
         let is_hole = route == Route::OwnTree && inbound.flow().is_hole(missing);
         let longest = match (fallback, is_hole) {
             (true, _) => FALLBACK_DELAY_MAX,
@@ -182,7 +183,8 @@ impl LossRecovery {
                 }
             }
             Some(repair) => {
-                // Progress: the neighbor that is serving goes on; refusals were about another.
+                // The repair has progressed: the serving neighbor continues, and earlier refusals no longer
+                // apply.
                 repair.advance(missing, now);
                 let asked = repair.asked();
                 let rtt = asked.and_then(|id| env.links.get(id)).map_or(Duration::ZERO, |l| l.rtt);
@@ -203,8 +205,8 @@ impl LossRecovery {
         }
     }
 
-    /// Learns from what came while it was being pulled: by the neighbor that was asked, or by
-    /// itself after all, so that asking was too soon.
+    /// Adapts the reorder delay when a pulled message arrives. The delay shrinks if the asked neighbor sent
+    /// the message, and doubles if it was pushed after all, since the pull was premature.
     pub(crate) fn update_reorder_delay(
         &mut self,
         streams: &StreamTable,
@@ -225,9 +227,10 @@ impl LossRecovery {
         }
     }
 
-    /// Requests the timeline for a batch that looks older than this node's join, and returns whether to drop the
-    /// batch meanwhile. It is pulled again unless the timeline marks it as history: clocks only decide whether to
-    /// wait. A node that accepted it would date it as new, and so would every neighbor that it forwards it to.
+    /// Requests the timeline for a batch that looks older than this node's join, and returns whether to drop
+    /// the batch meanwhile. The batch is pulled again unless the timeline marks it as history, so clocks only
+    /// decide whether to wait. Accepting it would date it as new, here and on every neighbor that it is
+    /// forwarded to.
     pub(crate) fn defer_until_dated(
         &mut self,
         env: &mut Env<'_>,
@@ -246,7 +249,7 @@ impl LossRecovery {
             Some(_) => request_timeline(env, parts.streams, now, stream, [from]),
             // The baseline has dated the old streams of active publishers, unless one was announced since.
             None if inbound.hearsay() == Sequence::ZERO && is_active(env, stream) => return false,
-            // A new search asks every source.
+            // A new repair requests the timeline from every source.
             None => self.detect_loss(env, parts, now, stream),
         }
         let repair = parts.streams.get(stream).and_then(|inbound| inbound.repair());

@@ -23,52 +23,54 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Pause between two digests of a node while messages flow: one goes to each neighbor in turn
-/// (docs/protocol.md section 4). What a link lost is compared at once when the next is up, so
-/// the turn only finds what nobody noticed.
+/// Interval between two digests of a node while messages flow. Neighbors are served round-robin
+/// (docs/protocol.md section 4). Losses from a failed link are found as soon as the next link is up, so
+/// periodic digests only find unnoticed losses.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longest pause, in a quiet mesh.
+/// Maximum interval between two digests on a link, reached in an idle mesh.
 const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// A mesh is active for this long after its last change.
+/// Time after the last position change for which the mesh counts as active.
 const ACTIVE: Duration = Duration::from_secs(3);
 
-/// Up to this many positions are listed at once; more are split into parts.
+/// Maximum number of positions listed in one range. A larger range is split.
 const LISTED: usize = 64;
 
-/// Into how many parts a range is split.
+/// Number of subranges into which a range with different fingerprints is split.
 const PARTS: usize = 16;
 
-/// Above this many streams, digests on a link keep a pause of [`PAUSE_PER_STREAM`] for each stream.
+/// Number of streams above which digests on a link are spaced by [`PAUSE_PER_STREAM`] for each stream.
 const MANY_STREAMS: usize = 256;
 
-/// See [`MANY_STREAMS`]. It keeps the share of time that comparisons take about constant.
+/// Digest spacing per stream above [`MANY_STREAMS`]. It keeps the share of time spent on comparisons about
+/// constant.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// The longest such pause. It is below the time for which a repair waits for a comparison.
+/// Upper bound of the digest spacing. It is below the time for which a repair waits for a comparison.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Streams that one neighbor can have compared within [`COMPARED_WINDOW`]: eight times the whole table of a
-/// busy mesh, which takes a processor some 50 ms. A comparison looks at all four times at most.
+/// Maximum number of streams compared for one neighbor within [`COMPARED_WINDOW`]: eight times the table of a
+/// busy mesh, or about 50 ms of CPU time. One comparison visits each stream at most four times.
 const COMPARED_MAX: usize = 1 << 17;
 
-/// Above 8192 streams, the limit grows by this many for each further one: five passes in each
-/// [`PAUSE_MAX`], and a reserve.
+/// Growth of the comparison limit for each stream above 8192: five passes in each [`PAUSE_MAX`], plus a
+/// reserve.
 const COMPARED_PER_STREAM: usize = 32;
 
-/// See [`COMPARED_MAX`].
+/// The window of the rate limit [`COMPARED_MAX`].
 const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
-/// Streams of each join that a neighbor of an earlier release is told of. One with a raised limit takes the
-/// surplus, and is then told of all.
+/// Number of streams per join that are listed to a legacy neighbor. A neighbor with a raised limit follows
+/// the surplus, and is then sent all streams.
 const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED;
 
-/// Least time between two counts of the streams that such a neighbor has shown. Each is a pass over all.
+/// Minimum interval between two counts of the streams that a legacy neighbor follows. Each count scans the
+/// table.
 const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 
 impl LossRecovery {
-    /// A position changed: compare soon and often.
+    /// Records a position change. If the mesh was idle, schedules early digests at random offsets.
     pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
         let was_quiet = now.since(self.active) > ACTIVE;
         self.active = now;
@@ -83,15 +85,15 @@ impl LossRecovery {
         }
     }
 
-    /// Compares with every neighbor now: something is missing that those asked do not have.
+    /// Sends a digest to every neighbor now.
     pub(crate) fn send_digests(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
         for id in env.links.flooding_ids() {
             self.send_digest(env, parts, now, id);
         }
     }
 
-    /// Asks every neighbor how far it is in a stream that is about to get a gap. With many streams, either
-    /// end may put off or skip a comparison of all, so the question names this one.
+    /// Requests every neighbor's position in a stream before a gap is reported. With many streams, either
+    /// side may delay or skip a full comparison, so the request names this stream.
     pub(super) fn compare_before_gap(
         &mut self,
         env: &mut Env<'_>,
@@ -167,11 +169,11 @@ impl LossRecovery {
         }
     }
 
-    /// A neighbor's comparison agreed: in a quiet mesh it serves this end as well, so that the
-    /// two of a link take turns by chance.
+    /// Postpones the next digest after a neighbor's fingerprint matched. In an idle mesh one comparison
+    /// serves both ends of a link, which then alternate at random.
     fn postpone_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let quiet = now.since(self.active) > ACTIVE;
-        // Not where tables of members differ: those are compared soon again.
+        // Do not postpone if the member tables differ, since those are compared again soon.
         let settled = |link: &&Link| {
             let slow =
                 self.peers.of(link).digest_interval == DIGEST_INTERVAL_MAX && link.round_trips.is_full();
@@ -197,8 +199,8 @@ impl LossRecovery {
         if !parts.baseline.is_known() {
             return;
         }
-        // A transient node dates messages when it knows that a custodian is there to receive them.
-        // With many streams a comparison takes many frames, and the first one will do.
+        // A transient node dates messages once it knows that a custodian is there to receive them. With many
+        // streams a comparison takes many frames, and only the first one counts.
         let begins =
             parts.streams.len() <= MANY_STREAMS || ranges.first().is_some_and(|range| range.from.is_none());
         if !parts.streams.is_custodian()
@@ -251,8 +253,8 @@ impl LossRecovery {
         }
     }
 
-    /// Whether a neighbor is of an earlier release, and has not shown more streams of a join than that
-    /// follows by default.
+    /// Returns whether a neighbor runs a legacy release and has not advertised more streams of a join than
+    /// that release follows by default.
     fn may_follow_few(&mut self, env: &Env<'_>, streams: &StreamTable, now: Time, id: LinkId) -> bool {
         let Some(link) = env.links.get(id).filter(|link| !link.features.contains(Features::CUSTODY)) else {
             return false;
@@ -270,7 +272,7 @@ impl LossRecovery {
         !self.peers.of(link).follows_many
     }
 
-    /// Whether a neighbor has not had too much compared of late.
+    /// Charges a comparison to a neighbor's rate limit. Returns whether it is allowed.
     fn may_compare(
         &mut self,
         env: &mut Env<'_>,
@@ -304,7 +306,7 @@ impl LossRecovery {
         from: LinkId,
         positions: &[Position],
     ) {
-        // A neighbor's position in our own streams acknowledges them.
+        // A neighbor's position in a local stream is an acknowledgement.
         let own = positions.iter().filter(|position| env.cx.is_own(&position.stream)).cloned().collect();
         parts.events.push_back(BroadcastEvent::Acknowledged { link: from, positions: own });
         for position in positions {
@@ -319,13 +321,13 @@ impl LossRecovery {
     }
 }
 
-/// How long it takes until every neighbor had its turn.
+/// Returns the time in which every neighbor is sent one digest.
 fn digest_round(links: &Links) -> Duration {
     DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
 }
 
-/// Keeps what a neighbor of an earlier release can follow: the streams that it listed, and the first of
-/// each join. It would be told of all others again in every comparison.
+/// Retains only the positions that a legacy neighbor can follow: the streams that it listed, and the first
+/// ones of each join. All others would be sent again in every comparison.
 fn omit_refused(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
     let own_limit = streams.local().channels().nth(LEGACY_LISTED);
     let list_positions: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
@@ -344,7 +346,7 @@ pub(crate) fn request_positions(cx: &mut Context, id: LinkId) {
     cx.send_control(id, ControlFrame::Digest(list_positions(Vec::new(), None, None, true)));
 }
 
-/// Whether each range begins where the one before it ends, or later.
+/// Returns whether the ranges are ascending and do not overlap.
 fn ascend(ranges: &[DigestRange]) -> bool {
     let follows = |pair: &[DigestRange]| pair[0].until.is_some() && pair[0].until <= pair[1].from;
     ranges.windows(2).all(follows)
@@ -358,7 +360,7 @@ fn fingerprint(positions: &Positions) -> DigestContent {
     DigestContent::Fingerprint(Fingerprint::of(positions.iter().map(|(id, at)| (id, *at))))
 }
 
-/// What to say of a range whose fingerprints differ.
+/// Answers a range whose fingerprints differ, with its positions or with the fingerprints of its subranges.
 fn refine(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<DigestRange> {
     if mine.len() <= LISTED {
         return list_positions(mine, from, until, true);
@@ -394,7 +396,7 @@ pub(super) fn list_positions(
 
 type Part = (Positions, Option<StreamId>, Option<StreamId>);
 
-/// Cuts a range into parts of about equal size that cover it without a hole.
+/// Splits a range into contiguous parts of about equal size.
 fn split(mine: Positions, parts: usize, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<Part> {
     let size = mine.len().div_ceil(parts).max(1);
     let mut chunks: Vec<Positions> = Vec::new();
@@ -421,7 +423,7 @@ fn split(mine: Positions, parts: usize, from: Option<&StreamId>, until: Option<&
         .collect()
 }
 
-/// Frames of at most 256 positions each, so that every frame keeps its limit.
+/// Packs ranges into frames of at most 256 positions, so that no frame exceeds the size limit.
 pub(super) fn pack_frames(ranges: Vec<DigestRange>) -> Vec<Vec<DigestRange>> {
     let mut frames: Vec<Vec<DigestRange>> = Vec::new();
     let mut weight = POSITIONS_MAX;

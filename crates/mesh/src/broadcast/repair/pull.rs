@@ -21,28 +21,28 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// After every announcer refused: long enough for the others to answer a digest. Times the local
-/// health, as waits before other verdicts.
+/// Wait before a gap is reported after all sources have refused, so that other neighbors can answer a digest.
+/// Like other failure timeouts, it is multiplied by the local health factor.
 const GAP_GRACE: Duration = Duration::from_millis(2500);
 
-/// How often is looked whether a search can go on while no neighbor can be asked.
+/// Interval at which a repair is retried while no neighbor can be asked.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// Whoever was asked, and sent nothing of it for so long, is not working through a queue (a guess: a slow
-/// line of 64 KiB/s carries 320 KiB in it).
+/// Time without an answer after which an asked neighbor is no longer assumed to be working through a queue (a
+/// guess: a slow link of 64 KiB/s carries 320 KiB in that time).
 const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first and the last message of each hole in a stream, in order.
 type Holes = Vec<(Sequence, Sequence)>;
 
-/// What is to be asked for.
+/// The messages to pull now, and the conditions that affect the choice of a source.
 struct PullPlan {
     holes: Holes,
-    /// Others of the stream come meanwhile.
+    /// Whether other messages of the stream are still arriving.
     flows: bool,
-    /// How long the next batch may take, where they come slowly.
+    /// The expected time for the next batch, if the parent is congested.
     slow_batch_time: Option<Duration>,
-    /// Neighbors may keep them back here.
+    /// Whether the fallback against withholding neighbors applies.
     fallback: bool,
 }
 
@@ -120,8 +120,8 @@ impl LossRecovery {
         }
     }
 
-    /// What to ask for now. None if it is on its way, or the neighbor that was asked still sends it: the
-    /// time to look again is set then.
+    /// Returns the messages to pull now. Returns `None` and sets the repair timer if they are in flight, or
+    /// if the asked neighbor is still sending them.
     fn plan_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -139,10 +139,10 @@ impl LossRecovery {
         let through = inbound.known_through();
         let is_last = inbound.first_gap_end() == Some(through);
         let repair = inbound.repair()?;
-        // Messages or copies come, only slowly, and nothing was skipped: whoever was asked works
-        // through its queue. To ask others as well would fill the way with more copies.
+        // If messages arrive slowly and none was refused, the asked neighbor is working through its queue.
+        // Asking others too would fill the link with duplicates.
         let slow_batch_time = inbound.flow().batch_time(now, batch_time).filter(|_| !repair.has_refusals());
-        // It may share the line with another.
+        // The sender may share the link with another.
         let slow_batch_time = slow_batch_time.map(|time| time * 2);
         let late =
             self.reorder_delay.clamp(PULL_TIMEOUT_MIN, REPAIR_MAX).max(slow_batch_time.unwrap_or_default());
@@ -156,14 +156,14 @@ impl LossRecovery {
         let comes = if is_last {
             (inbound.heard() + late * 2).min(repair.asked_at() + SERVE_TIMEOUT)
         } else {
-            // What comes later is pushed by others, and takes its share of a slow line.
+            // Later messages are pushed by other neighbors, and take their share of a slow link.
             repair.asked_at() + slow_batch_time.filter(|_| !fallback).unwrap_or_default()
         };
         if serves && now < comes {
             env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(comes));
             return None;
         }
-        // While messages come, many at the end are on their way: asked for, they would come twice.
+        // While messages arrive, a long missing tail is in flight, and pulling it would duplicate it.
         let flows_until = match slow_batch_time {
             Some(_) => (inbound.heard() + late * 2).min(inbound.flow().stalled_since() + SERVE_TIMEOUT),
             None => inbound.flow().until(late, health),
@@ -187,7 +187,7 @@ impl LossRecovery {
         Some(PullPlan { holes, flows, slow_batch_time, fallback })
     }
 
-    /// Takes note of the neighbors that did not bring the first missing message though they should have.
+    /// Records the neighbors that failed to deliver the first missing message in time.
     fn note_unanswered(
         &mut self,
         env: &mut Env<'_>,
@@ -199,14 +199,14 @@ impl LossRecovery {
         let health = env.cx.health.factor(now);
         let Some(inbound) = parts.streams.get_mut(stream) else { return };
         let Some(missing) = inbound.repair().map(Repair::missing) else { return };
-        // Who pushes them slowly would send them slowly, too.
+        // A parent that pushes slowly would answer a pull slowly too.
         let overdue = inbound.flow().due(health).is_some_and(|due| due <= now);
         let skips_parent = overdue && !inbound.flow().is_striped(missing);
         let Some(repair) = inbound.repair_mut() else { return };
         if let Some(parent) = parent.filter(|_| skips_parent) {
             repair.skip_as_first_choice(parent);
         }
-        // Who lacks it as well says nothing: only of those that said they have it an answer is due.
+        // A neighbor that lacks the message stays silent, so only one that advertised it owes an answer.
         let due = |asked: &LinkId| !repair.is_refused_by(*asked) && repair.is_advertised_by(*asked);
         if let Some(asked) = repair.asked().filter(due) {
             let asked_at = repair.asked_at();
@@ -214,8 +214,9 @@ impl LossRecovery {
         }
     }
 
-    /// Whom to ask: the nearest that has it and was not asked yet; and whether every neighbor was asked
-    /// once now. None if all said no, or some did and the others do not have it either.
+    /// Selects the nearest untried source of the first missing message, and returns whether that ends the
+    /// first round of pulls. Returns `None` if all sources have refused, or if some have and the others lack
+    /// the message too.
     fn select_source(
         &mut self,
         env: &Env<'_>,
@@ -227,13 +228,13 @@ impl LossRecovery {
         let publisher =
             plan.holes.first().and_then(|hole| parts.streams.striping_publisher(env.links, stream, hole.0));
         let inbound = parts.streams.get_mut(stream)?;
-        // Who fetches for others goes towards the origin: there somebody has it.
+        // Messages fetched for a neighbor are pulled towards the publisher, where some node has them.
         let behind = inbound.processed() > inbound.contiguous();
         let parent = behind.then(|| parts.tree.parent_on(stream.origin, inbound.route())).flatten();
         let preferred = publisher.or(parent);
         let repair = inbound.repair()?;
-        // Who left a question open is asked after all others, and before them, where that happens, who
-        // never sent anything new.
+        // Sources with an unanswered pull rank last. During the fallback, those that never sent a new message
+        // rank just before them.
         let candidates: Vec<((bool, bool, Duration), LinkId)> = inbound
             .sources()
             .iter()
@@ -256,8 +257,8 @@ impl LossRecovery {
         let is_first = repair.is_unasked();
         let has_room = |id: &LinkId| !is_first || self.peers.by_id(*id).pulls.has_room();
         let (_, nearest) = *candidates.iter().min_by_key(|(rank, id)| (!has_room(id), *rank, *id))?;
-        // Some refused, and all others were asked in vain, who only sent what comes later: they
-        // miss it themselves, as after a split, and would wait for this node as it for them.
+        // Some sources refused, and all others were tried and only sent later messages. Those lack the
+        // message too, as after a partition, and they and this node would wait for each other.
         let is_exhausted = |(_, id): &(_, LinkId)| repair.was_tried(*id) && !repair.is_advertised_by(*id);
         if repair.has_refusals() && candidates.iter().all(is_exhausted) {
             return None;
@@ -269,7 +270,7 @@ impl LossRecovery {
         if let Some((_, best)) = untried {
             return Some((*best, false));
         }
-        // Begin again with the nearest.
+        // Start a new round with the nearest source.
         Some((nearest, repair.restart_round()))
     }
 
@@ -296,7 +297,7 @@ impl LossRecovery {
         }
         let range = |(first, last)| StreamRange::new(stream.clone(), first, last);
         env.cx.send_control(neighbor, ControlFrame::Pull(plan.holes.into_iter().filter_map(range).collect()));
-        // A parent that goes on with what comes behind a hole does push, and had the hole itself.
+        // A parent that pushes the messages after a hole is working, and had the hole itself.
 
         if by_tree && !(is_hole && parts.tree.tolerate_hole(stream.origin, route)) {
             parts.tree.graft_to_source(env, now, neighbor, stream.origin, route);
@@ -339,7 +340,8 @@ impl LossRecovery {
     }
 }
 
-/// Reports messages that were announced only on links that are gone. No gap would ever name them.
+/// Reports a possible loss if messages were announced only on links that have closed. No gap would ever name
+/// them.
 fn report_lost_source(cx: &mut Context, streams: &mut StreamTable, now: Time, stream: &StreamId) {
     let absent = cx.is_suspended() || now.since(cx.woke) < cx.config.repair_limit;
     let Some(inbound) = streams.get_mut(stream) else { return };
@@ -351,8 +353,8 @@ fn report_lost_source(cx: &mut Context, streams: &mut StreamTable, now: Time, st
     }
 }
 
-/// What is missing. None if nobody can be asked now, and the time to look again is set, or if it was
-/// missed for too long and is given up.
+/// Returns the missing ranges of a stream. Returns `None` and sets the repair timer if nothing can be pulled
+/// now.
 fn pullable_holes(
     env: &mut Env<'_>,
     streams: &mut StreamTable,
@@ -365,14 +367,14 @@ fn pullable_holes(
     let has_backlog = inbound.flow().has_backlog();
     let repair = inbound.repair_mut()?;
     let next_poll = if isolated {
-        // The limit counts from when somebody can be asked.
+        // The repair limit counts only while there is a neighbor to ask.
         repair.restart_deadline(now);
         now + RETRY
     } else if holes.is_empty() {
-        // Everything known is here or being verified.
+        // Every known message has arrived or is being verified.
         now + RETRY
     } else if has_backlog && now < env.cx.woke + PULL_TIMEOUT_MIN {
-        // What came while this node did not run is still to be read.
+        // Frames that arrived while this node was paused are still to be read.
         env.cx.woke + PULL_TIMEOUT_MIN
     } else {
         return Some(holes);

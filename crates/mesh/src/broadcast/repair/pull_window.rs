@@ -1,9 +1,9 @@
-//! Limits the streams for which one neighbor is asked at a time.
+//! Limits the number of streams that are pulled from one neighbor at a time.
 //!
-//! A node that was cut off may miss messages of thousands of streams. A neighbor remembers only
-//! [`SERVING_MAX`] ranges, and repeated pulls for all of them would fill a slow link with copies. So the
-//! other streams wait, and their repair limit begins with their first pull. A pull is not repeated while
-//! the neighbor is working through earlier ones.
+//! A node that was partitioned may miss messages of thousands of streams. A neighbor queues only
+//! [`SERVING_MAX`] ranges, and repeated pulls for all of them would fill a slow link with duplicates. So the
+//! other streams wait, and their repair limit begins with their first pull. A pull is not repeated while the
+//! neighbor is working through earlier ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,32 +20,34 @@ use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// A neighbor that completes no stream for this long is not working through a queue (a guess).
+/// Time without a completed stream after which a neighbor is no longer assumed to be working through a queue
+/// (a guess).
 const STALLED: Duration = Duration::from_secs(2);
 
-/// No pull is taken to be queued for longer, so a neighbor cannot hold one stream back by serving others.
+/// Maximum time for which a pull is assumed to be queued, so that a neighbor cannot stall one stream by
+/// serving others.
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
-/// Least time between two searches of a window for free places.
+/// Minimum interval between two scans of a window for free slots.
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
-/// Waiting streams try again this far apart: at most 10,000 pulls a second.
+/// Spacing between the retries of waiting streams: at most 10,000 pulls a second.
 const TURN: Duration = Duration::from_micros(100);
 
-/// From this many streams on, a node is catching up (a guess).
+/// Number of outstanding pulls from which this node counts as catching up (a guess).
 const CATCHING_UP: usize = SERVING_MAX * 3 / 4;
 
-/// The streams for which a neighbor was asked.
+/// The streams with an outstanding pull to one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct PullWindow {
-    /// With the time of the first pull. At most [`SERVING_MAX`].
+    /// The time of each stream's first pull. At most [`SERVING_MAX`] entries.
     open: BTreeMap<StreamId, Time>,
     /// When a stream was last completed, or the first was pulled.
     progress: Time,
     /// The time of the latest pull that was completed.
     answered: Time,
     swept: Time,
-    /// When the last waiting stream tries again.
+    /// When the last waiting stream retries.
     next_turn: Time,
 }
 
@@ -67,17 +69,17 @@ impl PullWindow {
         self.open.len() >= CATCHING_UP
     }
 
-    /// Whether streams wait for a place.
+    /// Returns whether any stream waits for a slot.
     fn has_waiting(&self, now: Time) -> bool {
         now < self.next_turn
     }
 
-    /// Whether the answer to a pull of that time is probably still in the neighbor's queue.
+    /// Returns whether the answer to a pull sent at `pulled` is probably still in the neighbor's queue.
     fn is_queued(&self, now: Time, pulled: Time) -> bool {
         pulled >= self.answered && now.since(self.progress) < STALLED && now.since(pulled) < QUEUED_MAX
     }
 
-    /// Frees the places of streams that are complete, and of those that the neighbor does not serve.
+    /// Frees the slots of streams that are complete, or that the neighbor does not serve.
     fn sweep(&mut self, now: Time, streams: &StreamTable) {
         if now.since(self.swept) < SWEEP_PAUSE {
             return;
@@ -96,7 +98,7 @@ impl PullWindow {
 }
 
 impl LossRecovery {
-    /// Whether the next pull of a stream has to wait. If so, a timer tries again.
+    /// Returns whether the next pull of a stream must wait, and sets the repair timer if so.
     pub(super) fn waits_to_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -136,8 +138,8 @@ impl LossRecovery {
         true
     }
 
-    /// Whether this node has more to pull than it can ask for, and a neighbor is busy with that. A
-    /// comparison with it would only list those streams again.
+    /// Returns whether this node has more streams to pull than its windows allow, and a neighbor is busy
+    /// serving them. A digest exchange with that neighbor would only list those streams again.
     pub(super) fn is_catching_up_from(&self, now: Time, id: LinkId) -> bool {
         let window = &self.peers.by_id(id).pulls;
         let is_busy = window.is_catching_up() && now.since(window.progress) < STALLED;

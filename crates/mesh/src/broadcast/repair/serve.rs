@@ -13,18 +13,18 @@ use crate::links::{Level, Link};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Most ranges a neighbor's pulls may leave waiting. A pull beyond drops the oldest: the
-/// neighbor asks again.
+/// Maximum number of pulled ranges queued for one neighbor. A further pull drops the oldest, which the
+/// neighbor requests again.
 pub(crate) const SERVING_MAX: usize = 256;
 
-/// Bytes served in one go. With [`SERVE_PAUSE`] at most 128 MB/s, while the queue is low.
+/// Maximum bytes served in one burst. With [`SERVE_PAUSE`], that is at most 128 MB/s while the queue is low.
 const SERVE_BURST: usize = 256 * 1024;
 
-/// Pause between two goes.
+/// Interval between two bursts.
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
 impl LossRecovery {
-    /// Sends own messages to a new neighbor, as if it had pulled them.
+    /// Sends local messages to a new neighbor, as if it had pulled them.
     pub(crate) fn offer(
         &mut self,
         env: &mut Env<'_>,
@@ -49,7 +49,7 @@ impl LossRecovery {
         let Some(link) = env.links.get(from) else { return };
         let serving = &mut self.peers.of_mut(link).serving;
         for range in ranges {
-            // A repeated question replaces the first: it is about the same stream.
+            // A pull replaces a queued one that it overlaps.
             let same = serving.iter().position(|waiting| {
                 waiting.stream() == range.stream()
                     && waiting.last() >= range.first()
@@ -59,7 +59,7 @@ impl LossRecovery {
                 serving.remove(index);
             }
             if serving.len() >= SERVING_MAX {
-                // The oldest is what the neighbor needs next: it goes only if this continues no other.
+                // The neighbor needs the oldest range next, so drop it only if this range extends no other.
                 if serving.iter_mut().rev().any(|waiting| extend(waiting, &range)) {
                     continue;
                 }
@@ -93,7 +93,7 @@ impl LossRecovery {
         }
     }
 
-    /// Answers the beginning of a range; returns what is left of it.
+    /// Serves the beginning of a range, and returns the rest.
     fn serve_one(
         &mut self,
         env: &mut Env<'_>,
@@ -104,12 +104,12 @@ impl LossRecovery {
         budget: &mut usize,
     ) -> Option<StreamRange> {
         let (stream, first) = (range.stream(), range.first());
-        // The last number there is has no next one.
+        // The maximum sequence has no successor.
         let rest = |after: Sequence| {
             StreamRange::new(stream.clone(), after.next(), range.last()).filter(|_| after < range.last())
         };
         if let Some(large) = parts.chunks.manifest_frame(env, to, &(stream.clone(), first)) {
-            // Who asks may get it from others already: it says which chunks it wants.
+            // The neighbor may have other sources already, so it must request the chunks that it wants.
             *budget = budget.saturating_sub(large.manifest.encoded_len());
             env.cx.stats.served += 1;
             env.cx.push_output(Output::Data { link: to, frame: DataFrame::Large(large) });
@@ -143,7 +143,7 @@ impl LossRecovery {
             self.fetch_skipped(env, parts, now, stream, first);
             return None;
         }
-        // One that is too large for a frame is gone for a neighbor that knows no other way.
+        // A message too large for a frame is reported as gone to a neighbor without chunk support.
         let end = whole
             .unwrap_or_else(|| env.store.next_after(stream, first).map_or(range.last(), Sequence::previous));
         let end = end.min(range.last()).min(position_of);
@@ -158,7 +158,7 @@ impl LossRecovery {
     }
 }
 
-/// Makes a range longer by one that begins where it ends. Tells whether that is so.
+/// Extends a range by one that directly follows it. Returns whether `by` does.
 fn extend(range: &mut StreamRange, by: &StreamRange) -> bool {
     let follows = range.last() == by.first().previous() && range.stream() == by.stream();
     if follows && let Some(both) = StreamRange::new(by.stream().clone(), range.first(), by.last()) {

@@ -16,8 +16,8 @@ use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Who would push messages tells of them instead: it is asked for them at once, and sends them after
-/// what is in its queue.
+/// Pulls at once the messages that the parent has announced instead of pushing them. The parent sends them
+/// after those in its queue.
 pub(super) fn note_unsent(
     cx: &mut Context,
     parts: &mut RecoveryParts<'_>,
@@ -34,11 +34,11 @@ pub(super) fn note_unsent(
     let is_hole = inbound.first_gap_end().is_some_and(|end| end < range.last());
     let contiguous = inbound.contiguous();
     let Some(repair) = inbound.repair_mut() else { return };
-    // The others were asked of a neighbor already, this one or another.
+    // Messages up to here were already pulled, from this neighbor or another.
     let asked_to = repair.asked().map_or(Sequence::ZERO, |_| repair.asked_to());
     let first = first.max(contiguous.max(asked_to).next());
     let Some(news) = StreamRange::new(stream.clone(), first, range.last()) else { return };
-    // Who says more and more must not put off the search for what is missing.
+    // Repeated announcements must not postpone the timeout of the repair.
     if repair.asked() == Some(from) {
         repair.extend_pull(range.last());
     } else if repair.asked().is_none() && !is_hole {
@@ -48,13 +48,13 @@ pub(super) fn note_unsent(
     cx.send_control(from, ControlFrame::Pull(vec![news]));
 }
 
-/// Asks another neighbor than the parent for one message, if it is time for that.
+/// Pulls one message from a neighbor other than the congested parent, if a trial is due.
 pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time, stream: &StreamId) {
     let parent = parts.tree.parent_of(parts.streams, stream);
     let Some(inbound) = parts.streams.get_mut(stream) else { return };
     let missing = inbound.contiguous().next();
     if inbound.flow().is_striped(missing) {
-        // Stripes do not come from the parent, so its pace says nothing.
+        // Stripes do not come from the parent, so its pace is irrelevant.
         inbound.flow_mut().clear_backlog();
     }
     let Some(backlog) = inbound.flow_mut().backlog_mut() else { return };
@@ -62,7 +62,7 @@ pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now:
         return;
     }
     let tried = backlog.trial_link();
-    // Who is asked for more already would take this for all that is missing.
+    // A neighbor with an outstanding pull would replace that pull by this one.
     let asked = inbound.repair().and_then(|repair| repair.asked());
 
     let is_other = |id| ![parent, asked, tried].contains(&Some(id));
@@ -70,7 +70,7 @@ pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now:
     let others = others.filter_map(|(id, _)| env.links.get(id));
     let able =
         others.filter(|link| link.carries_floods() && env.policy.scores().of(link).unanswered.is_none());
-    // Each in its turn.
+    // Rotate through the candidates.
     let next = able.map(|link| link.id).min_by_key(|id| (tried > Some(*id), *id));
     let (Some(next), Some(request)) = (next, StreamRange::new(stream.clone(), missing, missing)) else {
         return;
@@ -81,7 +81,8 @@ pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now:
     env.cx.send_control(next, ControlFrame::Pull(vec![request]));
 }
 
-/// Something came of a stream whose parent has a long queue.
+/// Measures a batch of a stream whose parent is congested, and replaces the parent if the batch answers a
+/// trial much faster.
 pub(crate) fn compare_with_parent(
     env: &mut Env<'_>,
     parts: &mut RecoveryParts<'_>,
@@ -107,8 +108,8 @@ pub(crate) fn compare_with_parent(
     }
 }
 
-/// The neighbor that was tried has no such message any more. If nothing comes of the parent either, how
-/// much else it lacks is worth knowing.
+/// Handles a refusal from the neighbor on trial, and returns whether `from` was on trial. If the parent is
+/// stalled too, pulls all missing messages to learn which of them are gone.
 pub(super) fn on_trial_refused(
     cx: &mut Context,
     streams: &mut StreamTable,
@@ -128,7 +129,7 @@ pub(super) fn on_trial_refused(
     true
 }
 
-/// Asks a neighbor for everything that is missing after a message.
+/// Pulls all missing messages after `after` from a neighbor.
 fn pull_all_after(
     cx: &mut Context,
     streams: &mut StreamTable,

@@ -1,9 +1,9 @@
-//! Reports unresponsive neighbors, which announce messages but never send them, to the peer scores.
+//! Detects neighbors that announce messages but never send them, and reports them to the peer scores.
 //!
-//! Each one delays a message until another neighbor is asked. With four Sybils per honest member, asking
-//! them in turn takes too long. So `policy::scores` evicts a neighbor that leaves several pulls unanswered
-//! and puts it in backoff, which lets an eclipsed node recover. This file acts on the result: it requests
-//! the disconnect, changes the parent, or starts the digests that test all neighbors.
+//! Each one delays a message until another neighbor is asked. With four Sybils per honest member, asking them
+//! in turn takes too long. So `policy::scores` evicts a neighbor that leaves several pulls unanswered and
+//! puts it in backoff, which lets an eclipsed node recover. This file acts on the result: it requests the
+//! disconnect, changes the parent, or starts the digests that test all neighbors.
 
 use peerchannel_wire::{Batch, ControlFrame, Sequence, StreamId, StreamRange};
 
@@ -16,15 +16,16 @@ use crate::links::{Link, Links};
 use crate::policy::{DELIVERS_FOR, Unanswered};
 use crate::time::Time;
 
-/// Streams in which a message is looked for that a neighbor can be tried out with.
+/// Maximum number of remote streams that are searched for a message to use in a test pull.
 const TEST_STREAMS_MAX: usize = 8;
 
-/// Own streams that are considered when a neighbor is tried out (a guess).
+/// Maximum number of local streams that are searched for a message to use in a test pull (a guess).
 const TEST_LOCAL_STREAMS_MAX: usize = 256;
 
 impl LossRecovery {
-    /// A message that was asked for has come. Whoever said it had it, never sent any and left the
-    /// question open keeps messages back. Before it came, they may have been invented.
+    /// Checks for withholding when a pulled message arrives. A neighbor that announced the message, has never
+    /// sent data and ignored the pull is withholding. Before the message arrived, the announcement could have
+    /// been false.
     pub(crate) fn detect_withholding(
         &mut self,
         env: &mut Env<'_>,
@@ -52,9 +53,10 @@ impl LossRecovery {
         }
     }
 
-    /// A neighbor that sent no message, or none for long, says that it has one which is here already, and is
-    /// asked for it: while this node selects by score, or relies on few. Who sends it is relied on from
-    /// now on, and who sends none is soon dropped. Says whether there is nothing more to ask it.
+    /// Tests a neighbor that has sent no message recently, by pulling an advertised message that this node
+    /// already has. This runs only while neighbors are selected by score, or few of them deliver. A neighbor
+    /// that answers is trusted, and one that does not is soon evicted. Returns `false` if another message
+    /// should be tried instead.
     pub(super) fn send_test_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -87,7 +89,7 @@ impl LossRecovery {
         if is_tried || env.cx.health.factor(now) > 1 {
             return true;
         }
-        // Own messages have no stream that comes in, and are as good to ask for.
+        // Local messages have no inbound stream, and are equally suitable.
         let is_busy = parts
             .streams
             .get(stream)
@@ -101,7 +103,7 @@ impl LossRecovery {
             if now < asked + PULL_TIMEOUT_MIN.max(rtt * 4) {
                 return true;
             }
-            // Once may be chance.
+            // A single unanswered pull may be chance.
             if doubted {
                 self.report_withholding(env, parts, now);
             }
@@ -119,7 +121,7 @@ impl LossRecovery {
         true
     }
 
-    /// A neighbor says that it has all there is here: it is tried out with any of the latest messages.
+    /// Tests a neighbor whose fingerprint matches, by pulling one of the latest messages.
     pub(super) fn test_neighbor(
         &mut self,
         env: &mut Env<'_>,
@@ -165,7 +167,7 @@ impl LossRecovery {
         env.policy.note_copies(env.links, now, from, count);
     }
 
-    /// A neighbor was asked for messages that it had announced, and did not answer in time.
+    /// Handles a neighbor that did not answer a pull for messages that it had announced.
     pub(super) fn on_unanswered_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -174,7 +176,7 @@ impl LossRecovery {
         by: LinkId,
         asked: Time,
     ) {
-        // In a small mesh publishers are neighbors, and there is nobody to take instead.
+        // In a small mesh publishers are neighbors, and there is no replacement for an evicted one.
         if !env.membership.is_large(env.cx) {
             return;
         }
@@ -183,7 +185,7 @@ impl LossRecovery {
         else {
             return;
         };
-        // A neighbor that is entirely silent has failed or sleeps, which the failure detector finds.
+        // A neighbor that is entirely silent has failed or is asleep, which the failure detector handles.
         if now < asked + PULL_TIMEOUT_MIN.max(link.rtt * 4) || link.heard <= asked {
             return;
         }
@@ -203,7 +205,7 @@ impl LossRecovery {
         }
     }
 
-    /// A neighbor is proven to withhold messages.
+    /// Reports that a neighbor was proven to withhold messages.
     fn report_withholding(&mut self, env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time) {
         if env.policy.note_withheld(env.cx, env.links, env.membership, now) {
             self.send_digests(env, parts, now);

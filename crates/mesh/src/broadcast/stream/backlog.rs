@@ -8,28 +8,29 @@ use super::repair::PULL_TIMEOUT_MIN;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Another neighbor is tried when the parent has been behind for so long; then after twice as long.
+/// Delay from the start of a parent's backlog to the first trial of another neighbor. It doubles for later
+/// trials.
 pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
 
-/// The longest pause between two trials, each of which costs a slow line a batch that comes twice.
+/// Maximum interval between two trials, each of which costs a slow link one duplicate batch.
 const TRIAL_DELAY_MAX: Duration = Duration::from_secs(8);
 
-/// How many times as fast as the parent a neighbor has to be to take its place.
+/// Factor by which a neighbor must be faster than the parent to replace it.
 const FASTER: u128 = 4;
 
-/// What the parent sent longer ago than this counts half.
+/// Length of the measurement window at which it is halved, together with its byte count.
 const LATELY: Duration = Duration::from_secs(8);
 
-/// How a parent gets on with a long queue.
+/// The throughput of a congested parent, and the state of the trials of other neighbors.
 #[derive(Debug)]
 pub(crate) struct Backlog {
-    /// Since when it has one, and what new came of it since then, in bytes.
+    /// The start of the measurement window. `pushed` counts the new bytes from the parent since then.
     since: Time,
     pushed: usize,
-    /// When another neighbor is tried, and how long after the trial before.
+    /// When the next trial is due. `pause` is the current interval between trials.
     try_at: Time,
     pause: Duration,
-    /// Who was asked for one message, and when.
+    /// The neighbor on trial, and when it was asked for one message.
     trial: Option<(LinkId, Time)>,
 }
 
@@ -46,8 +47,8 @@ impl Backlog {
         }
     }
 
-    /// How long the next batch may take: as long as the parent took for so many bytes lately. None: not
-    /// long, or nothing comes of the parent. `most`: what the largest one takes at the least rate.
+    /// Returns the time that a full batch takes at the parent's recent rate, or `None` if that is short or
+    /// the parent has stalled. `most` is the time for the largest batch at the minimum rate.
     pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         let since = now.since(self.since);
         if self.pushed == 0 {
@@ -62,8 +63,8 @@ impl Backlog {
         self.try_at
     }
 
-    /// Whether another neighbor is to be tried now. One that did not answer yet while messages come
-    /// shares a slow line with the parent.
+    /// Returns whether a trial is due, and schedules the next one. While the parent delivers, an unanswered
+    /// trial blocks new ones, since its answer may share a slow link with the parent.
     pub(crate) fn is_due(&mut self, now: Time) -> bool {
         if now < self.try_at {
             return false;
@@ -76,8 +77,8 @@ impl Backlog {
         self.pushed == 0 || !self.trial.is_some_and(waits)
     }
 
-    /// The neighbor that was tried sent so many bytes after so long. Says whether it is much faster than
-    /// the parent, of which as much may be half here.
+    /// Returns whether the neighbor on trial, which sent `bytes` in the time `after`, is much faster than the
+    /// parent. The parent is credited with `bytes` more, since one of its batches may be partly received.
     pub(crate) fn is_outperformed(&mut self, now: Time, bytes: usize, after: Duration) -> bool {
         let parent = (self.pushed + bytes) as u128 * after.as_micros().max(1000);
         let outdone = bytes as u128 * now.since(self.since).as_micros() >= FASTER * parent;

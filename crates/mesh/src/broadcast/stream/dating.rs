@@ -15,7 +15,7 @@ impl StreamTable {
         self.custodian
     }
 
-    /// Only a custodian dates messages as they arrive.
+    /// Sets whether this node is a custodian. Only a custodian dates messages as they arrive.
     pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
         self.custodian = custodian;
         if custodian {
@@ -36,8 +36,8 @@ impl StreamTable {
         self.local.age_by(lasted);
     }
 
-    /// The position and timeline of a stream that has begun. Uncommitted own messages are left out:
-    /// they are history to nobody.
+    /// Returns the position and timeline of a stream that has begun. Uncommitted local messages are omitted,
+    /// since they are not history to any node.
     pub(crate) fn timeline_of(&self, cx: &Context, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
         let found = if cx.is_own(stream) {
             self.local.committed(&stream.channel)

@@ -27,19 +27,19 @@ pub(crate) struct BatchArrival<'a> {
     pub(crate) baseline_known: bool,
 }
 
-/// What became of the messages of an accepted batch.
+/// The result of inserting a batch.
 pub(crate) struct Inserted {
-    /// How many were new.
+    /// Number of new messages.
     pub(crate) fresh: u64,
-    /// Those that the filter bars from being forwarded.
+    /// The messages that the filter bars from being forwarded.
     pub(crate) barred: Vec<Sequence>,
-    /// All of them, if they bypassed the hold-back.
+    /// The deliveries of the whole batch, if it bypassed the hold-back buffer.
     pub(crate) in_order: Option<Deliveries>,
 }
 
 impl StreamTable {
-    /// Takes the new messages of a batch: all at once if it can be delivered as it is, and otherwise one
-    /// by one, through the filter and the hold-back.
+    /// Inserts the new messages of a batch: all at once if it can be delivered as it is, and otherwise one by
+    /// one, through the filter and the hold-back buffer.
     pub(crate) fn insert_batch(
         &mut self,
         env: &mut Env<'_>,
@@ -63,7 +63,7 @@ impl StreamTable {
             let in_order = Some(Deliveries::new(stream.clone(), hops, batch.clone()));
             return Inserted { fresh, barred, in_order };
         }
-        // What comes in its turn is delivered in a moment.
+        // Messages that are next in order are delivered at once, so they need no capacity.
         let mut turn = self.get(stream).map(|inbound| inbound.contiguous.next());
         for (sequence, body) in batch.messages() {
             let Body::Payload(payload) = body else { continue };
@@ -74,7 +74,7 @@ impl StreamTable {
                 turn = Some(sequence.next());
             }
             let had = inbound.has(sequence);
-            // For one that came in pieces there was room before it was fetched.
+            // Memory for a chunked message was reserved before it was fetched.
             let fits = if batch.fits_frame() {
                 inbound.may_hold(payload.len(), room)
             } else {
@@ -89,7 +89,7 @@ impl StreamTable {
                 hops,
                 origination: Origination::Remote,
             };
-            // Also of what is not taken: the batch is retained and passed on as a whole.
+            // Filter duplicates and dropped messages too, since the batch is retained and forwarded whole.
             let verdict = env.policy.judge(&view);
             if !verdict.propagates() || (had && inbound.barred_through(sequence).is_some()) {
                 barred.push(sequence);
@@ -99,7 +99,7 @@ impl StreamTable {
                 continue;
             }
             if !next && !fits {
-                // The latest waits outside: it is pulled once the earlier ones are here.
+                // Drop the message. It is pulled again once the earlier ones have arrived.
                 env.cx.overloaded("hold-back");
                 continue;
             }

@@ -1,4 +1,4 @@
-//! When a stream has ended, and how long it is remembered after that.
+//! When a stream has ended, and when it expires after that.
 
 use std::time::Duration;
 
@@ -10,28 +10,29 @@ use crate::context::{Context, Moment, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
-/// Streams of an epoch that is over are kept this long after their last message, for those who
-/// still miss some: they may have been apart (`repair::catch_up`). A guess: twice as long as a partition that
-/// heals within seconds.
+/// Time for which a stream of an ended epoch is retained after its last message, for nodes that were
+/// partitioned and still miss some (`repair::catch_up`). A guess: twice the duration of a partition that
+/// still heals within seconds.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// The same where there is little room for others.
+/// Time for which a stream of an ended epoch is retained when the table is more than half full.
 pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
 
-/// Streams of a member that failed are kept this long: it may only have been cut off, and come
-/// back in the same epoch. Without its position what it publishes then could only be dropped,
-/// or delivered twice. A guess: a night's sleep and a day's cut.
+/// Time for which a stream of a failed member is retained. The member may only be partitioned, and return in
+/// the same epoch. Without the position, its next messages could only be dropped or delivered twice. A guess:
+/// a night in sleep mode, or a day's partition.
 const SILENT_STREAM_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 impl StreamTable {
-    /// Forgets streams that ended long ago, and unused trees.
+    /// Removes the streams whose lifetime has passed. Returns the time of the newest message that this node
+    /// can no longer provide.
     pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) -> Option<Moment> {
         let mut newest = None;
         for (stream, inbound) in self.table.iter_mut() {
             if let Some(member) = env.membership.members().get(stream.origin) {
                 inbound.over = is_over(member, stream);
             } else if inbound.proven && env.membership.certificates().own().is_some() {
-                // Without its publisher's certificate nobody could verify it.
+                // Without the publisher's certificate, no node could verify the messages.
                 newest = newest.max(inbound.timeline.newest());
             }
         }
@@ -57,45 +58,46 @@ impl StreamTable {
         newest
     }
 
-    /// How long a stream is kept after its last message; none while its origin takes part.
+    /// Returns how long a stream is retained after its last message, or `None` while its publisher is alive.
     fn stream_lifetime(&self, env: &Env<'_>, stream: &StreamId, over: bool) -> Option<Duration> {
         let crowded = self.len() > env.cx.config.streams_max / 2;
         if over || stream.origin == env.cx.me.node {
             let lifetime = if crowded { ENDED_STREAM_LIFETIME_CROWDED } else { ENDED_STREAM_LIFETIME };
             return (over || has_ended(env.cx, env.membership, stream)).then_some(lifetime);
         }
-        // Failed, or so long ago that it is not remembered, or outside of a sample.
+        // The publisher has failed, was removed from the member table, or is outside the sample.
         let status = env.membership.members().get(stream.origin).map(|member| member.status);
         let silent = if crowded { TOMBSTONE_LIFETIME } else { SILENT_STREAM_LIFETIME };
         (status != Some(MemberStatus::Alive)).then_some(silent)
     }
 
-    /// Whether a stream that ended, and that this node does not know, may be one that it forgot: what
-    /// was delivered then must not be again.
+    /// Returns whether an unknown, ended stream may have expired here earlier. Its messages must not be
+    /// delivered again.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
     }
 }
 
-/// Whether nothing more is to be expected from a stream's origin in that epoch.
+/// Returns whether no more messages are expected from a stream's publisher in that epoch.
 pub(crate) fn has_ended(cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
     if stream.origin == cx.me.node {
         return stream.epoch < cx.me.epoch;
     }
     match membership.members().get(stream.origin) {
         Some(member) => member.status != MemberStatus::Alive || member.record.facts().epoch > stream.epoch,
-        // Who takes part is in a complete table. One that went before this node came, or longer
-        // ago than is remembered, is not.
+        // A complete table lists every live member. It lacks publishers that left before this node joined, or
+        // whose record has expired.
         None => membership.members().is_complete(),
     }
 }
 
-/// Whether a stream's publisher is known to be alive in that epoch. Outside a sampled table it is unknown.
+/// Returns whether a stream's publisher is known to be alive in that epoch. For a publisher outside a sampled
+/// table, that is unknown.
 pub(crate) fn is_active(env: &Env<'_>, stream: &StreamId) -> bool {
     env.membership.members().is_alive(stream.origin) && !has_ended(env.cx, env.membership, stream)
 }
 
-/// Whether a stream's origin itself ended that epoch: by a goodbye, or by a later one.
+/// Returns whether a stream's publisher ended that epoch itself, by leaving or by rejoining.
 fn is_over(origin: &Member, stream: &StreamId) -> bool {
     let epoch = origin.record.facts().epoch;
     epoch > stream.epoch || (epoch == stream.epoch && origin.status == MemberStatus::Left)

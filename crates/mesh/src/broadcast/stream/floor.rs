@@ -1,12 +1,12 @@
 //! The retired epochs of one origin, whose messages must not be delivered again.
 //!
-//! Everything up to the highest retired epoch is barred. A restored node may publish below it
-//! before it learns better, so one epoch that was never retired here can be exempted.
+//! All epochs up to the highest retired one are barred. A node restored from a backup may publish below that
+//! floor before it detects the restore, so one epoch that was never retired here can be exempted.
 
 use peerchannel_wire::Epoch;
 
-/// Retired epochs that are remembered individually: the runs that a restore may undo while its
-/// first messages are still accepted (a guess).
+/// Maximum number of retired epochs that are stored individually. It bounds the runs that a restore may undo
+/// while its first messages are still accepted (a guess).
 const EXACT_MAX: usize = 16;
 
 #[derive(Debug, Default)]

@@ -8,29 +8,31 @@ use peerchannel_wire::{Batch, Sequence};
 use super::backlog::{Backlog, TRIAL_DELAY};
 use crate::time::Time;
 
-/// More missing bytes than this at the end of a stream that flows are taken for a queue on its way here.
-/// Fewer are asked for at once: copies of them cost little, and where messages are rare none is to wait.
+/// Size in bytes above which the missing tail of an active stream is assumed to be in flight. A smaller tail
+/// is pulled at once, since duplicates of it cost little and infrequent messages should not wait.
 const QUEUED_MIN: u64 = 16 << 10;
 
-/// ... if they are so many messages. Of a burst it is the last that QUIC takes longest to miss, and on it
-/// the publisher may be waiting (measured: `cargo xtask bench flood-64k`).
+/// Minimum number of messages in a missing tail that is assumed to be in flight. QUIC is slowest to detect
+/// the loss of the last message of a burst, and the publisher may be waiting for it (measured:
+/// `cargo xtask bench flood-64k`).
 const QUEUED_MESSAGES: u64 = 3;
 
-/// What is known of for so long and did not come is in no queue, whatever comes before it.
+/// Time after which an advertised message is no longer assumed to be in flight, even if earlier ones keep
+/// arriving.
 const OVERDUE: Duration = Duration::from_secs(2);
 
-/// How the messages of a stream come.
+/// The arrival pattern of one stream's messages.
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
-    /// When a new one last did.
+    /// When the last new message arrived.
     came: Time,
-    /// Bytes of each message in the batch that last came.
+    /// Average payload bytes per message in the last batch.
     message_bytes: u64,
-    /// The last messages in a row of which the parent told instead of pushing them.
+    /// The latest contiguous range that the parent announced instead of pushing.
     unsent: Option<(Sequence, Sequence)>,
-    /// What the parent makes of them.
+    /// The throughput of the parent, while it is congested.
     backlog: Option<Box<Backlog>>,
-    /// The last message known of when the wait for it began, and when that was.
+    /// The last known message at the start of the current wait, and when that wait began.
     awaited: Option<(Sequence, Time)>,
     /// The last message that its publisher has striped.
     striped: Sequence,
@@ -40,18 +42,19 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// New messages came.
+    /// Records that a batch with new messages arrived.
     pub(crate) fn note(&mut self, now: Time, batch: &Batch) {
         self.came = now;
         self.message_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
     }
 
-    /// Notes a striped batch, and returns the end of the previous one. `None` unless it follows that one.
+    /// Records a striped batch, and returns the end of the previous one. Returns `None` unless it comes after
+    /// that one.
     pub(crate) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
         (first > self.striped).then(|| std::mem::replace(&mut self.striped, last))
     }
 
-    /// A batch arrived, whether or not there is room for it.
+    /// Records that a batch arrived, whether or not there is capacity for it.
     pub(crate) fn note_arrived(&mut self, last: Sequence, is_bulk: bool) {
         self.has_bulk |= is_bulk;
         // Small messages overtake those on the bulk lane.
@@ -60,58 +63,61 @@ impl Flow {
         }
     }
 
-    /// Whether a missing message is not queued at the parent, because a later one has arrived.
+    /// Returns whether a missing message cannot be queued at the parent, because a later one has arrived.
     pub(crate) fn is_hole(&self, missing: Sequence) -> bool {
         missing < self.passed && !self.is_striped(missing)
     }
 
-    /// Whether a message may come through a forwarder, and so out of order.
+    /// Returns whether a message may come through a forwarder, and therefore out of order.
     pub(crate) fn is_striped(&self, sequence: Sequence) -> bool {
         sequence <= self.striped
     }
 
-    /// The parent tells of these instead of pushing them. Gives the first of those that are news.
+    /// Records a range that the parent announced instead of pushing. Returns its first message that was not
+    /// announced before.
     pub(crate) fn note_unsent(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
         self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRIAL_DELAY)));
         let before = self.unsent.filter(|before| before.0 <= first && first <= before.1.next());
         let news = self.unsent.is_none_or(|before| last > before.1);
         let from = before.map_or(first, |before| before.1.next());
         if news {
-            // Earlier ones apart from these are a hole as soon as the next one comes.
+            // An earlier, non-adjacent range becomes a hole as soon as the next message arrives.
             self.unsent = Some((before.map_or(first, |before| before.0), last));
         }
         news.then_some(from)
     }
 
-    /// Everything up to `contiguous` is here, and there is more, up to `through`.
+    /// Starts the wait for the messages after `contiguous` up to `through`, unless an earlier wait still
+    /// applies.
     pub(crate) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
-        // What nobody claims to have any more is not awaited.
+        // Stop waiting for a message that no neighbor advertises any more.
         if self.awaited.is_none_or(|(last, _)| last <= contiguous || last > through) {
             self.awaited = (through > contiguous).then_some((through, now));
         }
     }
 
-    /// Nothing is missing.
+    /// Ends the wait, since no message is missing.
     pub(crate) fn rest(&mut self) {
         (self.awaited, self.unsent, self.backlog) = (None, None, None);
     }
 
-    /// Nothing more is on its way.
+    /// Records that no message is in flight any more.
     pub(crate) fn stop(&mut self) {
         (self.came, self.unsent, self.backlog) = (Time::ZERO, None, None);
     }
 
-    /// How long the next batch may take, while the parent works slowly through a long queue.
+    /// Returns the expected time for the next batch, while the parent is congested.
     pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
     }
 
-    /// When to look after it: at a time, or when another neighbor than the parent is to be tried.
+    /// Returns when to poll the repair next: at `time`, or at the next trial if that is earlier.
     pub(crate) fn next_poll(&self, time: Time) -> Time {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
-    /// Nothing comes. Says whether that is the first sign of a long queue, and not of a loss.
+    /// Starts a backlog if a stalled stream misses enough messages to suggest a long queue rather than a
+    /// loss. Returns whether it did.
     pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
@@ -122,25 +128,27 @@ impl Flow {
         since.is_some()
     }
 
-    /// When the next message is to be asked for at the latest, though others come before it.
-    /// `health`: how much longer everything takes on this machine.
+    /// Returns the deadline for pulling the awaited message, even if earlier ones keep arriving. `health` is
+    /// the local health factor, which scales timeouts.
     pub(crate) fn due(&self, health: u32) -> Option<Time> {
         self.awaited.map(|(_, since)| since + OVERDUE * health)
     }
 
-    /// Since when more is awaited and nothing new came. Copies do not count: anybody can send those.
+    /// Returns since when messages have been awaited without a new one arriving. Duplicates do not count,
+    /// since any peer can send those.
     pub(crate) fn stalled_since(&self) -> Time {
         self.awaited.map_or(self.came, |(_, since)| since.max(self.came))
     }
 
-    /// Until when more is on its way if nothing comes before that. `late`: how late messages are here.
+    /// Returns until when more messages are assumed to be in flight if none arrives. `late` is the expected
+    /// delay of a message.
     pub(crate) fn until(&self, late: Duration, health: u32) -> Time {
         let until = self.came + late;
         self.due(health).map_or(until, |due| due.min(until))
     }
 
-    /// Takes out of what is missing up to `through` what is probably in a queue on its way here. `slowly`:
-    /// that there is one is known.
+    /// Removes from `missing` the tail up to `through` if it is probably in flight. `is_congested` is set if
+    /// the parent is known to have a queue.
     pub(crate) fn exclude_in_flight(
         &self,
         missing: &mut Vec<(Sequence, Sequence)>,
@@ -153,7 +161,7 @@ impl Flow {
             *last == through && (slow_batch_time || messages >= QUEUED_MESSAGES && bytes > QUEUED_MIN)
         };
         let Some((first, last)) = missing.pop_if(is_queue) else { return };
-        // What the parent had pushed before may still be in its queue.
+        // Announced messages are still pulled. Only those that the parent pushed may be in its queue.
         let unsent = self.unsent.map(|unsent| (unsent.0.max(first), unsent.1.min(last)));
         missing.extend(unsent.filter(|unsent| unsent.0 <= unsent.1));
     }

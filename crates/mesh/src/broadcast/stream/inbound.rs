@@ -14,35 +14,35 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// Most separate ranges a stream remembers as barred by the filter. Beyond, the oldest is
-/// answered as gone instead.
+/// Maximum number of filtered ranges stored per stream. Beyond it, pulls for the oldest are answered with
+/// `Gone` instead.
 const BARRED_MAX: usize = 64;
 
-/// Most ranges asked for in one pull.
+/// Maximum number of ranges in one pull.
 const PULL_RANGES_MAX: usize = 32;
 
-/// A message that arrived, waiting for an earlier one.
+/// A message that is held back until the earlier ones have arrived.
 #[derive(Debug)]
 pub(super) struct Held {
-    /// Empty: it has none.
+    /// The message's key, or empty if it has none.
     pub(super) key: Bytes,
     pub(super) payload: Bytes,
     pub(super) hops: u32,
     pub(super) published_ms: u64,
-    /// What the filter said about delivering it here.
+    /// Whether the message is delivered to the application.
     pub(super) deliver: bool,
-    /// Why this node did not take it: it stands for a gap of one message.
+    /// The reason why the message was rejected, if this is a placeholder for a gap of one message.
     pub(super) lost: Option<GapReason>,
 }
 
-/// How many times as much as it leaves to others a stream may take of the hold-back.
+/// Maximum ratio of one stream's held bytes to the hold-back capacity that remains free.
 const SHARE: usize = 4;
 
-/// What a waiting message costs beyond its payload, so that empty ones are bounded too.
+/// Bytes charged for a held message beyond its payload, so that empty messages are bounded too.
 const HELD_OVERHEAD: usize = 128;
 
 impl Held {
-    /// Stands for a message that came and was not taken.
+    /// Returns a placeholder for a message that arrived and was rejected.
     pub(super) const fn lost(reason: GapReason) -> Self {
         Self {
             key: Bytes::new(),
@@ -54,59 +54,60 @@ impl Held {
         }
     }
 
-    /// Bytes it takes of the hold-back.
+    /// Returns the bytes that the message takes of the hold-back budget.
     pub(super) fn cost(&self) -> usize {
         self.payload.len() + HELD_OVERHEAD
     }
 }
 
-/// One stream of another origin.
+/// The receive state of one remote stream.
 #[derive(Debug)]
 pub(crate) struct Inbound {
     /// Every message up to here was delivered, is history, or was reported as a gap.
     pub(super) contiguous: Sequence,
-    /// Every message after this one and up to `contiguous` did come.
+    /// Every message after this one and up to `contiguous` has arrived.
     pub(super) gapless_after: Sequence,
     // Invariant: every key is above `contiguous`, once the baseline is known.
     held: BTreeMap<Sequence, Held>,
-    // What they take of the hold-back.
+    // Invariant: the sum of the costs of `held`.
     held_bytes: usize,
-    /// First and last sequence of batches whose signature is being verified, and their senders.
+    /// The batches whose signature is being verified: by first sequence, the last sequence and the senders.
     pub(super) verifying: BTreeMap<Sequence, (Sequence, Vec<LinkId>)>,
-    /// How far each neighbor can probably serve.
+    /// The position up to which each neighbor can probably serve the stream.
     pub(super) sources: Sources,
     // Ranges a filter barred from propagating, ascending.
     barred: Vec<(Sequence, Sequence)>,
     pub(super) repair: Option<Box<Repair>>,
     pub(super) progress: Time,
-    /// When any message of it last came, new or not.
+    /// When any message or chunk last arrived, including duplicates.
     pub(super) heard: Time,
-    /// A message of it was authentic: it is not just a neighbor's word.
+    /// Whether an authentic message has arrived, as opposed to a neighbor only advertising the stream.
     pub(super) proven: bool,
-    /// The first message of it that came was from before this node joined.
+    /// Whether the first messages seen of the stream predate this node's join.
     pub(super) is_past: bool,
-    /// What is on its way.
+    /// The estimate of the messages in flight.
     pub(super) flow: Flow,
-    /// The last message that ever came.
+    /// The highest sequence that has ever arrived.
     pub(super) seen: Sequence,
-    /// Its origin ended that epoch itself, as far as is known. That is remembered here for longer than
-    /// the origin is.
+    /// Whether the publisher is known to have ended the epoch itself. This outlives the publisher's member
+    /// record.
     pub(super) over: bool,
-    /// Which way its last message went.
+    /// The route of the last message.
     pub(super) route: Route,
-    /// Up to here neighbors said to have it before any of it came, though no baseline had told
-    /// of it: it may be from before this node joined.
+    /// The position that neighbors advertised before any message arrived and without a baseline. Messages up
+    /// to it may predate this node's join.
     pub(super) hearsay: Sequence,
-    /// Batches in a row for which there was no use.
+    /// Number of consecutive batches that neither this node nor a neighbor needed.
     pub(super) unused_batches: u8,
-    /// What this node does without, or did.
+    /// The suppression state, if this node has ever opted out of the stream.
     pub(super) suppression: Option<Box<Suppression>>,
     pub(super) timeline: Timeline,
     /// The furthest position of which a neighbor has sent a timeline.
     pub(super) dated_through: Sequence,
-    /// It was skipped as history without a timeline, so its own timeline makes it look new.
+    /// Whether the stream was skipped as history without a timeline, so that its own timeline makes it look
+    /// new.
     pub(super) presumed_old: bool,
-    /// The last message that the application has taken, while it is behind.
+    /// The last message that the application has consumed, while it lags behind.
     pub(super) consumed: Option<Sequence>,
 }
 
@@ -148,13 +149,14 @@ impl Inbound {
         self.dated_through > Sequence::ZERO
     }
 
-    /// Whether some of its messages may have been published at or after `moment`.
+    /// Returns whether some messages of the stream may have been published at or after `moment`.
     pub(crate) fn advanced_since(&self, moment: Moment) -> bool {
         self.timeline.before(moment) < self.processed()
     }
 
-    /// Records that a neighbor can serve the stream up to `through`. If nothing of it has arrived and all earlier
-    /// sources were lost, the search restarts, because the new source has had no time to send a timeline.
+    /// Records that a neighbor can serve the stream up to `through`. If no message has arrived and all
+    /// earlier sources were lost, the repair restarts, because the new source has had no time to send a
+    /// timeline.
     pub(super) fn note_source(&mut self, from: LinkId, through: Sequence) {
         if !self.proven && through > self.contiguous && self.first_missing().is_none() {
             self.repair = None;
@@ -162,7 +164,7 @@ impl Inbound {
         self.sources.note(from, through);
     }
 
-    /// A neighbor says that it has the stream up to here.
+    /// Records that a neighbor has advertised the stream up to `through`.
     pub(crate) fn note_advertised(&mut self, from: LinkId, through: Sequence) {
         self.note_source(from, through);
         if self.contiguous == Sequence::ZERO && !self.proven && self.verifying.is_empty() {
@@ -205,12 +207,12 @@ impl Inbound {
         self.repair = None;
     }
 
-    /// Whether the message is here, was here, or was given up.
+    /// Returns whether a message is held, was delivered, or was skipped.
     pub(crate) fn has(&self, sequence: Sequence) -> bool {
         sequence <= self.contiguous || self.held.contains_key(&sequence)
     }
 
-    /// Whether every message of the range is.
+    /// Returns whether every message of a range is held, was delivered, or was skipped.
     pub(crate) fn has_all(&self, first: Sequence, last: Sequence) -> bool {
         if last <= self.contiguous {
             return true;
@@ -238,17 +240,18 @@ impl Inbound {
         self.verifying.contains_key(&first)
     }
 
-    /// The signature of a batch was looked at. Gives who sent it.
+    /// Ends the verification of the batch that starts at `first`, and returns its senders.
     pub(crate) fn end_verifying(&mut self, first: Sequence) -> Option<Vec<LinkId>> {
         let (_, sources) = self.verifying.remove(&first)?;
         if self.verifying.is_empty() {
-            // As with `held`.
+            // An emptied map retains a leaf node, so free it.
             self.verifying = BTreeMap::new();
         }
         Some(sources)
     }
 
-    /// Moves past a batch if it is complete, is next in order, and nothing waits behind it.
+    /// Advances past a batch if it is complete and next in order, and no message is held back. Returns
+    /// whether it did.
     pub(super) fn accept_in_order(&mut self, batch: &Batch) -> bool {
         let is_next = self.held.is_empty()
             && self.processed() == self.contiguous
@@ -269,28 +272,28 @@ impl Inbound {
         }
     }
 
-    /// Whether one more message may wait, while all streams together have `room` left. A stream takes at
-    /// most four times what it leaves to others: one that is stuck does not stop those that are not
-    /// (dynamic thresholds: Choudhury and Hahne 1998).
+    /// Returns whether one more message may be held back, given `room` bytes of free capacity for all
+    /// streams. A stream takes at most four times the capacity that it leaves free, so a stalled stream does
+    /// not block the others (dynamic thresholds: Choudhury and Hahne 1998).
     pub(crate) const fn may_hold(&self, payload: usize, room: usize) -> bool {
         let bytes = payload + HELD_OVERHEAD;
         bytes <= room && (self.held_bytes == 0 || self.held_bytes + bytes <= SHARE * (room - bytes))
     }
 
-    /// The next message in order, if it is here.
+    /// Removes and returns the next message in order, if it is held.
     pub(super) fn pop_next(&mut self) -> Option<(Sequence, Held)> {
         let next = self.contiguous.next();
         let held = self.held.remove(&next)?;
         self.held_bytes -= held.cost();
         self.contiguous = next;
         if self.held.is_empty() {
-            // An emptied map keeps a leaf, which is more than the rest of the stream takes.
+            // An emptied map retains a leaf node, which is larger than the rest of the stream's state.
             self.held = BTreeMap::new();
         }
         Some((next, held))
     }
 
-    /// Moves on past what is history or a gap. Returns the hold-back bytes it freed.
+    /// Advances past history or a gap. Returns the hold-back bytes that this freed.
     pub(super) fn skip_to(&mut self, position: Sequence) -> usize {
         if position <= self.contiguous {
             return 0;
@@ -304,29 +307,29 @@ impl Inbound {
         bytes
     }
 
-    /// The furthest any neighbor can serve.
+    /// Returns the last message that is known to exist.
     pub(crate) fn known_through(&self) -> Sequence {
         let announced = self.sources.furthest();
         let held = self.held.last_key_value().map(|(s, _)| *s).unwrap_or_default();
         announced.max(held).max(self.contiguous)
     }
 
-    /// Whether it has begun, and nothing of it is missing, held back or being verified.
+    /// Returns whether the stream has begun, and no message is missing, held back or being verified.
     pub(super) fn is_idle(&self) -> bool {
         self.contiguous > Sequence::ZERO && self.first_missing().is_none() && self.verifying.is_empty()
     }
 
-    /// The first missing message, if any neighbor has shown that it exists.
+    /// Returns the first missing message, if it is known to exist.
     pub(crate) fn first_missing(&self) -> Option<Sequence> {
         (self.known_through() > self.contiguous).then(|| self.contiguous.next())
     }
 
-    /// The missing ranges up to `through`, at most [`PULL_RANGES_MAX`]; what is being verified
-    /// is not missing.
+    /// Returns the missing ranges up to `through`, at most [`PULL_RANGES_MAX`]. Batches that are being
+    /// verified are not missing.
     pub(crate) fn missing(&self, through: Sequence) -> Vec<(Sequence, Sequence)> {
         let mut ranges = Vec::new();
         let mut done = self.contiguous;
-        // The last number there is has no next one: the search ends by what was looked at.
+        // The maximum sequence has no successor, so the loop tests the last examined sequence.
         while done < through && ranges.len() < PULL_RANGES_MAX {
             let next = done.next();
             done = if let Some((last, _)) = self.verifying.get(&next) {
@@ -344,8 +347,7 @@ impl Inbound {
         ranges
     }
 
-    /// The last of the messages missing in a row from the next one on; none if the next one
-    /// is being verified.
+    /// Returns the end of the hole that starts at the next message, or `None` if that message is not missing.
     pub(crate) fn first_gap_end(&self) -> Option<Sequence> {
         let missing = self.missing(self.known_through());
         missing.first().filter(|(first, _)| *first == self.contiguous.next()).map(|(_, last)| *last)
@@ -363,7 +365,7 @@ impl Inbound {
         }
     }
 
-    /// The end of the barred range that holds this message.
+    /// Returns the end of the filtered range that contains a message.
     pub(crate) fn barred_through(&self, sequence: Sequence) -> Option<Sequence> {
         self.barred
             .iter()
@@ -371,7 +373,7 @@ impl Inbound {
             .map(|(_, last)| *last)
     }
 
-    /// Bytes of the hold-back that its waiting messages take.
+    /// Returns the bytes that the stream's held messages take of the hold-back budget.
     pub(super) const fn held_bytes(&self) -> usize {
         self.held_bytes
     }

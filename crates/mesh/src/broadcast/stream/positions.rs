@@ -13,22 +13,22 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Streams that ended this long ago are no longer compared, since each node forgets them in its
-/// own time; a returning neighbor is told of them (`catch_up`).
+/// Time after its end at which a stream is dropped from digests, since nodes expire it at different times.
+/// `repair::catch_up` sends such streams to a returning neighbor.
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
-/// A fingerprint of all positions is used again for this long while none of them changes: at
-/// one digest a second sent and as many received, most are. What changes by time alone, that a
-/// stream which ended is no longer compared, is noticed that much later.
+/// Time for which the fingerprint of all positions is cached while none of them changes. At one digest per
+/// second in each direction, most digests hit the cache. An ended stream may leave the fingerprint this much
+/// later.
 const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
 
 pub(crate) type Positions = Vec<(StreamId, Sequence)>;
 
-/// What this node's positions came to.
+/// The fingerprint of all positions, and when it was computed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CachedFingerprint {
     at: Time,
-    /// Of all positions; `None` if there are none.
+    /// `None` if no stream has a position.
     fingerprint: Option<Fingerprint>,
 }
 
@@ -45,7 +45,7 @@ impl StreamTable {
         self.fingerprint = None;
     }
 
-    /// Up to where this node has a stream, and after which message nothing of it is missing.
+    /// Returns this node's position in a stream, and the message after which it has no gap.
     pub(crate) fn held_range(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return (self.local.sent(&stream.channel), Sequence::ZERO);
@@ -54,7 +54,7 @@ impl StreamTable {
         inbound.map_or_else(Default::default, |inbound| (inbound.contiguous, inbound.gapless_after))
     }
 
-    /// Up to where this node had a stream's messages.
+    /// Returns this node's position in a local or remote stream.
     pub(crate) fn position_of(&self, cx: &Context, stream: &StreamId) -> Sequence {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return self.local.sent(&stream.channel);
@@ -62,13 +62,14 @@ impl StreamTable {
         self.get(stream).map_or(Sequence::ZERO, |inbound| inbound.contiguous)
     }
 
-    /// Whether messages of a stream may still come to this node.
+    /// Returns whether this node follows a stream, so that more of its messages may arrive.
     pub(crate) fn follows(&self, cx: &Context, stream: &StreamId) -> bool {
         let own = stream.origin == cx.me.node && stream.epoch == cx.me.epoch;
         own || self.get(stream).is_some()
     }
 
-    /// Whether a join has more streams than a neighbor of an earlier release follows.
+    /// Returns whether a neighbor runs a legacy release, and a join has more streams than that release
+    /// follows.
     pub(crate) fn exceeds_legacy_limit(
         &self,
         cx: &Context,
@@ -81,12 +82,13 @@ impl StreamTable {
         !link.features.contains(Features::CUSTODY) && count() > LEGACY_CHANNELS_MAX
     }
 
-    /// Whether the publisher has striped this message or a later one. Its path says nothing about the tree.
+    /// Returns whether the publisher has striped this message or a later one. The path of such a message says
+    /// nothing about the tree.
     pub(crate) fn is_striped(&self, stream: &StreamId, sequence: Sequence) -> bool {
         self.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
     }
 
-    /// The link to the publisher, if [`is_striped`](Self::is_striped).
+    /// Returns the link to the publisher, if [`is_striped`](Self::is_striped) holds.
     pub(crate) fn striping_publisher(
         &self,
         links: &Links,
@@ -100,7 +102,7 @@ impl StreamTable {
         links.iter().filter(is_publisher).find(|link| link.is_present()).map(|link| link.id)
     }
 
-    /// The fingerprint of all positions, if there are any.
+    /// Returns the fingerprint of all positions, or `None` if there are none.
     pub(crate) fn fingerprint_all(&mut self, env: &Env<'_>, now: Time) -> Option<Fingerprint> {
         if let Some(summed) = self.fingerprint.filter(|summed| now.since(summed.at) < FINGERPRINT_LIFETIME) {
             return summed.fingerprint;
@@ -112,7 +114,7 @@ impl StreamTable {
         fingerprint
     }
 
-    /// This node's positions in a range of streams, in order, its own among them.
+    /// Returns the positions of the streams in `from..until` in order, merged with the local positions `own`.
     pub(crate) fn positions<'a>(
         &'a self,
         env: &Env<'_>,
@@ -127,7 +129,7 @@ impl StreamTable {
             .table
             .between(from, until)
             .filter(move |(id, inbound)| {
-                // What ended before this node came is history to it, and nobody's business.
+                // Omit ended streams, unless a message of them arrived here recently.
                 let fresh = inbound.proven && now.since(inbound.progress) < COMPARED_AFTER_END;
                 fresh || !(inbound.over || has_ended(env.cx, env.membership, id))
             })

@@ -11,7 +11,7 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// Shortest wait for an asked neighbor before another is asked.
+/// Minimum timeout for a pull, after which another neighbor is asked.
 pub(crate) const PULL_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
 /// The messages of a stream that cannot be recovered: from the first missing one up to `last`.
@@ -21,29 +21,29 @@ pub(crate) struct Loss {
     pub(crate) reason: GapReason,
 }
 
-/// The search for missing messages of one stream.
+/// The state of the repair of one stream.
 #[derive(Debug)]
 pub(crate) struct Repair {
-    /// The first missing message; refusals below are about it.
+    /// The first missing message, to which all other fields refer.
     missing: Sequence,
-    /// When the search for it began, or last made progress.
+    /// When the repair began, or last made progress.
     since: Time,
-    /// The neighbor asked last.
+    /// The neighbor that was asked last.
     asked: Option<LinkId>,
-    /// When it was, or when it last sent some of it.
+    /// When the last pull was sent, or the repair last made progress.
     asked_at: Time,
-    /// The last message it was asked for.
+    /// The last message that the outstanding pull covers.
     asked_to: Sequence,
-    /// Neighbors asked in this round.
+    /// The neighbors that were asked in this round.
     tried: BTreeSet<LinkId>,
-    /// Neighbors whose position said since then that it is not missing there. Of others that
-    /// sent what comes after it, nobody knows.
+    /// The neighbors that have advertised the missing message since the repair began. Neighbors that only
+    /// sent later messages may lack it too.
     advertised_by: BTreeSet<LinkId>,
-    /// Neighbors that cannot serve it, why, and up to which sequence.
+    /// The neighbors that have refused the missing message, with the reason and the end of the refused range.
     refused: BTreeMap<LinkId, (GapReason, Sequence)>,
-    /// Since when every announcer has refused.
+    /// Since when every source has refused.
     refused_by_all: Option<Time>,
-    /// All neighbors were asked how far they are, since nobody served it who was known to go on.
+    /// Whether digests were sent to all neighbors, after a full round of pulls failed.
     compared: bool,
     /// The source whose timeline the first pull waits for, and when it was asked.
     timeline_requested: Option<(LinkId, Time)>,
@@ -66,7 +66,7 @@ impl Repair {
         }
     }
 
-    /// A neighbor was asked for everything up to a message that it is known to have.
+    /// Records a pull up to `through` from a neighbor that is known to have those messages.
     pub(crate) fn ask(&mut self, now: Time, link: LinkId, through: Sequence) {
         self.record_pull(now, link, through);
         self.advertised_by.insert(link);
@@ -148,12 +148,12 @@ impl Repair {
         }
     }
 
-    /// Whether nobody was asked yet.
+    /// Returns whether no neighbor has been asked yet.
     pub(crate) fn is_unasked(&self) -> bool {
         self.asked.is_none() && self.tried.is_empty() && self.refused.is_empty()
     }
 
-    /// Whether a neighbor was asked in this round, or serves since an earlier one.
+    /// Returns whether a neighbor was asked in this round, or is still serving an earlier pull.
     pub(crate) fn has_asked(&self, link: LinkId) -> bool {
         self.asked == Some(link) || self.tried.contains(&link)
     }

@@ -11,13 +11,14 @@ use crate::incomplete::IncompleteReason;
 use crate::output::Event;
 use crate::time::Time;
 
-/// A lasting cause is reported once per channel in this time.
+/// Interval within which a persistent cause is reported only once per channel.
 const REPEAT: Duration = Duration::from_secs(1);
 
-/// Reports per [`REPEAT`] that name a channel. One report for all channels stands for the rest.
+/// Maximum number of reports per [`REPEAT`] that name a channel. The rest are merged into one report for all
+/// channels.
 const NAMED_MAX: usize = 256;
 
-/// The rate limit on reports, which neighbors can cause.
+/// The rate limit on loss reports, which neighbors can trigger.
 #[derive(Debug, Default)]
 pub(crate) struct RecentReports {
     since: Time,
@@ -47,7 +48,7 @@ impl StreamTable {
         }
     }
 
-    /// Messages of a stream are dropped because the stream table has no room for it.
+    /// Reports that a stream's messages are dropped because the stream table is full.
     pub(crate) fn refuse_stream(&mut self, cx: &mut Context, now: Time, stream: &StreamId) {
         cx.overloaded("streams");
         self.report_incomplete(cx, now, Some(&stream.channel), IncompleteReason::StreamLimit);

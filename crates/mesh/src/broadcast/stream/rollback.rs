@@ -22,8 +22,8 @@ impl StreamTable {
 }
 
 impl Inbound {
-    /// Whether a message of that number and time shows that this node moved on by a wrong word.
-    /// Nothing after it was ever here, so nothing comes twice.
+    /// Returns whether a message with this sequence and timestamp proves that the position was advanced by a
+    /// false claim. No later message has ever arrived, so a rollback delivers nothing twice.
     pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
         let unseen = self.seen < first && first <= self.contiguous;
         if !unseen || self.is_unsubscribed() {
@@ -33,7 +33,8 @@ impl Inbound {
         published_ms > now_ms.saturating_sub(ago_ms)
     }
 
-    /// Goes back to before these messages, which neighbors sent. Of what others said nothing counts.
+    /// Rewinds to just before a range that the neighbors `from` sent, and discards all other claims beyond
+    /// that position.
     fn roll_back(&mut self, (first, last): (Sequence, Sequence), from: &[LinkId]) {
         let position = first.previous();
         (self.contiguous, self.gapless_after) = (position, position);
@@ -58,7 +59,7 @@ mod tests {
     fn only_what_was_published_later_and_never_came_disproves() {
         let seq = |n| Sequence::new(n).unwrap();
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
-        // It came up to 5, and was said to be at 100 when the clock showed 12 s.
+        // Messages arrived up to 5, and a neighbor claimed position 100 when the wall clock showed 12 s.
         let mut inbound = Inbound::new(seq(100), at(2));
         inbound.seen = seq(5);
         let disproves = |inbound: &Inbound, first, ms| inbound.is_disproved_by(seq(first), ms, at(3), 13_000);

@@ -14,12 +14,12 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// A neighbor has shown that it has the stream up to here.
+    /// Records that a neighbor has the stream up to `through`.
     pub(crate) fn note(&mut self, link: LinkId, through: Sequence) {
         match self.list.binary_search_by_key(&link, |(link, _)| *link) {
             Ok(place) => self.list[place].1 = self.list[place].1.max(through),
             Err(place) => {
-                // Eight neighbors are the rule: no room for more until there are.
+                // A node usually has eight neighbors, so grow in small steps.
                 if self.list.len() == self.list.capacity() {
                     self.list.reserve_exact(if self.list.is_empty() {
                         4
@@ -32,30 +32,30 @@ impl Sources {
         }
     }
 
-    /// Whether it has shown that it has a message.
+    /// Returns whether a neighbor's position has reached a message.
     pub(crate) fn has(&self, link: LinkId, sequence: Sequence) -> bool {
         let place = self.list.binary_search_by_key(&link, |(link, _)| *link);
         place.is_ok_and(|place| self.list[place].1 >= sequence)
     }
 
-    /// Nobody was shown to have it further.
+    /// Caps all positions at `most`.
     pub(crate) fn limit(&mut self, most: Sequence) {
         for (_, through) in &mut self.list {
             *through = most.min(*through);
         }
     }
 
-    /// The link is gone.
+    /// Removes the position of a closed link.
     pub(crate) fn forget(&mut self, link: LinkId) {
         self.list.retain(|(of, _)| *of != link);
     }
 
-    /// The furthest of all.
+    /// Returns the highest position of any neighbor.
     pub(super) fn furthest(&self) -> Sequence {
         self.list.iter().map(|(_, through)| *through).max().unwrap_or_default()
     }
 
-    /// Links in order, and how far each has the stream.
+    /// Returns each link with its position, in the order of link ids.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (LinkId, Sequence)> {
         self.list.iter().copied()
     }
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// The naive one is a map.
+        /// The reference model is a `BTreeMap`.
         #[test]
         fn it_does_what_a_map_does(steps in prop::collection::vec((0..3u8, 0..12u64, 0..9u64), 0..100)) {
             let (mut sources, mut naive) = (Sources::default(), BTreeMap::new());

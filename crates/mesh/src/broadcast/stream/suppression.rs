@@ -10,18 +10,18 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// Batches in a row for which there was no use, until the stream is done without (a guess: what
-/// it costs to say so is saved by the next two).
+/// Number of consecutive unneeded batches after which this node opts out of a stream (a guess: the next two
+/// batches save the cost of opting out).
 const UNUSED_BATCHES_MAX: u8 = 8;
 
 /// The suppression state of one stream: what this node skips, or has skipped.
 #[derive(Debug, Default)]
 pub(crate) struct Suppression {
-    /// Neighbors that were told so, and tell positions only.
+    /// The neighbors that were sent `Unwanted`, and now announce only positions.
     by: Vec<LinkId>,
-    /// Messages after the first of these and up to the second may never have come here.
+    /// The range of messages that may have been skipped, exclusive at the start and inclusive at the end.
     skipped: (Sequence, Sequence),
-    /// Up to here the application is done with the stream: what comes of it comes for others.
+    /// The position of the application before a rewind. Messages up to it are fetched only for neighbors.
     done: Sequence,
 }
 
@@ -31,7 +31,7 @@ impl StreamTable {
         self.skipped
     }
 
-    /// Streams that count as unsubscribed, and for which this is true.
+    /// Returns the streams whose latest batch was not needed, and that match a predicate.
     pub(crate) fn unused_where(&self, of: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
         let unused_batches = self.iter().filter(|(_, inbound)| inbound.unused_batches > 0);
         unused_batches
@@ -40,7 +40,7 @@ impl StreamTable {
             .collect()
     }
 
-    /// A neighbor that keeps a stream's messages says how far it is.
+    /// Returns whether a neighbor announces a stream's positions instead of pushing its messages.
     pub(crate) fn is_suppressed_by(&self, stream: &StreamId, link: LinkId) -> bool {
         self.get(stream).is_some_and(|inbound| inbound.is_suppressed_by(link))
     }
@@ -84,7 +84,8 @@ impl StreamTable {
         true
     }
 
-    /// What this node retains of a channel, without what is surely not the newest of its stream.
+    /// Returns the retained history of a channel. A request for the last messages omits ranges that are
+    /// followed by skipped messages, since those are not the newest.
     pub(crate) fn retained_history(
         &self,
         store: &Store,
@@ -104,17 +105,17 @@ impl StreamTable {
 }
 
 impl Inbound {
-    /// Whether neighbors keep its messages to themselves.
+    /// Returns whether any neighbor suppresses the stream at this node's request.
     pub(crate) fn is_suppressed(&self) -> bool {
         self.suppression.as_ref().is_some_and(|suppression| !suppression.by.is_empty())
     }
 
-    /// Whether there was no use for it for so long that it is done without.
+    /// Returns whether enough consecutive batches were unneeded to opt out of the stream.
     pub(crate) const fn is_unsubscribed(&self) -> bool {
         self.unused_batches == UNUSED_BATCHES_MAX
     }
 
-    /// Nothing after this one was passed over.
+    /// Caps the record of skipped messages at `position`.
     pub(super) fn truncate_skipped(&mut self, position: Sequence) {
         if let Some(suppression) = &mut self.suppression {
             suppression.done = suppression.done.min(position);
@@ -123,18 +124,19 @@ impl Inbound {
         }
     }
 
-    /// Up to where the application is done with it.
+    /// Returns the position up to which the application is done with the stream. It exceeds `contiguous`
+    /// while skipped messages are fetched for a neighbor.
     pub(crate) fn processed(&self) -> Sequence {
         self.suppression.as_ref().map_or(self.contiguous, |suppression| suppression.done.max(self.contiguous))
     }
 
-    /// Whether a message may be missing because it was not wanted.
+    /// Returns whether a message may be missing because the stream was suppressed.
     pub(crate) fn was_skipped(&self, sequence: Sequence) -> bool {
         let skipped = self.suppression.as_ref().map(|suppression| suppression.skipped);
         skipped.is_some_and(|(after, through)| after < sequence && sequence <= through)
     }
 
-    /// Moves on past messages that nobody here wants. Returns the hold-back bytes it freed.
+    /// Advances past unwanted messages. Returns the hold-back bytes that this freed.
     fn skip_unwanted(&mut self, through: Sequence) -> usize {
         if through <= self.contiguous {
             return 0;
@@ -147,7 +149,7 @@ impl Inbound {
         self.skip_to(through)
     }
 
-    /// Goes back, to get messages that somebody else wants.
+    /// Rewinds the position to fetch skipped messages for a neighbor.
     fn rewind_to(&mut self, position: Sequence) {
         let suppression = self.suppression.get_or_insert_default();
         suppression.done = suppression.done.max(self.contiguous);

@@ -25,67 +25,67 @@ use crate::links::Links;
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
-/// Streams that are always examined in search of an idle one (a guess).
+/// Number of streams that are always examined in the search for an idle one (a guess).
 const EXAMINED_MIN: usize = 16;
 
-/// Passes over the streams of a join that searches may make each second beyond that, which bounds the work
-/// that refused streams cause (a guess).
+/// Maximum number of further scans per second over the streams of a join, which bounds the work that refused
+/// streams cause (a guess).
 const PASSES_PER_SECOND: usize = 4;
 
-/// What a stream is followed for.
+/// The evidence that a stream exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// A neighbor says that it exists.
+    /// A neighbor has advertised the stream.
     Advertised,
-    /// A message of it arrived. When there is no room, one that was only said to exist goes.
+    /// A message of the stream has arrived. In a full table, it evicts a stream that was only advertised.
     Received,
 }
 
-/// Why a stream is not followed.
+/// The reason why a stream cannot be followed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowError {
-    /// Of an epoch that is over.
+    /// The stream's epoch is retired.
     Stale,
-    /// A limit is reached.
+    /// A limit on the number of streams is reached.
     Full,
 }
 
-/// All streams of other origins.
+/// The positions of all local and remote streams, and the messages that are held back.
 #[derive(Debug)]
 pub(crate) struct StreamTable {
     /// The streams of other publishers.
     pub(super) table: StreamList<Inbound>,
     pub(super) local: LocalStreams,
-    /// Invariant: `None` whenever a position has changed since it was computed.
+    /// The cached fingerprint. Invariant: `None` whenever a position has changed since it was computed.
     pub(super) fingerprint: Option<CachedFingerprint>,
     /// Whether this node is a custodian, as last set by `publish`.
     pub(super) custodian: bool,
     /// Whether any message was skipped for lack of interest.
     pub(super) skipped: bool,
     pub(super) reports: RecentReports,
-    /// Epochs up to these are over: their streams were forgotten.
+    /// The retired epochs of each origin, whose streams have expired.
     floors: BTreeMap<NodeId, Floor>,
-    /// The highest epoch that is over and of which that was forgotten for want of room.
+    /// The highest retired epoch whose floor was evicted for lack of capacity.
     floor_lost: Option<Epoch>,
-    /// Where streams stood that were silent for so long that nothing else of them is kept: their
-    /// origins may be there all the while, outside of a sampled table. Each with its turn.
+    /// The eviction order and position of each stream that was idle for so long that its other state was
+    /// dropped. Its publisher may still be alive outside a sampled table.
     dormant: BTreeMap<StreamId, (u64, Sequence)>,
-    // Invariant: the same streams by their turns, the longest silent first.
+    // Invariant: the streams of `dormant` in eviction order, the longest idle first.
     turns: BTreeMap<u64, StreamId>,
-    /// Epochs of which a position was forgotten for want of room: more of them is refused and
-    /// told, as it could be old or new.
+    /// The highest epoch of each origin for which a dormant position was evicted. Further messages of it are
+    /// refused and reported, since they could be old or new.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
-    /// Of each join with at least `per_origin_max` streams, the channels that are not released, at most that
-    /// many. The next to examine comes first. With the rate limit on examining them.
+    /// For each join with at least `per_origin_max` streams: up to that many unreleased channels, the next to
+    /// examine first, and the rate limit on examining them.
     counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
-    /// Places that hold only proven streams, as of the last change of the table. Saves searching them again
-    /// for every message that is refused.
+    /// The indices that held only proven streams at the last change of the table. This saves searching them
+    /// again for every refused message.
     all_proven: Range<usize>,
-    /// Bytes in all hold-backs.
+    /// Bytes in all hold-back buffers.
     pub(super) held_bytes: usize,
     streams_max: usize,
     per_origin_max: usize,
-    /// Streams of one join, released ones included.
+    /// Maximum number of streams of one join, including released ones.
     per_join_max: usize,
 }
 
@@ -155,17 +155,17 @@ impl StreamTable {
         self.table.of_origin(origin)
     }
 
-    /// How many streams of one join are followed.
+    /// Returns the number of followed streams of one join.
     pub(crate) fn count(&self, origin: NodeId, epoch: Epoch) -> usize {
         self.table.places_of(origin, epoch).len()
     }
 
-    /// How many streams of the same join sort before this one.
+    /// Returns the number of streams of the same join that sort before this one.
     pub(crate) fn rank(&self, id: &StreamId) -> usize {
         self.table.place(id).unwrap_or_else(|place| place) - self.table.places_of(id.origin, id.epoch).start
     }
 
-    /// Where the streams of a channel stand, of which this node has more than a neighbor's word.
+    /// Returns the positions of a channel's streams, except those that were only advertised.
     pub(crate) fn standing(
         &self,
         channel: &ChannelName,
@@ -175,7 +175,7 @@ impl StreamTable {
             .map(|(id, at)| ((id.origin, id.epoch), at))
     }
 
-    /// The same of every channel.
+    /// Returns the positions of all remote streams, except those that were only advertised.
     pub(crate) fn known_positions(&self) -> impl Iterator<Item = (&StreamId, Sequence)> {
         let followed =
             self.table.iter().filter(|(_, inbound)| inbound.proven || inbound.contiguous > Sequence::ZERO);
@@ -192,7 +192,7 @@ impl StreamTable {
         }
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Panics in a debug build if an invariant does not hold.
     pub(crate) fn check(&self, config: &Config, links: &Links, depth: Depth) {
         check_bound("bytes held back", self.held_bytes, config.hold_back_bytes + config.max_message);
         check_bound("streams", self.len(), config.streams_max);
@@ -208,7 +208,7 @@ impl StreamTable {
         debug_assert!(self.evicted_epochs.len() <= self.streams_max, "{} crowded", self.evicted_epochs.len());
     }
 
-    /// Makes sure a stream is followed; a new one begins after `baseline`.
+    /// Returns a stream, and adds it first if it is unknown. A new stream starts after `baseline`.
     pub(crate) fn follow(
         &mut self,
         id: &StreamId,
@@ -233,7 +233,7 @@ impl StreamTable {
         Ok(self.table.at_mut(place))
     }
 
-    /// Makes room for a new stream, if that is allowed and necessary.
+    /// Checks that a new stream is allowed, and evicts another one for it if necessary.
     fn reserve_slot(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         if self.floors.get(&id.origin).is_some_and(|floor| floor.bars(id.epoch)) {
             return Err(FollowError::Stale);
@@ -265,7 +265,7 @@ impl StreamTable {
     }
 
     /// Counts a new stream against its origin's limit in place of an idle one. Failing that, a stream with a
-    /// message evicts one that was only said to exist.
+    /// message evicts one that was only advertised.
     fn release_idle(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
@@ -312,7 +312,7 @@ impl StreamTable {
         Some(inbound)
     }
 
-    /// Forgets all of a silent stream but where it stood, from where it goes on if more comes.
+    /// Drops all state of an idle stream except its position, from which it resumes if more messages arrive.
     pub(super) fn rest(&mut self, id: &StreamId) {
         let Some(inbound) = self.remove(id) else { return };
         if inbound.processed() == Sequence::ZERO {
@@ -329,12 +329,12 @@ impl StreamTable {
         self.dormant.insert(id.clone(), (turn, inbound.processed()));
     }
 
-    /// Whether a silent stream stood here or further when it was last heard of.
+    /// Returns whether a stream is dormant at `through` or a later position.
     pub(crate) fn is_dormant_through(&self, id: &StreamId, through: Sequence) -> bool {
         self.dormant.get(id).is_some_and(|(_, processed)| *processed >= through)
     }
 
-    /// Forgets a stream for good: nothing of its epoch or an earlier one is followed again.
+    /// Removes a stream permanently. No new stream of its epoch or an earlier one is followed.
     pub(super) fn retire(&mut self, id: &StreamId) {
         if self.remove(id).is_none() {
             return;
@@ -349,20 +349,20 @@ impl StreamTable {
         }
     }
 
-    /// An origin is known to have joined in this epoch: see [`Floor::exempt`].
+    /// Accepts an epoch in which an origin is known to have joined: see [`Floor::exempt`].
     pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
         if let Some(floor) = self.floors.get_mut(&origin) {
             floor.exempt(epoch);
         }
     }
 
-    /// Whether new streams of an epoch are dropped because it is over.
+    /// Returns whether new streams of an epoch are dropped because it is retired.
     pub(crate) fn is_retired(&self, origin: NodeId, epoch: Epoch) -> bool {
         self.floors.get(&origin).is_some_and(|floor| floor.bars(epoch))
     }
 
-    /// The highest epoch of an origin that is retired, dormant, or has messages here that arrived
-    /// at a time for which `counts` holds.
+    /// Returns the highest epoch of an origin that is retired, dormant, or has messages that arrived at a
+    /// time for which `counts` holds.
     pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
         let followed =
             self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
@@ -374,13 +374,13 @@ impl StreamTable {
             .max(self.evicted_epochs.get(&origin).copied())
     }
 
-    /// Whether a stream that is not followed, and whose epoch is over, may have been followed before.
+    /// Returns whether an unknown stream may belong to a retired epoch whose floor was evicted.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
         self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
     }
 }
 
-/// Numbers the streams of each join from zero, in a list that has them next to each other.
+/// Numbers the streams of each join from zero, in a list where they are adjacent.
 #[derive(Debug, Default)]
 pub(crate) struct JoinRanks {
     join: Option<(NodeId, Epoch)>,
@@ -395,12 +395,11 @@ impl JoinRanks {
     }
 }
 
-/// Notes the last epoch of an origin that is over. One entry per origin that ever ended here:
-/// bounded like the streams themselves: gives the epoch that had to go.
+/// Raises the epoch recorded for a stream's origin. Beyond `max` origins, evicts one and returns its epoch.
 fn raise(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
     let epoch = last.entry(id.origin).or_insert(id.epoch);
     *epoch = (*epoch).max(id.epoch);
-    // The lowest epoch is the oldest join: least likely to be heard of again.
+    // The lowest epoch is the oldest join, which is least likely to appear again.
     if last.len() <= max {
         return None;
     }

@@ -17,13 +17,13 @@ use crate::links::{Level, Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Where every member is every other's neighbor, a newcomer is so after a few dials. Until then
-/// what is published is passed on to it.
+/// Time for which messages are forwarded to a new neighbor in a full mesh. A joining node needs a few dials
+/// before it is connected to every publisher.
 const NEWCOMER: Duration = Duration::from_secs(10);
 
 impl Plumtree {
-    /// Pushes a batch to all neighbors that wait for it here, but not to those who have it. Tells
-    /// whether there are any.
+    /// Pushes a batch to the eager peers and announces it to lazy ones, except those that `have` it. Returns
+    /// whether it has any eager peer.
     pub(crate) fn forward(
         &mut self,
         env: &mut Env<'_>,
@@ -45,7 +45,7 @@ impl Plumtree {
         for id in edges {
             self.push(env, chunks, now, id, flood);
         }
-        // So far only this node has what it says itself.
+        // So far, only this node has a batch that it has just published.
         let is_first = flood.hops == 0 && flood.stream.origin == env.cx.me.node;
         if flood.route == Route::OwnTree || fallback || is_first {
             self.lazy_push(env, streams, now, flood, others, fallback);
@@ -67,7 +67,7 @@ impl Plumtree {
         let (hops, route, manifest) = (reassembly.hops(), reassembly.route(), reassembly.manifest().clone());
         let have = reassembly.sources();
         let (edges, _) = self.partition_peers(env, now, messages, route, &have);
-        // Who does without the stream is told of it when all is here.
+        // A neighbor that has opted out of the stream gets an announcement once the message is complete.
         let takes = |link: &Link| {
             link.features.contains(Features::LARGE_MESSAGES) && !self.peers.of(link).unwanted.contains(&key.0)
         };
@@ -86,8 +86,8 @@ impl Plumtree {
         chunks.record_forwarded(key, edges);
     }
 
-    /// The neighbors to which messages of a route go on from here, and the others, without those who
-    /// have them.
+    /// Records the use of a route's tree, and returns its eager and lazy peers, without those that `have` the
+    /// messages.
     fn partition_peers(
         &mut self,
         env: &mut Env<'_>,
@@ -111,8 +111,7 @@ impl Plumtree {
             })
     }
 
-    /// The neighbors to which a roll call goes on: those that get the messages of this origin and route
-    /// from here.
+    /// Returns the neighbors to which a roll call is forwarded: the eager peers for this publisher and route.
     pub(crate) fn onward(
         &self,
         cx: &Context,
@@ -132,7 +131,7 @@ impl Plumtree {
             .collect()
     }
 
-    /// Pushes a batch to a neighbor, or notes that it is to be announced.
+    /// Pushes a batch to a neighbor, or queues an announcement if the neighbor is congested or has opted out.
     pub(crate) fn push(
         &mut self,
         env: &mut Env<'_>,
@@ -143,7 +142,8 @@ impl Plumtree {
     ) {
         let (batch, hops) = (&flood.batch, flood.hops);
         let Some(link) = env.links.get(id) else { return };
-        // All neighbors of an origin hold its messages for it, and all members the latest values.
+        // Neighbors of a publisher retain its messages, and all members the latest values, so those are never
+        // suppressed.
         let sparable = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
         if sparable && self.peers.of(link).unwanted.contains(&flood.stream) {
             return self.queue_position(env, now, id, &flood.stream, (batch.first(), batch.last()));
@@ -161,8 +161,8 @@ impl Plumtree {
                 Large { stream, hops, route, supply: Supply::Asked, manifest },
             );
         }
-        // Own messages wait at the door while a queue is high, so the few accepted before that
-        // was known still fit; those of others are announced instead.
+        // Local publishes are blocked while a queue is above its high watermark, so the few accepted before
+        // that still fit. Relayed messages are announced instead.
         let level = if flood.is_bulk() { link.level.max(link.bulk) } else { link.level };
         let free = level == Level::Low || (hops == 0 && level == Level::High);
         if free && batch.fits_frame() {
@@ -196,7 +196,7 @@ impl Plumtree {
     }
 }
 
-/// Whether messages of a tree are pushed to a neighbor.
+/// Returns whether the messages of a tree are pushed to a neighbor.
 fn is_edge(
     cx: &Context,
     links: &Links,
@@ -208,18 +208,18 @@ fn is_edge(
     let Some(tree) = tree.filter(|_| link.features.contains(Features::TREES)) else { return true };
     let probed = state.filter(|state| state.round > 0 || state.root == Some(cx.me.node));
     match (tree, probed) {
-        // The origin, or somebody on the way, takes it for a tree that nobody knows here.
+        // The publisher or a relay uses a tree that is unknown here, so flood.
         (Tree::Own(origin), None) if links.up_to(origin).is_none() => true,
         (Tree::Own(_), _) => {
-            // Without a probe the origin believes that everybody is its neighbor: not who came
-            // just now, unless that one says so.
+            // Without a probe, the publisher assumes that every member is its neighbor. A newcomer may not be
+            // yet, so it is pushed to unless it has pruned the link.
             let newcomer = probed.is_none() && now.since(link.since) < NEWCOMER;
             state.is_some_and(|state| state.children.contains(&link.id))
                 || (newcomer && state.is_none_or(|state| !state.declined.contains(&link.id)))
         }
         (Tree::Shared(_), None) => true,
         (Tree::Shared(_), Some(state)) => {
-            // A root that nobody follows is one by its own word alone.
+            // A root without children has not been accepted by any other node.
             let followed = state.root == Some(cx.me.node) && !state.children.is_empty();
             let lost = state.parent.is_none() && !followed;
             lost || state.parent == Some(link.id) || state.children.contains(&link.id)
@@ -227,8 +227,8 @@ fn is_edge(
     }
 }
 
-/// Keeps a batch that was repaired late from the neighbors to which it is history. Their baseline may have left
-/// its stream out, and they would take it for new.
+/// Removes the neighbors to which a late-repaired batch is history. Their baseline may have omitted its
+/// stream, and they would treat it as new.
 fn omit_later_joiners(
     env: &Env<'_>,
     streams: &StreamTable,

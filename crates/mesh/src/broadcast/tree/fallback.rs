@@ -15,12 +15,13 @@ use crate::broadcast::env::Env;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Messages up to this size are pushed beside the tree; others are announced. Nobody minds a copy.
+/// Maximum payload in bytes that the fallback pushes outside the tree, since duplicates of this size are
+/// cheap. Larger batches are announced.
 pub(crate) const FALLBACK_PAYLOAD_MAX: usize = 4096;
 
 impl Plumtree {
-    /// Whether the fallback applies to the messages of one origin. Where they are many, honest neighbors
-    /// are late with them, and copies would make that worse.
+    /// Returns whether the fallback applies to the messages of one publisher. On a busy tree honest neighbors
+    /// are late too, and duplicates would make that worse.
     pub(crate) fn needs_fallback_for(&self, env: &Env<'_>, now: Time, origin: NodeId, route: Route) -> bool {
         env.policy.needs_fallback(env.cx, env.links, now) && !self.is_busy(origin, route)
     }
@@ -30,29 +31,28 @@ impl Plumtree {
         route.tree(origin).and_then(|tree| self.trees.get(&tree)).is_some_and(TreeState::is_busy)
     }
 
-    /// Whether neighbors push a message to each other beside its tree.
+    /// Returns whether the fallback pushes a batch outside its tree.
     pub(crate) fn uses_fallback_push(&self, env: &Env<'_>, now: Time, flood: &Flood) -> bool {
         flood.batch.payload_bytes() <= FALLBACK_PAYLOAD_MAX
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 
-    /// Takes out of the neighbors that are no edges of a message's tree those to whom it is pushed all
-    /// the same.
+    /// Removes and returns the lazy peers to which the fallback pushes a batch.
     pub(super) fn take_fallback_peers(
         &self,
         env: &Env<'_>,
         flood: &Flood,
         others: &mut Vec<LinkId>,
     ) -> Vec<LinkId> {
-        // The parent would take it for one copy too many, and cut this node from the tree.
+        // The parent would see a duplicate, and prune this node from the tree.
         let tree = flood.route.tree(flood.stream.origin);
         let parent = tree.and_then(|tree| self.trees.get(&tree)).and_then(|state| state.parent);
         others.extract_if(.., |id| Some(*id) != parent && env.policy.delivers(env.links, *id)).collect()
     }
 }
 
-/// Whether probes by a neighbor are left out: messages would not come that way, and who sends
-/// messages brings the same probes.
+/// Returns whether a neighbor's probes are ignored because it is suspected of withholding. Neighbors that
+/// deliver messages bring the same probes.
 pub(super) fn ignores_probes_from(env: &Env<'_>, now: Time, from: LinkId) -> bool {
     let is_in_doubt =
         env.links.get(from).is_some_and(|link| !env.policy.scores().of(link).unanswered.is_none());

@@ -18,24 +18,24 @@ use crate::input::LinkId;
 use crate::links::Links;
 use crate::time::Time;
 
-/// A link is not cut from the same tree again for this long: copies are still on their way.
+/// Minimum interval between two prunes of one link from a tree, since duplicates are still in flight.
 const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Whoever grafts itself is sent what went along the tree this lately, as if it had asked for it:
-/// more than it lacks, at times, but at once.
+/// Minimum age up to which a tree's recent batches are sent to a new child without a pull. This may cause
+/// duplicates, but saves a round trip.
 const CATCH_UP: Duration = Duration::from_millis(200);
 
-/// Most bytes that it is sent unasked. Of more it has the larger part, as a rule: it is told of it, and
-/// pulls the rest (measured: `cargo xtask bench flood-1k-50`).
+/// Maximum bytes sent to a new child without a pull. Of a larger amount the child usually has most, so it
+/// gets an announcement and pulls the rest (measured: `cargo xtask bench flood-1k-50`).
 const CATCH_UP_MAX: usize = 16 << 10;
 
-/// Trees in which one neighbor may ask for messages within [`GRAFTS_WINDOW`]: all there can be. Each may cost
-/// what went along it lately.
+/// Maximum number of trees that one neighbor may graft within [`GRAFTS_WINDOW`]: all that can exist. Each
+/// graft may cost the tree's recent batches.
 const GRAFTS_MAX: usize = TREES_MAX;
 
 const GRAFTS_WINDOW: Duration = Duration::from_secs(1);
 
-/// Trees to speak of, by neighbor.
+/// The trees to graft or prune, by neighbor.
 pub(crate) type Grafts = BTreeMap<LinkId, Vec<Tree>>;
 
 /// The work that an accepted graft leaves to the caller.
@@ -67,17 +67,17 @@ impl Plumtree {
             env.cx.overloaded("grafts of a neighbor");
             return None;
         }
-        // While it was looking for a parent, and its question on the way.
+        // Cover the time in which the child looked for a parent and its graft was in flight.
         let span = CATCH_UP.max(link.rtt * 2);
-        // If it is the only way there is, it stays one.
+        // The new child stays a candidate parent, in case it is the only path.
         let neighbors = [tree_peers_except(env.links, from), vec![from]].concat();
         let (mut grafts, mut to_send, mut to_announce) = (Grafts::new(), Vec::new(), Vec::new());
         for tree in trees {
             let state = self.trees.entry(*tree, now);
-            // Who answers a new round of a busy tree keeps its old parent until messages come from
-            // here. What came by that one, sent once more, would only make it look faster.
+            // A node that answers a new round of a busy tree keeps its old parent until messages arrive from
+            // here. Resending what that parent delivered would only make it look faster.
             let renews = state.busy && now.since(state.heard) <= span;
-            // Who is a child already was sent it.
+            // An existing child was already sent these batches.
             if !renews && !state.children.contains(&from) {
                 let lately = state.within(span, now);
                 let kept = |range: &StreamRange| env.store.find(range.stream(), range.first());
@@ -86,7 +86,7 @@ impl Plumtree {
                 if is_much { &mut to_announce } else { &mut to_send }.extend(lately);
             }
             if state.parent == Some(from) {
-                // It takes from here what came from there.
+                // The parent has become a child, so this node needs a new parent.
                 state.add_child(from);
                 state.parent = None;
                 regraft(&mut grafts, *tree, state, &neighbors);
@@ -116,7 +116,7 @@ impl Plumtree {
         grafts
     }
 
-    /// A link carries messages no more: whoever had its parent there takes another at once.
+    /// Removes a link from all trees. Returns the grafts that replace it where it led to the parent.
     pub(crate) fn on_neighbor_down(&mut self, links: &Links, id: LinkId) -> Grafts {
         let neighbors = tree_peers_except(links, id);
         let mut grafts = Grafts::new();
@@ -128,7 +128,7 @@ impl Plumtree {
         grafts
     }
 
-    /// Takes other parents in the trees whose messages come by this neighbor, where there are others.
+    /// Replaces a neighbor as the parent in every tree that has an alternative, and returns the grafts.
     pub(crate) fn demote_parent(&mut self, from: LinkId) -> Grafts {
         let mut grafts = Grafts::new();
         for (tree, state) in self.trees.iter_mut().filter(|(_, state)| state.parent == Some(from)) {
@@ -139,16 +139,16 @@ impl Plumtree {
             }
             match state.change_parent() {
                 Some(next) => grafts.entry(next).or_default().push(*tree),
-                // Slow is better than nothing.
+                // A slow parent is better than none.
                 None => state.parent = Some(from),
             }
         }
         grafts
     }
 
-    /// The first copy of a message came by a link.
+    /// Records the link on which the first copy of a message arrived, as a candidate parent.
     pub(crate) fn note_first_copy(&mut self, env: &Env<'_>, from: LinkId, origin: NodeId, route: Route) {
-        // A link without the feature brings everything anyway, and knows of no grafts.
+        // A neighbor without tree support pushes everything, and cannot be grafted.
         if !env.links.supports(from, Features::TREES) {
             return;
         }
@@ -161,7 +161,7 @@ impl Plumtree {
         }
     }
 
-    /// A copy too many came by a link: it is none of the tree.
+    /// Prunes the link on which a duplicate arrived, unless the tree needs it.
     pub(crate) fn prune_on_duplicate(
         &mut self,
         env: &mut Env<'_>,
@@ -176,7 +176,7 @@ impl Plumtree {
         }
         let by_origin = env.links.get(from).is_some_and(|link| link.peer == origin);
         let state = self.trees.entry(tree, now);
-        // Without a probe the link to the origin is the only one that is sure to bring its messages.
+        // Without a probe, only the link to the publisher is sure to deliver its messages.
         if (by_origin && state.round == 0)
             || (matches!(tree, Tree::Shared(_)) && state.children.contains(&from))
         {
@@ -184,7 +184,7 @@ impl Plumtree {
         }
         let mut instead = None;
         if state.parent == Some(from) {
-            // If another pushes as well, and was first, it takes the parent's place.
+            // If another neighbor pushed the message first, it replaces the parent.
             instead = state.faster.take();
             let Some(faster) = instead else { return };
             state.parent = Some(faster);
@@ -202,7 +202,7 @@ impl Plumtree {
         env.cx.send_control(from, ControlFrame::Cut(vec![tree]));
     }
 
-    /// A message of an origin's tree was missed, and a neighbor has it: it becomes the parent.
+    /// Makes a neighbor that has a missed message the parent on the publisher's own tree.
     pub(crate) fn graft_to_source(
         &mut self,
         env: &mut Env<'_>,
@@ -268,15 +268,15 @@ pub(crate) fn send_graft(cx: &mut Context, to: LinkId, trees: &[Tree]) {
     }
 }
 
-/// Neighbors that know of trees, but this one.
+/// Returns the neighbors that support trees, without `except`.
 fn tree_peers_except(links: &Links, except: LinkId) -> Vec<LinkId> {
     let others = links.flooding().filter(|link| link.id != except);
     others.filter(|link| link.features.contains(Features::TREES)).map(|link| link.id).collect()
 }
 
-/// Asks the next best neighbor for the messages of a tree whose parent is lost. If each of them may
-/// depend on this node, all are asked: who had its parent here looks for another then, the first that
-/// brings a message becomes the parent, and copies cut the others.
+/// Grafts to the next best neighbor in a tree whose parent is lost. If all neighbors may depend on this node,
+/// grafts to all of them. Its children then look for another parent, the first neighbor to deliver a message
+/// becomes the parent, and duplicates prune the others.
 fn regraft(grafts: &mut Grafts, tree: Tree, state: &mut TreeState, neighbors: &[LinkId]) {
     if let Some(next) = state.change_parent() {
         return grafts.entry(next).or_default().push(tree);

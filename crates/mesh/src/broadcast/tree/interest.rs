@@ -23,24 +23,24 @@ use crate::context::Context;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Neighbors that do without a stream are told this often how far it is (a guess).
+/// Interval at which a neighbor that has opted out of a stream is sent its position (a guess).
 pub(super) const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Most streams a neighbor may do without. Of others it is sent everything.
+/// Maximum number of streams that a neighbor may opt out of. Further streams are pushed in full.
 const UNWANTED_MAX: usize = 1024;
 
-/// The channels whose messages the application takes.
+/// The channels whose messages the application receives.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Interest {
-    /// All of them.
+    /// All channels.
     #[default]
     Everything,
-    /// These.
+    /// Only these channels.
     Only(BTreeSet<ChannelName>),
 }
 
 impl Interest {
-    /// Whether it takes those of this channel.
+    /// Returns whether the application receives the messages of a channel.
     #[must_use]
     pub fn includes(&self, channel: &ChannelName) -> bool {
         match self {
@@ -110,7 +110,8 @@ impl Plumtree {
         true
     }
 
-    /// One that sent everything would have been cut from the tree at the first copy.
+    /// Prunes a former parent that suppresses a stream. It sends no duplicate, which would have pruned it
+    /// otherwise.
     fn prune_former_parent(
         &mut self,
         env: &mut Env<'_>,
@@ -156,11 +157,11 @@ impl Plumtree {
                 self.peers.of_mut(link).unwanted.remove(stream);
             }
         }
-        // What was kept from it since it was last told is due now.
+        // Send the pending positions now, so that the neighbor can pull the suppressed messages.
         self.flush_ihave(env, streams, from);
     }
 
-    /// Whether a neighbor asked not to be sent a stream.
+    /// Returns whether a neighbor has opted out of a stream.
     pub(crate) fn is_unwanted_by(&self, id: LinkId, stream: &StreamId) -> bool {
         self.peers.by_id(id).unwanted.contains(stream)
     }

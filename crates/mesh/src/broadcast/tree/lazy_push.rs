@@ -1,6 +1,7 @@
-//! Lazy push: tells neighbors of batches that were not pushed to them, so that they can pull.
+//! Lazy push: announces batches to the neighbors that they were not pushed to, which can then pull them.
 //!
-//! Announcements wait a few milliseconds, so that one frame covers many batches and streams.
+//! Announcements (IHAVE) are delayed by a few milliseconds, so that one frame covers many batches and
+//! streams.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,16 +17,16 @@ use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Shortest delay before what was not pushed is announced.
+/// Minimum delay of an announcement.
 const ANNOUNCE_MIN: Duration = Duration::from_millis(5);
 
-/// After this long a few neighbors are told of what others push to them (a guess).
+/// Delay of the announcement to lazy peers, which normally get the batch from their own parent (a guess).
 const LAZY_DELAY: Duration = Duration::from_millis(100);
 
-/// How many.
+/// Number of lazy peers to which a batch is announced.
 const LAZY_FANOUT: usize = 2;
 
-/// Most streams with something to announce on a link; beyond, the digest tells.
+/// Maximum number of streams in a link's pending announcement. Digests cover the rest.
 pub(super) const ANNOUNCE_MAX: usize = 256;
 
 /// The pending announcement for one neighbor: the latest range of each stream.
@@ -39,14 +40,14 @@ impl Announcements {
         self.ranges.len()
     }
 
-    /// Notes that the neighbor should hear of a range it was not sent.
+    /// Adds a range that the neighbor was not sent.
     fn add(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
         if let Some(range) = self.ranges.get_mut(stream) {
             if first <= range.1.next() && range.0 <= last.next() {
                 *range = (range.0.min(first), range.1.max(last));
             } else if last > range.1 {
-                // Nothing is said of what lies between: it may be missing here too. Of the earlier
-                // ones the neighbor learns by the gap.
+                // Messages between the two ranges may be missing here too, so announce only the later range.
+                // The neighbor infers the earlier messages from the hole.
                 *range = (first, last);
             }
         } else if self.ranges.len() < ANNOUNCE_MAX {
@@ -56,9 +57,9 @@ impl Announcements {
 }
 
 impl Plumtree {
-    /// Tells a few neighbors that this node has messages which others push to them: if a link of
-    /// the tree is dead, they notice long before the connection does. On a shared tree an origin tells
-    /// all of a small message: the few that it pushes to may keep it back from everybody.
+    /// Announces a batch to a few lazy peers, which then detect a dead tree link long before its connection
+    /// times out. On a shared tree, a publisher announces a small batch to all lazy peers, since its few
+    /// eager peers could withhold it from the whole mesh.
     pub(super) fn lazy_push(
         &mut self,
         env: &mut Env<'_>,
@@ -86,8 +87,8 @@ impl Plumtree {
         }
     }
 
-    /// The few of these neighbors that hear of a stream's new messages. Those with a pending announcement
-    /// come first, so that the streams of many publishers share its packet.
+    /// Selects the lazy peers to which a stream's new messages are announced. Those with a pending
+    /// announcement come first, so that the streams of many publishers share its packet.
     fn select_lazy_peers(&self, cx: &mut Context, stream: &StreamId, mut others: Vec<LinkId>) -> Vec<LinkId> {
         let pending = |id: &LinkId| &self.peers.by_id(*id).announce.ranges;
         if others.iter().any(|id| pending(id).contains_key(stream)) {
@@ -100,7 +101,7 @@ impl Plumtree {
         told
     }
 
-    /// Tells a neighbor of messages that it is not sent.
+    /// Queues an announcement of ranges for a neighbor.
     pub(crate) fn queue_ihave(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, ranges: &[StreamRange]) {
         let Some(link) = env.links.get(id).filter(|_| !ranges.is_empty()) else { return };
         for range in ranges {
@@ -110,8 +111,7 @@ impl Plumtree {
         env.cx.timers.set_by(Timer::Announce(id), now + delay);
     }
 
-    /// A neighbor does without messages: it is told how far they are, in time. All neighbors of an
-    /// origin hold its messages for it.
+    /// Queues a delayed announcement for a neighbor that has opted out of a stream.
     pub(super) fn queue_position(
         &mut self,
         env: &mut Env<'_>,

@@ -18,27 +18,26 @@ use crate::input::LinkId;
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// A new round begins so long after the message that showed it to be due: who changes its parent
-/// while a message is on its way may miss it, or have it twice.
+/// Delay from the message that makes a round due to the start of that round. A node that changes its parent
+/// while a message is in flight may miss it or receive it twice.
 const RENEW_DELAY: Duration = Duration::from_secs(1);
 
-/// Trees that nobody used for so long are forgotten. The next message costs a flood over every
-/// link, as the first one did.
+/// Time after which an unused tree expires. Its next message is then flooded on every link, like the first.
 const TREE_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Probes one neighbor may send in [`ROUND`]: each tree once, and as much again for new links and for
-/// busy trees, which renew themselves up to six times. Of these some 300 fit, which carry 2000 messages a
-/// second together; beyond, some of their rounds are lost on the way and the next one counts.
+/// Maximum number of probes from one neighbor per [`ROUND`]: one for each tree, and as many again for new
+/// links and for busy trees, which renew up to six times. That allows about 300 busy trees with 2000 messages
+/// a second in total. Beyond that, some rounds are dropped and the next one applies.
 const PROBES_MAX: usize = 2 * TREES_MAX;
 
-/// Probes of trees that carried nothing lately here which one neighbor may send at once: all there can
-/// be, as one that is new sends them. They come back within [`IDLE_PROBES_WINDOW`], for trees that begin.
+/// Maximum burst of probes for idle trees from one neighbor: all trees that can exist, since a new neighbor
+/// sends them all. The budget refills within [`IDLE_PROBES_WINDOW`], for new trees.
 const IDLE_PROBES_MAX: usize = TREES_MAX;
 
 const IDLE_PROBES_WINDOW: Duration = Duration::from_secs(600);
 
 impl Plumtree {
-    /// Sends a probe of a tree whose root this node is, or becomes, once there is somebody to send it to.
+    /// Starts a round as the root of a tree, if there is a neighbor to send the probe to.
     pub(super) fn probe_tree(&mut self, env: &mut Env<'_>, now: Time, tree: Tree) {
         if env.links.flooding().next().is_none() {
             return;
@@ -51,8 +50,8 @@ impl Plumtree {
         flood_probes(env, &[probe], None);
     }
 
-    /// Tells a new neighbor of the trees in use: one that joins finds its place in them, and two
-    /// parts of a mesh that meet become one tree.
+    /// Sends a new neighbor the probes of the trees in use. A joining node attaches to them, and two
+    /// partitions that meet merge their trees.
     pub(crate) fn tell_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if !env.links.supports(id, Features::TREES) {
             return;
@@ -122,12 +121,12 @@ impl Plumtree {
                     let limb = if peer == probe.root { limb } else { probe.limb };
                     let before = state.parent.filter(|parent| *parent != from);
                     state.follow(&probe, from, (distance_us, limb), now);
-                    // Where messages are many, the next one shows whether the old parent is faster
-                    // after all. Where they are few, that copy would cost what the tree saves.
+                    // On a busy tree, the next message shows whether the old parent is faster after all. On a
+                    // quiet one, that duplicate would cost as much as the tree saves.
                     if let Some(before) = before.filter(|_| !state.busy) {
                         left.entry(before).or_default().push(probe.tree);
                     }
-                    // Also to the same parent as before: it may have forgotten the tree.
+                    // Graft even if the parent is unchanged, since it may have expired the tree.
                     grafts.push(probe.tree);
                     onward.push(TreeProbe { distance_us, limb, ..probe });
                 }
@@ -137,7 +136,7 @@ impl Plumtree {
             }
         }
         send_graft(env.cx, from, &grafts);
-        // Before the probe, by which the old parent may become a child.
+        // Prune before forwarding the probe, which may make the old parent a child.
         for (before, trees) in left {
             env.cx.stats.cuts += trees.len() as u64;
             env.cx.send_control(before, ControlFrame::Cut(trees));
@@ -148,7 +147,7 @@ impl Plumtree {
         }
     }
 
-    /// A message goes along a tree: its root sees to it that it stays a good one.
+    /// Records that messages travel along a tree. The root schedules a new round if one is due.
     pub(crate) fn note_tree_use(&mut self, cx: &mut Context, now: Time, tree: Tree, messages: StreamRange) {
         let me = cx.me.node;
         if let Some(state) = self.trees.get_mut(&tree)
@@ -188,8 +187,8 @@ pub(super) fn is_gone(env: &Env<'_>, node: NodeId) -> bool {
         && env.membership.members().get(node).is_some_and(|member| member.status != MemberStatus::Alive)
 }
 
-/// Whether a probe is of the own tree of somebody who does not exist. Of a shared tree's root
-/// the record may still be on its way.
+/// Returns whether a probe is for the own tree of a node that is not a member. Shared trees are exempt, since
+/// their root's record may still be in flight.
 fn has_unknown_origin(membership: &Membership, probe: &TreeProbe) -> bool {
     let informed = membership.is_synced() && membership.members().is_complete();
     informed && matches!(probe.tree, Tree::Own(origin) if membership.members().get(origin).is_none())

@@ -11,17 +11,16 @@ use super::state::TreeState;
 use crate::broadcast::env::Env;
 use crate::time::Time;
 
-/// An origin that published so many messages within [`ACTIVE_WINDOW`] gets a tree of its own
-/// (a guess)...
+/// Number of messages within [`ACTIVE_WINDOW`] from which a publisher gets a tree of its own (a guess).
 const ACTIVE_MESSAGES: u32 = 8;
 
-/// See [`ACTIVE_MESSAGES`].
+/// The window in which [`ACTIVE_MESSAGES`] are counted.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(60);
 
-/// ... and uses it until it was silent for so long.
+/// Time without a message after which a publisher stops using its own tree.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How busy this node is as an origin.
+/// The rate at which this node publishes.
 #[derive(Debug, Default)]
 pub(crate) struct PublishRate {
     since: Time,
@@ -39,7 +38,7 @@ impl PublishRate {
         self.last = now;
     }
 
-    /// Whether a tree of its own is worth growing.
+    /// Returns whether the rate justifies a tree of this node's own.
     pub(super) fn is_high(&self, now: Time) -> bool {
         self.messages >= ACTIVE_MESSAGES && now.since(self.last) < IDLE_TIMEOUT
     }
@@ -51,7 +50,7 @@ impl Plumtree {
         self.activity.note(now);
     }
 
-    /// Which way the next message of this node goes.
+    /// Returns the route for this node's next message, and builds a tree if one is needed.
     pub(crate) fn own_route(&mut self, env: &mut Env<'_>, now: Time) -> Route {
         if !env.cx.config.trees {
             return Route::AllLinks;
@@ -61,9 +60,9 @@ impl Plumtree {
         if (is_full_mesh || active) && self.prepare_own_tree(env, now, is_full_mesh) {
             return Route::OwnTree;
         }
-        // Sees to it that there are as many roots as trees.
+        // Each publisher claims one shared tree if it has no root, so that all trees get one.
         self.claim_shared_tree(env, now, env.cx.me.node.as_bytes()[0] % SHARED_TREES);
-        // A message goes up to the root first: the nearer that is, the smaller the detour.
+        // A message travels to the root first, so the nearest root gives the smallest detour.
         let standing = (0..SHARED_TREES).filter_map(|number| {
             let state = self.trees.get(&Tree::Shared(number))?;
             let is_established = state.is_established(now) && is_rooted(env, state, now);
@@ -72,7 +71,8 @@ impl Plumtree {
         standing.min().map_or(Route::AllLinks, |(_, number)| Route::SharedTree(number))
     }
 
-    /// Grows or renews the tree of this node. Where everybody is a neighbor it needs no probe.
+    /// Builds or renews this node's own tree, and returns whether it is usable. In a full mesh it needs no
+    /// probe.
     fn prepare_own_tree(&mut self, env: &mut Env<'_>, now: Time, is_full_mesh: bool) -> bool {
         let tree = Tree::Own(env.cx.me.node);
         if self.trees.get(&tree).is_none_or(|state| state.root.is_none()) {
@@ -80,13 +80,13 @@ impl Plumtree {
             let state = self.trees.entry(tree, now);
             state.root = Some(env.cx.me.node);
             state.distance_us = 0;
-            // The way from a neighbor is the link to it, until it finds a faster one.
+            // Each neighbor is a child until it finds a faster path.
             state.children = neighbors;
         }
         if is_full_mesh {
             return true;
         }
-        // Nobody heard of a round that fell due while there was no neighbor.
+        // A round that fell due while there was no neighbor was never sent.
         let state = self.trees.entry(tree, now);
         if state.round == 0 || state.is_overdue(now) {
             self.probe_tree(env, now, tree);

@@ -1,7 +1,7 @@
 //! This node's state in each broadcast tree: its parent, its children and its backup parents.
 //!
-//! This file only keeps state and evaluates probes. `grow` decides what is sent (docs/protocol.md
-//! section 4.4).
+//! This file only holds state and classifies probes. `probe` and `graft` decide what is sent
+//! (docs/protocol.md section 4.4).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,101 +11,101 @@ use peerchannel_wire::{NodeId, StreamRange, Tree, TreeProbe};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Most trees a node keeps. When there are more, the own tree of the origin that is silent for
-/// the longest time is forgotten: who waited for its messages here hears of them by others.
+/// Maximum number of trees. Beyond it, the own tree of the longest-idle publisher is evicted, and its
+/// children here learn of its messages from other neighbors.
 pub(super) const TREES_MAX: usize = 1024;
 
-/// A root probes again when its tree is used this long after its last probe: links change, and
-/// a minute's churn leaves most of them (a guess).
+/// Interval after which a root probes again if its tree is in use. Links change, but most survive a minute of
+/// churn (a guess).
 pub(super) const ROUND: Duration = Duration::from_secs(60);
 
-/// ... or this long after it, if the tree carried [`BUSY_MESSAGES`] since: every link that ends makes
-/// the ways behind it longer until the next probe (measured: `cargo xtask sim hot-origin`, from 1.06
-/// to 1.3 times the shortest within 20 s).
+/// Interval after which a root probes again if its tree has carried [`BUSY_MESSAGES`]. Every closed link
+/// lengthens the paths below it until the next probe (measured: `cargo xtask sim hot-origin`, from 1.06 to
+/// 1.3 times the shortest within 20 s).
 const BUSY_ROUND: Duration = Duration::from_secs(10);
 
-/// A probe costs a node some eight small frames, and one copy more of a message if it changes its
-/// parent: a few percent of what so many messages cost.
+/// Number of batches per round from which a tree is busy. A probe costs a node about eight small frames, plus
+/// one duplicate if its parent changes, which is a few percent of this traffic.
 const BUSY_MESSAGES: u32 = 64;
 
-/// A root that did not do so for this long is gone, or cut off.
+/// Time after a round fell due at which a root that has not probed is assumed to be gone or partitioned.
 const OVERDUE: Duration = Duration::from_secs(10);
 
-/// A tree carries messages of its root only this long after its first probe: as long as the
-/// probe takes through the mesh, and the answers to it (a guess).
+/// Time from a tree's first probe until it carries this node's messages: enough for the probe to cross the
+/// mesh and be answered (a guess).
 const SETUP_TIME: Duration = Duration::from_secs(2);
 
-/// A tree is in use if it carried something this lately.
+/// Time after its last message for which a tree counts as in use.
 const LATELY: Duration = Duration::from_secs(120);
 
-/// Where a neighbor is in a tree.
+/// The path from the root through one neighbor, as its probe reported it.
 #[derive(Debug, Clone, Copy)]
 struct ProbePath {
     link: LinkId,
-    /// From the root to the neighbor.
+    /// The latency from the root to the neighbor, in microseconds.
     distance_us: u32,
-    /// From the root to this node by it.
+    /// The latency from the root to this node through the neighbor, in microseconds.
     through_us: u32,
     limb: u32,
 }
 
-/// Batches that went along a tree lately, of which a new child may lack some.
+/// Maximum number of recent batches recorded per tree, for a new child that may lack them.
 const LATEST_MAX: usize = 16;
 
-/// After so many holes in one round the parent is taken for one that leaves messages out (a guess).
+/// Number of holes in one round after which the parent is assumed to drop messages (a guess).
 const HOLES_MAX: u8 = 16;
 
-/// What a probe means to a node.
+/// The classification of a received probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProbeOutcome {
-    /// A new round, or a better root: to be followed and passed on.
+    /// The probe starts a new round or has a better root, and is followed and forwarded.
     New,
-    /// A further copy, by another neighbor.
+    /// The probe is a copy of the current round's, from another neighbor.
     Copy,
-    /// Of a root that gives way to the one that is known here.
+    /// The probe's root loses against the current one.
     Worse,
-    /// Of an earlier round.
+    /// The probe belongs to an earlier round.
     Old,
 }
 
 /// A node's links in one tree.
 #[derive(Debug)]
 pub(crate) struct TreeState {
-    /// Where it begins, once known.
+    /// The root, once it is known.
     pub(super) root: Option<NodeId>,
-    /// The root's last probe; 0: there was none.
+    /// The round of the root's last probe, or 0 if there was none.
     pub(super) round: u64,
-    /// From the root to this node, in microseconds.
+    /// The latency from the root to this node, in microseconds.
     pub(super) distance_us: u32,
-    /// On which limb of the tree this node is.
+    /// The subtree that this node is in, identified by the root's child at its top.
     limb: u32,
-    /// The neighbor from whom messages of the root come.
+    /// The neighbor that pushes the root's messages to this node.
     pub(super) parent: Option<LinkId>,
-    /// Neighbors to whom they are pushed.
+    /// The neighbors to which this node pushes the root's messages.
     pub(super) children: Vec<LinkId>,
-    /// Neighbors that want nothing of it from here, while there was no probe.
+    /// The neighbors that have pruned their link while the tree had no probe.
     pub(super) declined: Vec<LinkId>,
-    /// From whom the last probe came, and with what.
+    /// The paths on which the last probe arrived.
     paths: Vec<ProbePath>,
-    /// A neighbor that is no parent, and brought the last message first.
+    /// A neighbor other than the parent that delivered the last message first.
     pub(super) faster: Option<LinkId>,
-    /// The neighbor that was told last that this link is none of the tree, and when.
+    /// The link that was pruned last, and when.
     pub(super) told: Option<(LinkId, Time)>,
-    /// When the last round came.
+    /// When the last round began here.
     pub(super) heard: Time,
-    /// Since when the next one is due.
+    /// Since when the next round is due.
     due: Option<Time>,
-    /// When a message last went along it; the start of time if none did.
+    /// When the tree last carried a message, or `Time::ZERO` if it never has.
     pub(super) used: Time,
-    /// From when on it carries messages of this node.
+    /// The time from which the tree carries this node's messages.
     established_at: Time,
-    /// Batches that went along it since the last round.
+    /// Number of batches that the tree has carried since the last round.
     carried: u32,
-    /// Whether they were many when this round came.
+    /// Whether the tree was busy in the previous round.
     pub(super) busy: bool,
-    /// Holes in what the parent pushed since the last round.
+    /// Number of holes in the messages that the parent pushed since the last round.
     holes: u8,
-    /// The last batches that went along it, and when; at most [`LATEST_MAX`].
+    /// The tree's most recent batches with their times, at most [`LATEST_MAX`].
     latest: VecDeque<(Time, StreamRange)>,
 }
 
@@ -133,7 +133,7 @@ impl TreeState {
         }
     }
 
-    /// What a probe means. `gone`: the root that is known here takes part no more.
+    /// Classifies a probe. `gone` is set if the current root is no longer alive.
     pub(super) fn classify(&self, probe: &TreeProbe, now: Time, gone: bool) -> ProbeOutcome {
         let Some(root) = self.root.filter(|_| self.round > 0 && !gone && !self.is_overdue(now)) else {
             return ProbeOutcome::New;
@@ -148,7 +148,7 @@ impl TreeState {
         }
     }
 
-    /// Follows a new round.
+    /// Adopts a new round, with the probe's sender as the parent.
     pub(super) fn follow(
         &mut self,
         probe: &TreeProbe,
@@ -163,7 +163,7 @@ impl TreeState {
         self.round = probe.round;
         self.distance_us = distance_us;
         self.limb = limb;
-        // Nobody signs rounds: who leaves messages out could begin one whenever it is to be left.
+        // Rounds are not signed, so a withholding parent could start one to reset its count of holes.
         if now.since(self.heard) >= BUSY_ROUND {
             self.holes = 0;
         }
@@ -179,14 +179,14 @@ impl TreeState {
         self.parent = Some(from);
     }
 
-    /// Begins a round of this node's own.
+    /// Starts a round with this node as the root.
     pub(super) fn begin(&mut self, me: NodeId, round: u64, now: Time) {
         let again = self.root == Some(me) && self.round > 0;
         if !again {
             self.established_at = now + SETUP_TIME;
         }
         self.root = Some(me);
-        // Rounds of another root, whatever it claimed, are not compared with these.
+        // The round numbers of a previous root, whatever it claimed, do not carry over.
         self.round = if again { round.max(self.round.saturating_add(1)) } else { round.max(1) };
         self.distance_us = 0;
         self.limb = 0;
@@ -203,16 +203,16 @@ impl TreeState {
         self.paths.push(ProbePath { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
     }
 
-    /// The neighbor on the shortest way from the root, of those that did not have the last probe
-    /// from here: they are nearer to the root than this node, or on another limb. Others that took
-    /// new parents since may depend on it all the same; the next round parts them.
+    /// Returns the neighbor on the shortest path from the root that does not descend from this node: it is
+    /// nearer to the root, or in another subtree. A neighbor that changed its parent since may form a loop,
+    /// which the next round breaks.
     fn next_parent(&self) -> Option<LinkId> {
         let apart = |way: &&ProbePath| way.distance_us < self.distance_us || way.limb != self.limb;
         let able = self.paths.iter().filter(apart).filter(|way| !self.children.contains(&way.link));
         able.min_by_key(|way| (way.through_us, way.link)).map(|way| way.link)
     }
 
-    /// The link is none of this tree any more. Tells whether it led to the parent.
+    /// Removes a link from the tree. Returns whether it led to the parent.
     pub(super) fn cut(&mut self, link: LinkId) -> bool {
         self.children.retain(|child| *child != link);
         self.declined.retain(|declined| *declined != link);
@@ -226,7 +226,7 @@ impl TreeState {
         was_parent
     }
 
-    /// Takes the next best parent, if the last round showed one.
+    /// Switches to the next best parent, if the last round revealed one.
     pub(super) fn change_parent(&mut self) -> Option<LinkId> {
         self.parent = self.next_parent();
         self.parent
@@ -239,7 +239,7 @@ impl TreeState {
         }
     }
 
-    /// Messages go along it. Tells whether the root had better begin a new round.
+    /// Records that the tree carries a batch. Returns whether a new round is due.
     pub(super) fn note_use(&mut self, now: Time, messages: StreamRange) -> bool {
         self.used = now;
         if self.latest.len() == LATEST_MAX {
@@ -253,29 +253,30 @@ impl TreeState {
         self.is_due(now)
     }
 
-    /// Whether the root had better begin a new round.
+    /// Returns whether the root should start a new round.
     pub(super) fn is_due(&self, now: Time) -> bool {
         let busy = self.carried >= BUSY_MESSAGES && now.since(self.heard) >= BUSY_ROUND;
         self.due.is_some() || (self.round > 0 && busy)
     }
 
-    /// The parent goes on behind a hole. Says whether it may.
+    /// Counts a hole in the messages that the parent pushed. Returns whether the count is within the limit.
     pub(super) fn count_hole(&mut self) -> bool {
         self.holes = self.holes.saturating_add(1);
         self.holes <= HOLES_MAX
     }
 
-    /// Whether many messages go along it: then copies cost much, and what is late is on its way.
+    /// Returns whether the tree carries many messages. Duplicates are then expensive, and late messages are
+    /// usually in flight.
     pub(super) const fn is_busy(&self) -> bool {
         self.busy || self.carried >= BUSY_MESSAGES
     }
 
-    /// Whether it has a root elsewhere, and no way to it.
+    /// Returns whether another node is the root and this node has no parent.
     pub(super) fn is_lost(&self, me: NodeId) -> bool {
         self.round > 0 && self.parent.is_none() && self.root != Some(me)
     }
 
-    /// Whether its first probe was sent a moment ago: nothing takes it yet.
+    /// Returns whether the first probe is so recent that the tree carries no message yet.
     pub(super) fn is_forming(&self, now: Time) -> bool {
         self.round > 0 && now < self.established_at
     }
@@ -284,7 +285,7 @@ impl TreeState {
         self.used > Time::ZERO && now.since(self.used) < LATELY
     }
 
-    /// What went along it this lately.
+    /// Returns the batches that the tree has carried within the last `span`.
     pub(super) fn within(&self, span: Duration, now: Time) -> Vec<StreamRange> {
         self.latest
             .iter()
@@ -293,30 +294,30 @@ impl TreeState {
             .collect()
     }
 
-    /// Whether its root did not probe though it should have.
+    /// Returns whether the root has failed to start a round that was due.
     pub(super) fn is_overdue(&self, now: Time) -> bool {
         self.due.is_some_and(|due| now.since(due) >= OVERDUE)
     }
 
-    /// Whether it carries messages of this node yet.
+    /// Returns whether the tree is ready to carry this node's messages.
     pub(super) fn is_established(&self, now: Time) -> bool {
         now >= self.established_at
     }
 
-    /// What this node tells others of the last round.
+    /// Returns the probe that describes this node's position in the last round.
     pub(super) fn probe(&self, tree: Tree) -> Option<TreeProbe> {
         let root = self.root.filter(|_| self.round > 0)?;
         Some(TreeProbe { tree, root, round: self.round, distance_us: self.distance_us, limb: self.limb })
     }
 }
 
-/// Which of two roots of a shared tree stays: the lower. Node ids are uniform, so that the roots
-/// of eight trees are of no special kind.
+/// Returns the rank of a shared tree's root. The lower rank wins. Node ids are uniformly distributed, so the
+/// roots of the eight trees are not biased towards any kind of node.
 fn rank(root: &NodeId) -> &[u8; 32] {
     root.as_bytes()
 }
 
-/// All trees a node knows.
+/// All trees that this node knows.
 #[derive(Debug, Default)]
 pub(crate) struct Trees {
     table: BTreeMap<Tree, TreeState>,
@@ -343,11 +344,11 @@ impl Trees {
         self.table.len()
     }
 
-    /// The node's place in a tree, made if it has none.
+    /// Returns this node's state in a tree, and creates it if necessary.
     pub(super) fn entry(&mut self, tree: Tree, now: Time) -> &mut TreeState {
         if self.table.len() >= TREES_MAX && !self.table.contains_key(&tree) {
             let own = self.table.iter().filter(|(tree, _)| matches!(tree, Tree::Own(_)));
-            // Whoever speaks of trees that do not exist pushes out no other.
+            // Trees that never carried a message are evicted first, so fake trees cannot displace real ones.
             let silent = own.min_by_key(|(_, state)| (state.used, state.heard));
             if let Some(silent) = silent.map(|(tree, _)| *tree) {
                 self.table.remove(&silent);
@@ -356,7 +357,7 @@ impl Trees {
         self.table.entry(tree).or_insert_with(|| TreeState::new(now))
     }
 
-    /// Forgets trees that nobody used for so long.
+    /// Removes the trees that have been unused for `lifetime`.
     pub(super) fn remove_unused(&mut self, now: Time, lifetime: Duration) {
         self.table.retain(|_, state| now.since(state.used.max(state.heard)) < lifetime);
     }
@@ -389,7 +390,7 @@ mod tests {
         assert!(trees.get(&real).is_some() && trees.get(&Tree::Shared(0)).is_some());
     }
 
-    /// Whoever becomes the root of a tree is not bound by what the one before it claimed.
+    /// A new root is not bound by the round that the previous root claimed.
     #[test]
     fn no_claim_of_a_round_outlives_its_root() {
         let mut state = TreeState::new(at(0));
