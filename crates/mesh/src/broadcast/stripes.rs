@@ -1,9 +1,9 @@
 //! Striped batches: the publisher sends each to one neighbor, which forwards it to all others.
 //!
 //! With n members each uploads less than one copy of the stream, where the publisher would upload n - 1.
-//! This is SplitStream (Castro et al., SOSP 2003) with trees of depth two. A notice tells every neighbor which
-//! forwarder a batch comes from, so that it does not pull what is in flight. `publish::striping` decides when
-//! to stripe (docs/protocol.md section 4.17).
+//! This is SplitStream (Castro et al., SOSP 2003) with trees of depth two. A notice to all neighbors names the
+//! forwarder of each batch, so that they do not pull it while it is in flight. `publish::striping` decides
+//! when to stripe (docs/protocol.md section 4.17).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -310,7 +310,7 @@ pub(crate) fn send_striped(
 
 /// Pushes a batch, or announces it at once: a pending announcement holds only one range of a stream.
 fn push_stripe(env: &mut Env<'_>, parts: &mut StripingParts<'_>, now: Time, id: LinkId, flood: &Flood) {
-    parts.tree.push(env, parts.chunks, now, id, flood);
+    parts.tree.eager_push(env, parts.chunks, now, id, flood);
     parts.tree.flush_ihave(env, parts.streams, id);
 }
 

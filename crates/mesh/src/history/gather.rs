@@ -126,7 +126,7 @@ impl Histories {
             return;
         };
         let channel = fetch.channel.clone();
-        fetch.begin(now, wall_ms, env.broadcast.streams().standing(&channel));
+        fetch.begin(now, wall_ms, env.broadcast.streams().positions_in(&channel));
         let part = part_of(fetch);
         let (ranges, ends) = self.list_history(env, now, &channel, part);
         let all = !env.broadcast.streams().has_skipped();

@@ -49,7 +49,7 @@ impl Node {
                     self.broadcast.serve_chunks(&mut broadcast_env!(self), now, link);
                 }
                 Timer::Repair(stream) => {
-                    self.broadcast.on_repair_timeout(&mut broadcast_env!(self), now, &stream)
+                    self.broadcast.on_repair_timeout(&mut broadcast_env!(self), now, &stream);
                 }
                 Timer::Suspect(node) => {
                     self.membership.on_suspicion_deadline(&mut membership_env!(self), now, node);

@@ -65,7 +65,7 @@ impl JoinBaseline {
             return None;
         }
         if let Some(link) = env.links.get(id) {
-            self.peers.of_mut(link).owed_baseline = Some(own);
+            self.peers.of_mut(link).deferred_baseline = Some(own);
         }
         Some(self.await_baseline(env.cx, now))
     }
@@ -73,7 +73,8 @@ impl JoinBaseline {
     /// Sends the baselines that were deferred until this node knew its own.
     pub(crate) fn send_deferred(&mut self, env: &mut Env<'_>, streams: &StreamTable, now: Time) {
         for id in env.links.flooding_ids() {
-            if let Some(own) = env.links.get(id).and_then(|link| self.peers.of_mut(link).owed_baseline.take())
+            if let Some(own) =
+                env.links.get(id).and_then(|link| self.peers.of_mut(link).deferred_baseline.take())
             {
                 self.send_baseline(env, streams, now, id, own);
             }
@@ -177,7 +178,7 @@ impl JoinBaseline {
         let since = self.waiting_since.filter(|_| !self.known)?;
         // A neighbor that is not joining will send its baseline, so wait for it.
         if env.links.flooding().any(|link| {
-            self.peers.of(link).owed_baseline.is_none() && !self.peers.of(link).provisional_baseline
+            self.peers.of(link).deferred_baseline.is_none() && !self.peers.of(link).provisional_baseline
         }) {
             env.cx.timers.set(Timer::Baseline, now + BASELINE_POLL);
             return None;
@@ -200,8 +201,8 @@ impl JoinBaseline {
 
     /// Returns whether the wait for a baseline has expired on a link that has been up since `since`.
     pub(crate) fn has_timed_out(&self, now: Time, since: Time) -> bool {
-        let is_forming = self.last_full_frame.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
-        now.since(since) >= if is_forming { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT }
+        let is_arriving = self.last_full_frame.is_some_and(|at| now.since(at) < BASELINE_LIMIT);
+        now.since(since) >= if is_arriving { LONG_BASELINE_LIMIT } else { BASELINE_LIMIT }
     }
 
     fn await_baseline(&mut self, cx: &mut Context, now: Time) -> BroadcastEvent {

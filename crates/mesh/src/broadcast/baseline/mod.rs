@@ -15,7 +15,7 @@ use peerchannel_wire::{Channels, Position};
 
 pub(crate) use self::absence::Absence;
 pub(crate) use self::exchange::{Discovery, is_presumed_history, skip_if_history};
-pub(crate) use self::reconnect::was_apart;
+pub(crate) use self::reconnect::is_returning;
 use self::timeline_queue::TimelineQueue;
 pub(crate) use self::timelines::{TimelineOutcome, needs_timeline, request_timeline};
 use crate::context::{Depth, Moment};
@@ -42,7 +42,7 @@ pub(crate) struct JoinBaseline {
 #[derive(Debug, Default)]
 struct Neighbor {
     /// The local positions at link-up, if the neighbor is joining and still waits for this node's baseline.
-    owed_baseline: Option<Vec<Position>>,
+    deferred_baseline: Option<Vec<Position>>,
     /// Whether the neighbor sent its baseline as a transient node, whose timelines lag behind.
     provisional_baseline: bool,
     timelines: TimelineQueue,

@@ -16,7 +16,7 @@ use crate::membership::Membership;
 use crate::time::Time;
 
 /// Time after a member's return during which every new neighbor treats it as returning, not only the first.
-const LATELY: Duration = Duration::from_secs(60);
+const RETURN_WINDOW: Duration = Duration::from_secs(60);
 
 impl JoinBaseline {
     /// Returns a new neighbor's status as inferred before it sends one. Call this before its record is
@@ -71,7 +71,7 @@ impl JoinBaseline {
 
 /// Returns whether a new neighbor may have missed messages since it joined, because it was gone or joined in
 /// another partition. Call this before its new record is merged.
-pub(crate) fn was_apart(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
+pub(crate) fn is_returning(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
     if joining {
         return false;
     }
@@ -80,7 +80,7 @@ pub(crate) fn was_apart(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, join
     match env.membership.members().get(peer) {
         _ if heals => true,
         Some(member) if was_gone(member) => true,
-        Some(_) => env.membership.members().since(peer).is_some_and(|at| now.since(at) < LATELY),
+        Some(_) => env.membership.members().since(peer).is_some_and(|at| now.since(at) < RETURN_WINDOW),
         // Most members are missing from a sampled table.
         None => env.membership.members().is_complete(),
     }

@@ -58,7 +58,7 @@ impl ChunkTransfers {
         if *reassembly.manifest() != large.manifest {
             return ManifestMatch::Conflicting;
         }
-        reassembly.note(from, large.supply, now);
+        reassembly.record_manifest(from, large.supply, now);
         ManifestMatch::Duplicate
     }
 
@@ -77,7 +77,7 @@ impl ChunkTransfers {
         reassembly.refused = is_too_large(env.cx, reassembly.manifest());
         let by_origin = env.links.get(from).is_some_and(|link| link.peer == key.0.origin);
         reassembly.add_source(from, by_origin, now);
-        reassembly.note(from, supply, now);
+        reassembly.record_manifest(from, supply, now);
         for (other, has) in sources.iter() {
             if has >= key.1 && env.links.supports(other, Features::LARGE_MESSAGES) {
                 reassembly.add_source(other, false, now);
@@ -92,7 +92,7 @@ impl ChunkTransfers {
         let Large { stream, hops, route, supply, manifest } = large;
         let (key, hops) = ((stream, manifest.sequence()), hops.saturating_add(1));
         let mut reassembly = Reassembly::new(ManifestHeader { hops, route, manifest }, now);
-        reassembly.note(from, supply, now);
+        reassembly.record_manifest(from, supply, now);
         // The signature is verified with the complete batch. No chunk of history is forwarded before that.
         reassembly.verified = true;
         self.reassemblies.insert(key, reassembly);
@@ -147,7 +147,7 @@ impl ChunkTransfers {
             }
             Put::Wrong => {
                 // The publisher gave this neighbor a different message with the same sequence.
-                reassembly.forget(from);
+                reassembly.remove_source(from);
                 send_chunk_requests(env.cx, &key, vec![(from, ChunkSet::default())]);
                 self.request_chunks(env, now, &key);
                 return None;
@@ -241,8 +241,8 @@ impl ChunkTransfers {
         let Some(reassembly) = self.reassemblies.get_mut(key).filter(|reassembly| reassembly.verified) else {
             return;
         };
-        let asks = reassembly.next(now, &nearest);
-        send_chunk_requests(env.cx, key, asks);
+        let requests = reassembly.assign_shares(now, &nearest);
+        send_chunk_requests(env.cx, key, requests);
     }
 
     /// Adds a neighbor as a source for the reassemblies in a range. `whole` is set if it has all of their
@@ -288,7 +288,7 @@ impl ChunkTransfers {
         key: &MessageId,
     ) -> bool {
         let Some(reassembly) = self.reassemblies.get_mut(key) else { return false };
-        reassembly.forget(from);
+        reassembly.remove_source(from);
         let was_last = reassembly.has_no_source();
         if was_last {
             self.drop_reassembly(streams, key);
@@ -329,7 +329,7 @@ impl ChunkTransfers {
         self.cancel_uploads(env, now, id);
         for key in self.reassemblies.keys() {
             if let Some(reassembly) = self.reassemblies.get_mut(&key) {
-                reassembly.forget(id);
+                reassembly.remove_source(id);
                 self.request_chunks(env, now, &key);
             }
         }
@@ -368,6 +368,7 @@ impl ChunkTransfers {
         Some(stalled)
     }
 
+    /// Drops a reassembly without notifying its sources, so that its message counts as missing again.
     pub(crate) fn drop_reassembly(&mut self, streams: &mut StreamTable, key: &MessageId) {
         let Some(reassembly) = self.reassemblies.remove(key) else { return };
         if reassembly.is_live()
@@ -410,14 +411,15 @@ pub(super) fn may_forward(policy: &Policy, key: &MessageId, reassembly: &Reassem
     reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
 }
 
-pub(crate) fn stop(cx: &mut Context, link: LinkId, key: &MessageId, supply: Supply) {
+/// Cancels the chunks that a neighbor would send after its manifest without a request.
+pub(crate) fn decline_chunks(cx: &mut Context, link: LinkId, key: &MessageId, supply: Supply) {
     if supply != Supply::Asked {
         send_chunk_requests(cx, key, vec![(link, ChunkSet::default())]);
     }
 }
 
-fn send_chunk_requests(cx: &mut Context, key: &MessageId, asks: Vec<ChunkRequest>) {
-    for (link, chunks) in asks {
+fn send_chunk_requests(cx: &mut Context, key: &MessageId, requests: Vec<ChunkRequest>) {
+    for (link, chunks) in requests {
         let (stream, sequence) = key.clone();
         cx.send_control(link, ControlFrame::ChunkPull(ChunkPull { stream, sequence, chunks }));
     }

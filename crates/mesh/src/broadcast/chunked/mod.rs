@@ -4,7 +4,7 @@ mod download;
 mod reassembly;
 mod upload;
 
-pub(crate) use self::download::{ManifestMatch, Reassembled, is_too_large, stop};
+pub(crate) use self::download::{ManifestMatch, Reassembled, decline_chunks, is_too_large};
 use self::reassembly::Reassemblies;
 pub(crate) use self::upload::is_sent_in_chunks;
 use self::upload::{UPLOADS_MAX, UploadQueue};
@@ -31,7 +31,7 @@ impl ChunkTransfers {
     /// Panics in a debug build if an invariant does not hold.
     pub(crate) fn check(&self, config: &Config, links: &Links, depth: Depth) {
         check_bound("bytes of large messages", self.reassemblies.bytes(), config.hold_back_bytes);
-        check_bound("uploads to a neighbor", self.uploads.most(), UPLOADS_MAX);
+        check_bound("uploads to a neighbor", self.uploads.longest_queue(), UPLOADS_MAX);
         if depth == Depth::Full {
             self.last_sent.check(links);
         }

@@ -4,9 +4,9 @@
 //!               first chunk                       its share is complete
 //!  Known ─ask─► Asked ──────────► sending ───────────────────────────► Done
 //!    ▲            │ "later"                                             │ asked for half of
-//!    │            ├────────► Waits ─ has capacity ► Ready, if no other  │ the remaining share
+//!    │            ├─────► Deferred ─ has capacity ► Ready, if no other  │ the remaining share
 //!    │            │                                 source sends yet    │ of another source
-//!    └─ pause ── Silent ◄── timeout                                     ▼
+//!    └ pause ─ TimedOut ◄── timeout                                     ▼
 //! ```
 //! This file only holds state. `download` sends the requests (docs/protocol.md section 4.14).
 
@@ -22,14 +22,14 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 /// Maximum number of sources among which the missing chunks of a message are divided at once.
-const SHARES: usize = 3;
+const SOURCES_MAX: usize = 3;
 
 /// Minimum number of chunks in a share that is split again. Of a smaller share, half is already in flight (a
 /// guess).
 const SPLIT_MIN: usize = 8;
 
 /// Duration of a transfer after which a source with the complete message takes over part of it (a guess).
-const LONG: Duration = Duration::from_secs(1);
+const SLOW_TRANSFER: Duration = Duration::from_secs(1);
 
 /// Time without a new chunk after which a reassembly may be evicted for another (a guess).
 const STALLED: Duration = Duration::from_secs(2);
@@ -54,7 +54,7 @@ enum SourceState {
 #[derive(Debug)]
 struct Source {
     link: LinkId,
-    standing: SourceState,
+    state: SourceState,
     /// The chunks that the source is to send. Once chunks arrive, the shares of asked sources do not overlap.
     share: ChunkSet,
     /// When the source was last asked, or last sent a chunk.
@@ -137,7 +137,7 @@ impl Reassembly {
 
     /// Returns whether chunks have arrived or have been requested.
     pub(super) fn is_arriving(&self) -> bool {
-        self.has_begun() || self.sources.iter().any(|source| source.standing == SourceState::Asked)
+        self.has_begun() || self.sources.iter().any(|source| source.state == SourceState::Asked)
     }
 
     pub(super) fn has_source(&self, link: LinkId) -> bool {
@@ -162,7 +162,7 @@ impl Reassembly {
 
     /// Returns a cancellation for every source that was asked for chunks.
     pub(super) fn cancellations(&self) -> Vec<ChunkRequest> {
-        let idle = |source: &&Source| matches!(source.standing, SourceState::Known | SourceState::TimedOut);
+        let idle = |source: &&Source| matches!(source.state, SourceState::Known | SourceState::TimedOut);
         let asked = self.sources.iter().filter(|source| !idle(source));
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
@@ -177,22 +177,22 @@ impl Reassembly {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
                 source.whole |= whole;
-                if source.standing == SourceState::Deferred {
-                    source.standing = SourceState::Ready;
+                if source.state == SourceState::Deferred {
+                    source.state = SourceState::Ready;
                 }
             }
             None => {
-                let (standing, share) = (SourceState::Known, ChunkSet::default());
-                self.sources.push(Source { link, standing, share, heard: now, sent_manifest: false, whole });
+                let (state, share) = (SourceState::Known, ChunkSet::default());
+                self.sources.push(Source { link, state, share, heard: now, sent_manifest: false, whole });
             }
         }
     }
 
     /// Records that a neighbor sent the same manifest, and how it supplies the chunks.
-    pub(super) fn note(&mut self, link: LinkId, supply: Supply, now: Time) {
+    pub(super) fn record_manifest(&mut self, link: LinkId, supply: Supply, now: Time) {
         self.add_source(link, false, now);
         let all = || self.assembly.missing().clone();
-        let (standing, share) = match supply {
+        let (state, share) = match supply {
             Supply::Asked => (SourceState::Known, ChunkSet::default()),
             Supply::Follows => (SourceState::Asked, all()),
             Supply::Later => (SourceState::Deferred, all()),
@@ -201,20 +201,20 @@ impl Reassembly {
         source.sent_manifest = true;
         // With `Supply::Asked`, an earlier request stays valid.
         if supply != Supply::Asked {
-            (source.standing, source.share, source.heard) = (standing, share, now);
+            (source.state, source.share, source.heard) = (state, share, now);
         }
     }
 
     /// Records that a source serves other neighbors first.
     pub(super) fn postpone(&mut self, link: LinkId) {
-        let asked = |source: &&mut Source| source.link == link && source.standing == SourceState::Asked;
+        let asked = |source: &&mut Source| source.link == link && source.state == SourceState::Asked;
         if let Some(source) = self.sources.iter_mut().find(asked) {
-            source.standing = SourceState::Deferred;
+            source.state = SourceState::Deferred;
         }
     }
 
     /// Removes a source that lacks the message or has disconnected.
-    pub(super) fn forget(&mut self, link: LinkId) {
+    pub(super) fn remove_source(&mut self, link: LinkId) {
         self.sources.retain(|source| source.link != link);
     }
 
@@ -236,8 +236,7 @@ impl Reassembly {
             source.heard = now;
             let was_assigned = source.share.remove(index);
             if was_assigned {
-                source.standing =
-                    if source.share.is_empty() { SourceState::Done } else { SourceState::Asked };
+                source.state = if source.share.is_empty() { SourceState::Done } else { SourceState::Asked };
             }
             was_assigned
         });
@@ -245,13 +244,13 @@ impl Reassembly {
         for source in self.sources.iter_mut().filter(|s| s.link != from && s.share.contains(index)) {
             if was_assigned {
                 // This source would send the same chunks as the sender.
-                (source.standing, source.share) = (SourceState::Known, ChunkSet::default());
+                (source.state, source.share) = (SourceState::Known, ChunkSet::default());
                 cancellations.push((source.link, ChunkSet::default()));
             } else {
                 // The sender was replaced as a source, so only this chunk is no longer needed.
                 source.share.remove(index);
                 if source.share.is_empty() {
-                    source.standing = SourceState::Done;
+                    source.state = SourceState::Done;
                 }
             }
         }
@@ -260,38 +259,38 @@ impl Reassembly {
 
     /// Assigns unrequested chunks to sources, and returns the requests. `nearest` lists the available
     /// neighbors by ascending RTT.
-    pub(super) fn next(&mut self, now: Time, nearest: &[LinkId]) -> Vec<ChunkRequest> {
-        let asked = self.sources.iter().filter(|source| source.standing == SourceState::Asked);
+    pub(super) fn assign_shares(&mut self, now: Time, nearest: &[LinkId]) -> Vec<ChunkRequest> {
+        let asked = self.sources.iter().filter(|source| source.state == SourceState::Asked);
         let open = asked.fold(self.missing().clone(), |open, source| open.without(&source.share));
-        let place = |link: LinkId| nearest.iter().position(|near| *near == link);
-        let mut able: Vec<(usize, usize)> = self
+        let rank = |link: LinkId| nearest.iter().position(|near| *near == link);
+        let mut eligible: Vec<(usize, usize)> = self
             .sources
             .iter()
             .enumerate()
             .filter(|(_, source)| {
-                matches!(source.standing, SourceState::Known | SourceState::Ready | SourceState::Done)
+                matches!(source.state, SourceState::Known | SourceState::Ready | SourceState::Done)
             })
-            .filter_map(|(index, source)| Some((place(source.link)?, index)))
+            .filter_map(|(index, source)| Some((rank(source.link)?, index)))
             .collect();
-        able.sort_unstable();
+        eligible.sort_unstable();
         if open.is_empty() {
-            return self.help(now, &able);
+            return self.rebalance(now, &eligible);
         }
         // Before the first chunk, one source is enough: the first to send is retained.
-        let parts = if self.has_begun() { SHARES.min(able.len()) } else { 1 };
+        let parts = if self.has_begun() { SOURCES_MAX.min(eligible.len()) } else { 1 };
         let shares = open.split(parts);
-        able.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
+        eligible.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }
 
     /// Gives half of the largest remaining share to a source that has finished its own. In a long transfer, a
     /// source with the complete message qualifies too, since the sender or its path from the publisher may be
     /// slow.
-    fn help(&mut self, now: Time, able: &[(usize, usize)]) -> Vec<ChunkRequest> {
-        let long = self.began.is_some_and(|began| now.since(began) >= LONG);
-        let helps = |source: &Source| source.standing == SourceState::Done || long && source.whole;
-        let done = able.iter().find(|(_, index)| helps(&self.sources[*index]));
+    fn rebalance(&mut self, now: Time, eligible: &[(usize, usize)]) -> Vec<ChunkRequest> {
+        let long = self.began.is_some_and(|began| now.since(began) >= SLOW_TRANSFER);
+        let helps = |source: &Source| source.state == SourceState::Done || long && source.whole;
+        let done = eligible.iter().find(|(_, index)| helps(&self.sources[*index]));
         let busy = (0..self.sources.len())
-            .filter(|index| self.sources[*index].standing == SourceState::Asked)
+            .filter(|index| self.sources[*index].state == SourceState::Asked)
             .max_by_key(|index| self.sources[*index].share.len());
         let (Some((_, helper)), Some(busy)) = (done, busy) else { return Vec::new() };
         if self.sources[busy].share.len() < SPLIT_MIN {
@@ -304,7 +303,7 @@ impl Reassembly {
 
     fn ask(&mut self, index: usize, share: ChunkSet, now: Time) -> ChunkRequest {
         let source = &mut self.sources[index];
-        (source.standing, source.heard) = (SourceState::Asked, now);
+        (source.state, source.heard) = (SourceState::Asked, now);
         source.share.clone_from(&share);
         (source.link, share)
     }
@@ -317,20 +316,20 @@ impl Reassembly {
         timeout: impl Fn(LinkId) -> Duration,
     ) -> Vec<ChunkRequest> {
         let mut cancellations = Vec::new();
-        for source in self.sources.iter_mut().filter(|source| source.standing == SourceState::Asked) {
+        for source in self.sources.iter_mut().filter(|source| source.state == SourceState::Asked) {
             if now.since(source.heard) >= timeout(source.link) {
-                (source.standing, source.share) = (SourceState::TimedOut, ChunkSet::default());
+                (source.state, source.share) = (SourceState::TimedOut, ChunkSet::default());
                 cancellations.push((source.link, ChunkSet::default()));
             }
         }
-        let idle = |source: &Source| match source.standing {
+        let idle = |source: &Source| match source.state {
             SourceState::TimedOut => true,
             SourceState::Deferred => now.since(source.heard) >= timeout(source.link) * 3,
             _ => false,
         };
         if self.sources.iter().all(idle) {
             for source in &mut self.sources {
-                source.standing = SourceState::Known;
+                source.state = SourceState::Known;
             }
         }
         cancellations
@@ -396,8 +395,8 @@ impl Reassemblies {
     /// Returns the longest-stalled reassembly, if `size` more bytes would exceed `limit`.
     pub(super) fn eviction_candidate(&self, now: Time, size: usize, limit: usize) -> Option<MessageId> {
         let crowded = self.bytes + size > limit;
-        let still = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);
-        still
+        let stalled = self.table.iter().filter(|(_, reassembly)| now.since(reassembly.progress) >= STALLED);
+        stalled
             .min_by_key(|(_, reassembly)| reassembly.progress)
             .map(|(key, _)| key.clone())
             .filter(|_| crowded)
@@ -439,57 +438,57 @@ mod tests {
     }
 
     #[test]
-    fn one_is_asked_and_whoever_sends_first_is_kept() {
+    fn first_source_to_send_cancels_the_others() {
         let (mut reassembly, body) = reassembly(8);
-        reassembly.note(LinkId(1), Supply::Later, at(0));
-        assert_eq!(reassembly.next(at(0), &NEAREST), [], "nobody else has it");
-        reassembly.note(LinkId(2), Supply::Asked, at(0));
-        reassembly.note(LinkId(3), Supply::Asked, at(0));
-        assert_eq!(sizes(&reassembly.next(at(0), &NEAREST)), [(3, 8)], "the nearest");
-        assert_eq!(reassembly.next(at(1), &NEAREST), []);
+        reassembly.record_manifest(LinkId(1), Supply::Later, at(0));
+        assert_eq!(reassembly.assign_shares(at(0), &NEAREST), [], "there is no other source");
+        reassembly.record_manifest(LinkId(2), Supply::Asked, at(0));
+        reassembly.record_manifest(LinkId(3), Supply::Asked, at(0));
+        assert_eq!(sizes(&reassembly.assign_shares(at(0), &NEAREST)), [(3, 8)], "the nearest");
+        assert_eq!(reassembly.assign_shares(at(1), &NEAREST), []);
         reassembly.postpone(LinkId(3));
-        assert_eq!(sizes(&reassembly.next(at(1), &NEAREST)), [(2, 8)]);
+        assert_eq!(sizes(&reassembly.assign_shares(at(1), &NEAREST)), [(2, 8)]);
         assert_eq!(take(&mut reassembly, &body, 1, 0, 5), [2, 3], "others would send the same");
         assert_eq!(take(&mut reassembly, &body, 1, 1, 6), []);
-        assert_eq!(reassembly.next(at(7), &NEAREST), []);
+        assert_eq!(reassembly.assign_shares(at(7), &NEAREST), []);
     }
 
     #[test]
-    fn when_the_sender_is_lost_several_send_the_rest_and_help_each_other() {
+    fn lost_sender_is_replaced_by_parallel_sources() {
         let (mut reassembly, body) = reassembly(40);
         for link in 1..=3 {
-            reassembly.note(LinkId(link), Supply::Asked, at(0));
+            reassembly.record_manifest(LinkId(link), Supply::Asked, at(0));
         }
-        reassembly.note(LinkId(4), Supply::Follows, at(0));
+        reassembly.record_manifest(LinkId(4), Supply::Follows, at(0));
         for index in 0..10 {
             assert_eq!(take(&mut reassembly, &body, 4, index, 5), []);
         }
-        reassembly.forget(LinkId(4));
-        assert_eq!(sizes(&reassembly.next(at(9), &NEAREST)), [(3, 10), (1, 10), (2, 10)]);
+        reassembly.remove_source(LinkId(4));
+        assert_eq!(sizes(&reassembly.assign_shares(at(9), &NEAREST)), [(3, 10), (1, 10), (2, 10)]);
         for index in 10..20 {
             assert_eq!(take(&mut reassembly, &body, 3, index, 10), []);
         }
-        let asks = reassembly.next(at(11), &NEAREST);
+        let asks = reassembly.assign_shares(at(11), &NEAREST);
         assert_eq!(asks.len(), 2);
         assert!(asks.iter().all(|(_, chunks)| chunks.len() == 5));
         assert_eq!(asks[1].0, LinkId(3), "it is done, and takes half of another's");
     }
 
     #[test]
-    fn who_sends_nothing_is_replaced_and_asked_again_at_last() {
+    fn silent_source_is_replaced_and_retried_last() {
         let (mut reassembly, _) = reassembly(8);
-        reassembly.note(LinkId(1), Supply::Follows, at(0));
-        reassembly.note(LinkId(2), Supply::Asked, at(0));
+        reassembly.record_manifest(LinkId(1), Supply::Follows, at(0));
+        reassembly.record_manifest(LinkId(2), Supply::Asked, at(0));
         let timeout = |_| Duration::from_millis(100);
         assert_eq!(reassembly.time_out_sources(at(99), timeout), []);
         assert_eq!(sizes(&reassembly.time_out_sources(at(100), timeout)), [(1, 0)]);
-        assert_eq!(sizes(&reassembly.next(at(100), &NEAREST)), [(2, 8)]);
+        assert_eq!(sizes(&reassembly.assign_shares(at(100), &NEAREST)), [(2, 8)]);
         assert_eq!(sizes(&reassembly.time_out_sources(at(200), timeout)), [(2, 0)]);
-        assert_eq!(sizes(&reassembly.next(at(200), &NEAREST)), [(1, 8)]);
+        assert_eq!(sizes(&reassembly.assign_shares(at(200), &NEAREST)), [(1, 8)]);
     }
 
     #[test]
-    fn only_what_stands_still_makes_room() {
+    fn only_stalled_reassemblies_are_evicted() {
         let mut reassemblies = Reassemblies::default();
         let key = |n: u64| {
             let (origin, epoch) =
@@ -504,7 +503,7 @@ mod tests {
         }
         let size = 4 * CHUNK_BYTES;
         assert_eq!(reassemblies.eviction_candidate(at(2050), size, 3 * size), None, "there is room");
-        assert_eq!(reassemblies.eviction_candidate(at(2050), size, 2 * size), None, "both come");
+        assert_eq!(reassemblies.eviction_candidate(at(2050), size, 2 * size), None, "neither has stalled");
         assert_eq!(reassemblies.eviction_candidate(at(2500), size, 2 * size), Some(key(1)));
         reassemblies.remove(&key(1));
         assert_eq!(reassemblies.bytes(), size);

@@ -10,9 +10,9 @@ use crate::broadcast::env::tests::{Lower, flood};
 use crate::broadcast::stream::{Sources, StreamTable};
 use crate::context::MessageId;
 
-/// Starts the reassembly of a verified message of two chunks from link 1.
+/// Starts the reassembly of a verified message of four chunks from link 1.
 fn begin(lower: &mut Lower) -> (ChunkTransfers, MessageId, Large) {
-    let Flood { stream, hops, route, batch } = flood(&lower.stream(1), 1, 2 * CHUNK_BYTES, Route::AllLinks);
+    let Flood { stream, hops, route, batch } = flood(&lower.stream(1), 1, 4 * CHUNK_BYTES, Route::AllLinks);
     let key = (stream.clone(), batch.first());
     let large =
         Large { stream, hops, route, supply: Supply::Follows, manifest: batch.manifest().unwrap().clone() };
@@ -31,9 +31,9 @@ fn last_chunk_completes_the_batch_and_frees_memory() {
         chunks.match_manifest(Time::ZERO, LinkId(2), &key, &Large { supply: Supply::Asked, ..large }),
         ManifestMatch::Duplicate
     );
-    for index in 0..2 {
+    for index in 0..4 {
         assert!(chunks.take_complete(&mut lower.cx, &mut streams, &key).is_none());
-        assert_eq!(chunks.reserved_bytes(), 2 * CHUNK_BYTES);
+        assert_eq!(chunks.reserved_bytes(), 4 * CHUNK_BYTES);
         let chunk =
             Chunk { stream: key.0.clone(), sequence: key.1, index, data: vec![7; CHUNK_BYTES].into() };
         assert!(
@@ -43,7 +43,7 @@ fn last_chunk_completes_the_batch_and_frees_memory() {
         );
     }
     let complete = chunks.take_complete(&mut lower.cx, &mut streams, &key).unwrap();
-    assert_eq!(complete.flood.batch.payload_bytes(), 2 * CHUNK_BYTES);
+    assert_eq!(complete.flood.batch.payload_bytes(), 4 * CHUNK_BYTES);
     assert_eq!((complete.sources, chunks.reserved_bytes()), (vec![LinkId(1), LinkId(2)], 0));
 }
 

@@ -33,7 +33,7 @@ const UNCHUNKED_MAX: usize = 256 * 1024;
 const UPLOAD_SLOTS: usize = 3;
 
 /// Time after which an unfinished upload stops occupying a slot, so that a slow neighbor blocks no other.
-const TURN: Duration = Duration::from_secs(1);
+const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of pending uploads per neighbor. The neighbor repeats a request that is dropped.
 pub(super) const UPLOADS_MAX: usize = 256;
@@ -70,12 +70,12 @@ pub(crate) struct UploadQueue {
 
 impl UploadQueue {
     /// Returns the largest number of pending uploads to any neighbor.
-    pub(super) fn most(&self) -> usize {
+    pub(super) fn longest_queue(&self) -> usize {
         self.by_link.values().map(VecDeque::len).max().unwrap_or_default()
     }
 
-    fn due(&mut self, key: &MessageId, link: LinkId) -> Option<&mut Upload> {
-        self.by_message.get_mut(key)?.iter_mut().find(|due| due.link == link)
+    fn get_mut(&mut self, key: &MessageId, link: LinkId) -> Option<&mut Upload> {
+        self.by_message.get_mut(key)?.iter_mut().find(|upload| upload.link == link)
     }
 
     /// Records the chunks that a neighbor wants. Returns whether the upload has a slot, or `None` if the
@@ -96,9 +96,9 @@ impl UploadQueue {
             queue.push_back(key.clone());
         }
         let uploads = self.by_message.entry(key.clone()).or_default();
-        if let Some(due) = uploads.iter_mut().find(|due| due.link == link) {
-            due.wanted = wanted;
-            return Some(due.since.is_some());
+        if let Some(upload) = uploads.iter_mut().find(|upload| upload.link == link) {
+            upload.wanted = wanted;
+            return Some(upload.since.is_some());
         }
         let now_served = may_begin(uploads, size, now);
         uploads.push(Upload { link, wanted, since: now_served.then_some(now) });
@@ -106,9 +106,9 @@ impl UploadQueue {
     }
 
     /// Removes the upload of a message to a neighbor.
-    fn settle(&mut self, key: &MessageId, link: LinkId) {
+    fn remove(&mut self, key: &MessageId, link: LinkId) {
         if let Some(uploads) = self.by_message.get_mut(key) {
-            uploads.retain(|due| due.link != link);
+            uploads.retain(|upload| upload.link != link);
             if uploads.is_empty() {
                 self.by_message.remove(key);
             }
@@ -152,17 +152,18 @@ impl UploadQueue {
         let Some(uploads) = self.by_message.get_mut(key) else { return Vec::new() };
         let mut begun = Vec::new();
         while may_begin(uploads, size, now)
-            && let Some(due) = uploads.iter_mut().find(|due| due.since.is_none())
+            && let Some(upload) = uploads.iter_mut().find(|upload| upload.since.is_none())
         {
-            (due.since, due.wanted) = (Some(now), ChunkSet::default());
-            begun.push(due.link);
+            (upload.since, upload.wanted) = (Some(now), ChunkSet::default());
+            begun.push(upload.link);
         }
         begun
     }
 }
 
 fn may_begin(uploads: &[Upload], size: usize, now: Time) -> bool {
-    let served = uploads.iter().filter(|due| due.since.is_some_and(|since| now.since(since) < TURN));
+    let served =
+        uploads.iter().filter(|upload| upload.since.is_some_and(|since| now.since(since) < SLOT_TIMEOUT));
     !is_sent_in_chunks(size) || served.count() < UPLOAD_SLOTS
 }
 
@@ -180,10 +181,10 @@ impl ChunkTransfers {
 
         let (size, chunks) = (large.manifest.size(), large.manifest.chunks());
         // This node may itself still be waiting for the chunks.
-        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
+        let is_arriving = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
         large.supply = Supply::Asked;
         if edge && let Some(served) = self.uploads.enqueue(&key, id, ChunkSet::first_of(chunks), size, now) {
-            large.supply = if served && comes { Supply::Follows } else { Supply::Later };
+            large.supply = if served && is_arriving { Supply::Follows } else { Supply::Later };
         }
         if large.hops > 0 {
             env.cx.stats.forwarded += 1;
@@ -207,9 +208,9 @@ impl ChunkTransfers {
     ) -> bool {
         let Some(mut large) = self.manifest_frame(env, to, key) else { return false };
         let all = ChunkSet::first_of(large.manifest.chunks());
-        let owed = self.uploads.enqueue(key, to, all, large.manifest.size(), now);
+        let queued = self.uploads.enqueue(key, to, all, large.manifest.size(), now);
         (large.hops, large.route) = (hops, peerchannel_wire::Route::History);
-        large.supply = if owed.is_some() { Supply::Follows } else { Supply::Asked };
+        large.supply = if queued.is_some() { Supply::Follows } else { Supply::Asked };
         env.cx.push_output(Output::Data { link: to, frame: DataFrame::Large(large) });
         env.cx.timers.set_by(Timer::Chunks, now + TICK);
         self.serve_chunks(env, now, to);
@@ -223,17 +224,17 @@ impl ChunkTransfers {
         let ChunkPull { stream, sequence, mut chunks } = pull;
         let key = (stream, sequence);
         if chunks.is_empty() {
-            self.uploads.settle(&key, from);
+            self.uploads.remove(&key, from);
             return self.serve_next(env, now, &key);
         }
         let Some(manifest) = self.manifest_of(env, &key) else {
             return refuse_chunks(env.cx, from, &key);
         };
         chunks.truncate(manifest.chunks());
-        let comes = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
+        let is_arriving = self.reassemblies.get(&key).is_none_or(Reassembly::is_arriving);
         match self.uploads.enqueue(&key, from, chunks, manifest.size(), now) {
             Some(served) => {
-                if !served || !comes {
+                if !served || !is_arriving {
                     let later = ChunksLater { stream: key.0, sequence: key.1 };
                     env.cx.send_control(from, ControlFrame::ChunksLater(later));
                 }
@@ -282,13 +283,13 @@ impl ChunkTransfers {
     ) {
         let Some(uploads) = self.uploads.by_message.get_mut(key) else { return };
         let mut to = Vec::new();
-        for due in uploads.iter_mut().filter(|due| due.since.is_some()) {
-            let link = env.links.get(due.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
+        for upload in uploads.iter_mut().filter(|upload| upload.since.is_some()) {
+            let link = env.links.get(upload.link).filter(|l| l.carries_floods() && l.bulk == Level::Low);
             if let Some(link) = link
-                && due.wanted.remove(index)
+                && upload.wanted.remove(index)
             {
                 *self.last_sent.of_mut(link) = now;
-                to.push((due.link, due.wanted.is_empty()));
+                to.push((upload.link, upload.wanted.is_empty()));
             }
         }
         for (link, over) in to {
@@ -306,7 +307,7 @@ impl ChunkTransfers {
         if is_sent_in_chunks(size) {
             self.uploads.leave_queue(key, link);
         } else {
-            self.uploads.settle(key, link);
+            self.uploads.remove(key, link);
         }
     }
 
@@ -327,9 +328,9 @@ impl ChunkTransfers {
                 *self.last_sent.of_mut(link) = now;
             }
             send_chunk(env.cx, to, &key, index, data);
-            let over = self.uploads.due(&key, to).is_some_and(|due| {
-                due.wanted.remove(index);
-                due.wanted.is_empty()
+            let over = self.uploads.get_mut(&key, to).is_some_and(|upload| {
+                upload.wanted.remove(index);
+                upload.wanted.is_empty()
             });
             if over {
                 self.finish_upload(env, &key, to);
@@ -344,10 +345,13 @@ impl ChunkTransfers {
         loop {
             let key = self.uploads.by_link.get(&to)?.get(place)?.clone();
             place += 1;
-            let due = self.uploads.due(&key, to);
-            let Some(due) = due.filter(|due| due.since.is_some() && !due.wanted.is_empty()) else { continue };
+            let upload = self.uploads.get_mut(&key, to);
+            let Some(upload) = upload.filter(|upload| upload.since.is_some() && !upload.wanted.is_empty())
+            else {
+                continue;
+            };
             if let Some(reassembly) = self.reassemblies.get(&key) {
-                let index = due
+                let index = upload
                     .wanted
                     .first_outside(reassembly.missing())
                     .filter(|_| may_forward(env.policy, &key, reassembly));
@@ -356,7 +360,7 @@ impl ChunkTransfers {
                 }
                 continue;
             }
-            let index = due.wanted.first_outside(&ChunkSet::default());
+            let index = upload.wanted.first_outside(&ChunkSet::default());
             let retained = env.store.find(&key.0, key.1).map(|retained| &retained.batch);
             let body = retained.and_then(|batch| match batch.messages().next() {
                 Some((_, Body::Payload(body))) => Some((batch.manifest()?, body)),
@@ -365,7 +369,7 @@ impl ChunkTransfers {
             if let (Some(index), Some((manifest, body))) = (index, body) {
                 return Some((key, index, body.slice(manifest.place(index))));
             }
-            self.uploads.settle(&key, to);
+            self.uploads.remove(&key, to);
             place -= 1;
             refuse_chunks(env.cx, to, &key);
         }
@@ -387,14 +391,15 @@ impl ChunkTransfers {
         for key in keys {
             let retained = self.manifest_of(env, &key).is_some();
             // An upload that was fully sent but never confirmed expires.
-            let has_all = |due: &Upload| {
-                due.wanted.is_empty() && due.since.is_some_and(|since| now.since(since) >= TURN)
+            let has_all = |upload: &Upload| {
+                upload.wanted.is_empty() && upload.since.is_some_and(|since| now.since(since) >= SLOT_TIMEOUT)
             };
             let uploads = self.uploads.by_message.get(&key).into_iter().flatten();
-            let over =
-                uploads.filter(|due| !retained || has_all(due)).map(|due| (due.link, due.wanted.is_empty()));
+            let over = uploads
+                .filter(|upload| !retained || has_all(upload))
+                .map(|upload| (upload.link, upload.wanted.is_empty()));
             for (link, has_all) in over.collect::<Vec<_>>() {
-                self.uploads.settle(&key, link);
+                self.uploads.remove(&key, link);
                 if !has_all {
                     refuse_chunks(env.cx, link, &key);
                 }
@@ -410,7 +415,7 @@ impl ChunkTransfers {
     /// Cancels the uploads on a link that no longer carries messages.
     pub(crate) fn cancel_uploads(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         for key in self.uploads.by_link.remove(&id).unwrap_or_default() {
-            self.uploads.settle(&key, id);
+            self.uploads.remove(&key, id);
             self.serve_next(env, now, &key);
         }
     }

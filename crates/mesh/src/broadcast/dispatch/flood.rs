@@ -108,7 +108,7 @@ impl Broadcast {
         now: Time,
         flood: Flood,
         sources: &[LinkId],
-        told: &[LinkId],
+        forwarded_to: &[LinkId],
     ) {
         let is_bulk = flood.is_bulk();
         let Flood { stream, hops, route, batch } = flood;
@@ -137,7 +137,7 @@ impl Broadcast {
         if fresh > 0
             && let Some(inbound) = self.streams.get_mut(&stream)
         {
-            inbound.flow_mut().note(now, &batch);
+            inbound.flow_mut().note_new_messages(now, &batch);
         }
         self.recovery.note_activity(env, now);
         if let Some(first) = sources.first().filter(|first| env.links.get(**first).is_some()) {
@@ -149,26 +149,30 @@ impl Broadcast {
             }
         }
         let keyed = batch.keys().next().is_some();
-        let passed_on = if barred.is_empty() {
+        let forwardable = if barred.is_empty() {
             Some(batch)
         } else {
             batch.withhold(|sequence| barred.contains(&sequence)).map(Arc::new)
         };
-        let mut waits = false;
-        if let Some(batch) = passed_on {
+        let mut relayed = false;
+        if let Some(batch) = forwardable {
             env.store.keep(&stream, Retained { batch: batch.clone(), hops, route });
             // A batch without new messages was forwarded before. Forwarding it again would make a batch with
             // a withheld body circulate for as long as that body is missing.
             if fresh > 0 {
-                let have = if told.is_empty() { Cow::from(sources) } else { [sources, told].concat().into() };
+                let have = if forwarded_to.is_empty() {
+                    Cow::from(sources)
+                } else {
+                    [sources, forwarded_to].concat().into()
+                };
                 let flood = Flood { stream: stream.clone(), hops, route, batch };
-                waits = self.striping.forward_striped(env, &mut striping_parts!(self), now, &flood, &have)
+                relayed = self.striping.forward_striped(env, &mut striping_parts!(self), now, &flood, &have)
                     || self.tree.forward(env, &self.streams, &mut self.chunks, now, &flood, &have)
-                    || !told.is_empty();
+                    || !forwarded_to.is_empty();
             }
         }
         // On a shared tree, this node may have to relay the next message without notice.
-        let used = waits || route != Route::OwnTree;
+        let used = relayed || route != Route::OwnTree;
         // Keyed messages are pushed to all members, so they never count towards suppression.
         if fresh > 0
             && (used || !keyed)

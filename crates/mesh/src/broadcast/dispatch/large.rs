@@ -6,7 +6,7 @@
 use peerchannel_wire::{Chunk, Large, Route, Sequence, StreamId};
 
 use super::{Broadcast, recovery_parts};
-use crate::broadcast::chunked::{ManifestMatch, Reassembled, is_too_large, stop};
+use crate::broadcast::chunked::{ManifestMatch, Reassembled, decline_chunks, is_too_large};
 use crate::broadcast::env::{BroadcastEvent, Env};
 use crate::broadcast::repair::Advertised;
 use crate::broadcast::stream::{Evidence, FollowError, Loss};
@@ -24,7 +24,7 @@ impl Broadcast {
         }
         if self.lacks_certificate(env, from, key.0.origin) {
             // The message is pulled like any missing one, until its publisher's certificate arrives.
-            stop(env.cx, from, &key, large.supply);
+            decline_chunks(env.cx, from, &key, large.supply);
             return self.recovery.note_source(
                 env,
                 &mut recovery_parts!(self),
@@ -63,7 +63,7 @@ impl Broadcast {
             (&key.0, key.1),
             large.manifest.published_ms(),
         ) {
-            return stop(env.cx, from, &key, large.supply);
+            return decline_chunks(env.cx, from, &key, large.supply);
         }
         // Of a message that is too large, only the signature is verified.
         let refused = is_too_large(env.cx, &large.manifest);
@@ -75,7 +75,7 @@ impl Broadcast {
             self.reserve_memory(env, now, large.manifest.size(), next)
         };
         if !fits || !env.cx.jobs.has_room_of(key.0.origin, large.manifest.encoded_len()) {
-            stop(env.cx, from, &key, large.supply);
+            decline_chunks(env.cx, from, &key, large.supply);
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
             return env.cx.overloaded("large messages");
         }
@@ -113,7 +113,7 @@ impl Broadcast {
             Some(ManifestMatch::New) if self.reserve_memory(env, now, large.manifest.size(), true) => {
                 self.chunks.begin_history(env.cx, now, from, large);
             }
-            _ => stop(env.cx, from, &key, large.supply),
+            _ => decline_chunks(env.cx, from, &key, large.supply),
         }
     }
 
@@ -211,7 +211,7 @@ impl Broadcast {
     /// Declines the chunks of an unwanted manifest, and counts it as a duplicate.
     fn reject_manifest(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, large: &Large) {
         let key = (large.stream.clone(), large.manifest.sequence());
-        stop(env.cx, from, &key, large.supply);
+        decline_chunks(env.cx, from, &key, large.supply);
         self.tree.prune_on_duplicate(env, now, from, large.stream.origin, large.route);
         self.recovery.count_duplicates(env, now, from, 1);
     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use peerchannel_wire::{Epoch, Features, NodeId};
 
 use super::{Broadcast, recovery_parts};
-use crate::broadcast::baseline::was_apart;
+use crate::broadcast::baseline::is_returning;
 use crate::broadcast::env::Env;
-use crate::broadcast::repair::tell_ended;
+use crate::broadcast::repair::send_ended_positions;
 use crate::context::Context;
 use crate::input::LinkId;
 use crate::links::NeighborStatus;
@@ -23,7 +23,7 @@ impl Broadcast {
         peer: NodeId,
         joining: bool,
     ) -> bool {
-        was_apart(env, now, id, peer, joining)
+        is_returning(env, now, id, peer, joining)
     }
 
     pub(crate) fn status_on_arrival(
@@ -38,7 +38,7 @@ impl Broadcast {
     }
 
     pub(crate) fn tell_ended(&self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        tell_ended(env, &self.streams, now, id);
+        send_ended_positions(env, &self.streams, now, id);
     }
 
     /// Sends a joining neighbor its baseline, now or as soon as this node knows its own.
@@ -52,7 +52,7 @@ impl Broadcast {
     }
 
     pub(crate) fn tell_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        self.tree.tell_trees(env, now, id);
+        self.tree.advertise_trees(env, now, id);
     }
 
     /// Resumes the streams that a new neighbor relies on this node for: its own, or all if it lacks trees.

@@ -84,7 +84,7 @@ impl Broadcast {
         self.recovery.offer(env, &mut recovery_parts!(self), now, to, ranges);
     }
 
-    pub(crate) fn onward(
+    pub(crate) fn roll_call_peers(
         &self,
         cx: &Context,
         links: &Links,
@@ -93,7 +93,7 @@ impl Broadcast {
         origin: NodeId,
         route: Route,
     ) -> Vec<LinkId> {
-        self.tree.onward(cx, links, now, asker, origin, route)
+        self.tree.roll_call_peers(cx, links, now, asker, origin, route)
     }
 
     pub(crate) fn last_chunk_to(&self, id: LinkId) -> Time {

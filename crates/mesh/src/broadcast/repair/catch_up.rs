@@ -24,7 +24,7 @@ const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// Sends a neighbor without timeline support the positions of streams that ended during its absence. Wall
 /// clocks decide which of them ended before it joined.
-pub(crate) fn tell_ended(env: &mut Env<'_>, streams: &StreamTable, now: Time, id: LinkId) {
+pub(crate) fn send_ended_positions(env: &mut Env<'_>, streams: &StreamTable, now: Time, id: LinkId) {
     if env.links.supports(id, Features::CUSTODY) {
         return;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{Batch, Route, Sequence, StreamId, StreamRange};
 
-use super::slow_parent::note_unsent;
+use super::slow_parent::on_parent_ihave;
 use super::{LossRecovery, RecoveryParts};
 use crate::broadcast::baseline::{needs_timeline, request_timeline};
 use crate::broadcast::env::{BroadcastEvent, Env};
@@ -69,7 +69,7 @@ impl LossRecovery {
             if parts.streams.is_striped(range.stream(), range.last()) {
                 parts.striping.pull_announced_stripes(env, parts.streams, from, range);
             } else {
-                note_unsent(env.cx, parts, now, from, range);
+                on_parent_ihave(env.cx, parts, now, from, range);
             }
         }
     }
@@ -95,10 +95,10 @@ impl LossRecovery {
             return;
         }
         if parts.streams.is_dormant_through(stream, through) {
-            return; // nothing new of a stream that is silent for long
+            return; // nothing new in a dormant stream
         }
         if env.membership.certificates().has_expelled(stream.origin) {
-            return; // its sender has not heard yet that the origin is no member any more
+            return; // the sender has not yet learned that the publisher was expelled
         }
         match parts.streams.follow(stream, Sequence::ZERO, Evidence::Advertised, now) {
             Ok(inbound) => {
@@ -154,7 +154,7 @@ impl LossRecovery {
             self.reorder_delay = (self.reorder_delay * 7 / 8).max(now.since(repair.since())).min(REPAIR_MAX);
         }
         let Some(missing) = missing else {
-            inbound.flow_mut().rest();
+            inbound.flow_mut().end_wait();
             // A message whose only source disappeared still counts as missing, and is eventually reported.
             let next = inbound
                 .first_missing()

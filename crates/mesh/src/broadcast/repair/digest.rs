@@ -32,10 +32,10 @@ const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 const DIGEST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Time after the last position change for which the mesh counts as active.
-const ACTIVE: Duration = Duration::from_secs(3);
+const ACTIVE_WINDOW: Duration = Duration::from_secs(3);
 
 /// Maximum number of positions listed in one range. A larger range is split.
-const LISTED: usize = 64;
+const LISTED_MAX: usize = 64;
 
 /// Number of subranges into which a range with different fingerprints is split.
 const PARTS: usize = 16;
@@ -63,7 +63,7 @@ const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
 /// Number of streams per join that are listed to a legacy neighbor. A neighbor with a raised limit follows
 /// the surplus, and is then sent all streams.
-const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED;
+const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 
 /// Minimum interval between two counts of the streams that a legacy neighbor follows. Each count scans the
 /// table.
@@ -72,7 +72,7 @@ const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 impl LossRecovery {
     /// Records a position change. If the mesh was idle, schedules early digests at random offsets.
     pub(crate) fn note_activity(&mut self, env: &mut Env<'_>, now: Time) {
-        let was_quiet = now.since(self.active) > ACTIVE;
+        let was_quiet = now.since(self.active) > ACTIVE_WINDOW;
         self.active = now;
         env.policy.note_traffic(now);
 
@@ -136,7 +136,7 @@ impl LossRecovery {
         let counted = if streams > MANY_STREAMS { u32::try_from(streams).unwrap_or(u32::MAX) } else { 0 };
         let least_pause = (PAUSE_PER_STREAM * counted).min(PAUSE_MAX);
         let round = digest_round(env.links).max(least_pause * 2);
-        let active = now.since(self.active) <= ACTIVE;
+        let active = now.since(self.active) <= ACTIVE_WINDOW;
         let Some(link) = env.links.get(id).filter(|l| l.carries_floods()) else { return };
         let neighbor = self.peers.of_mut(link);
         if let Some(due) = neighbor.digest_sent.map(|sent| sent + least_pause).filter(|due| now < *due) {
@@ -172,7 +172,7 @@ impl LossRecovery {
     /// Postpones the next digest after a neighbor's fingerprint matched. In an idle mesh one comparison
     /// serves both ends of a link, which then alternate at random.
     fn postpone_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
-        let quiet = now.since(self.active) > ACTIVE;
+        let quiet = now.since(self.active) > ACTIVE_WINDOW;
         // Do not postpone if the member tables differ, since those are compared again soon.
         let settled = |link: &&Link| {
             let slow =
@@ -193,7 +193,7 @@ impl LossRecovery {
         link: LinkId,
         ranges: Vec<DigestRange>,
     ) {
-        if !ascend(&ranges) {
+        if !are_ascending(&ranges) {
             return env.cx.report_violation(link, "a digest of ranges that overlap");
         }
         if !parts.baseline.is_known() {
@@ -240,8 +240,8 @@ impl LossRecovery {
                         let own = parts.streams.local().sent_between(env.cx, from, until).collect();
                         let mut mine =
                             collect_positions(parts.streams.positions(env, now, &own, from, until));
-                        if self.may_follow_few(env, parts.streams, now, link) {
-                            omit_refused(env.cx, parts.streams, &mut mine, &positions);
+                        if self.has_legacy_limit(env, parts.streams, now, link) {
+                            omit_beyond_legacy_limit(env.cx, parts.streams, &mut mine, &positions);
                         }
                         answer.extend(list_positions(mine, from, until, false));
                     }
@@ -255,7 +255,7 @@ impl LossRecovery {
 
     /// Returns whether a neighbor runs a legacy release and has not advertised more streams of a join than
     /// that release follows by default.
-    fn may_follow_few(&mut self, env: &Env<'_>, streams: &StreamTable, now: Time, id: LinkId) -> bool {
+    fn has_legacy_limit(&mut self, env: &Env<'_>, streams: &StreamTable, now: Time, id: LinkId) -> bool {
         let Some(link) = env.links.get(id).filter(|link| !link.features.contains(Features::CUSTODY)) else {
             return false;
         };
@@ -328,16 +328,16 @@ fn digest_round(links: &Links) -> Duration {
 
 /// Retains only the positions that a legacy neighbor can follow: the streams that it listed, and the first
 /// ones of each join. All others would be sent again in every comparison.
-fn omit_refused(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
+fn omit_beyond_legacy_limit(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
     let own_limit = streams.local().channels().nth(LEGACY_LISTED);
-    let list_positions: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
+    let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();
     mine.retain(|(id, _)| {
         let is_first = if cx.is_own(id) {
             own_limit.is_none_or(|limit| id.channel < *limit)
         } else {
             streams.rank(id) < LEGACY_LISTED
         };
-        is_first || list_positions.contains(id)
+        is_first || listed.contains(id)
     });
 }
 
@@ -347,7 +347,7 @@ pub(crate) fn request_positions(cx: &mut Context, id: LinkId) {
 }
 
 /// Returns whether the ranges are ascending and do not overlap.
-fn ascend(ranges: &[DigestRange]) -> bool {
+fn are_ascending(ranges: &[DigestRange]) -> bool {
     let follows = |pair: &[DigestRange]| pair[0].until.is_some() && pair[0].until <= pair[1].from;
     ranges.windows(2).all(follows)
 }
@@ -362,7 +362,7 @@ fn fingerprint(positions: &Positions) -> DigestContent {
 
 /// Answers a range whose fingerprints differ, with its positions or with the fingerprints of its subranges.
 fn refine(mine: Positions, from: Option<&StreamId>, until: Option<&StreamId>) -> Vec<DigestRange> {
-    if mine.len() <= LISTED {
+    if mine.len() <= LISTED_MAX {
         return list_positions(mine, from, until, true);
     }
     split(mine, PARTS, from, until)
@@ -377,7 +377,7 @@ pub(super) fn list_positions(
     until: Option<&StreamId>,
     reply: bool,
 ) -> Vec<DigestRange> {
-    let parts = mine.len().div_ceil(LISTED).max(1);
+    let parts = mine.len().div_ceil(LISTED_MAX).max(1);
     split(mine, parts, from, until)
         .into_iter()
         .map(|(part, from, until)| DigestRange {
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_keep_their_limit() {
+    fn digest_frames_stay_within_the_size_limit() {
         let frames = pack_frames(list_positions(positions(1000), None, None, true));
         for frame in &frames {
             let sum: usize = frame

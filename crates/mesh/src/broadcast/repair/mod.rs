@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use peerchannel_wire::StreamRange;
 
-pub(crate) use self::catch_up::tell_ended;
+pub(crate) use self::catch_up::send_ended_positions;
 pub(crate) use self::detect::Advertised;
 pub(crate) use self::digest::request_positions;
 use self::pull_window::PullWindow;

@@ -39,7 +39,7 @@ type Holes = Vec<(Sequence, Sequence)>;
 struct PullPlan {
     holes: Holes,
     /// Whether other messages of the stream are still arriving.
-    flows: bool,
+    is_arriving: bool,
     /// The expected time for the next batch, if the parent is congested.
     slow_batch_time: Option<Duration>,
     /// Whether the fallback against withholding neighbors applies.
@@ -153,38 +153,38 @@ impl LossRecovery {
                     || !env.policy.scores().of(link).unanswered.is_none()
             });
         let serves = repair.asked().is_some() && !repair.has_refusals() && !is_silent;
-        let comes = if is_last {
+        let answer_due = if is_last {
             (inbound.heard() + late * 2).min(repair.asked_at() + SERVE_TIMEOUT)
         } else {
             // Later messages are pushed by other neighbors, and take their share of a slow link.
             repair.asked_at() + slow_batch_time.filter(|_| !fallback).unwrap_or_default()
         };
-        if serves && now < comes {
-            env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(comes));
+        if serves && now < answer_due {
+            env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(answer_due));
             return None;
         }
         // While messages arrive, a long missing tail is in flight, and pulling it would duplicate it.
-        let flows_until = match slow_batch_time {
+        let arriving_until = match slow_batch_time {
             Some(_) => (inbound.heard() + late * 2).min(inbound.flow().stalled_since() + SERVE_TIMEOUT),
-            None => inbound.flow().until(late, health),
+            None => inbound.flow().in_flight_until(late, health),
         };
-        let flows = !fallback && now < flows_until;
-        if flows {
+        let is_arriving = !fallback && now < arriving_until;
+        if is_arriving {
             inbound.flow().exclude_in_flight(&mut holes, through, slow_batch_time.is_some());
             if holes.is_empty() {
-                env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(flows_until));
+                env.cx.timers.set(Timer::Repair(stream.clone()), inbound.flow().next_poll(arriving_until));
                 return None;
             }
         }
         let is_new = repair.asked().is_none() && !repair.has_refusals();
         let by_parent = has_parent && !inbound.flow().is_striped(repair.missing());
-        let may_be_queued = !flows && is_last && is_new && !fallback && by_parent;
+        let may_be_queued = !is_arriving && is_last && is_new && !fallback && by_parent;
         if may_be_queued && inbound.flow_mut().expect_backlog(now, &holes) {
             start_trial(env, parts, now, stream);
             env.cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
             return None;
         }
-        Some(PullPlan { holes, flows, slow_batch_time, fallback })
+        Some(PullPlan { holes, is_arriving, slow_batch_time, fallback })
     }
 
     /// Records the neighbors that failed to deliver the first missing message in time.
@@ -288,7 +288,8 @@ impl LossRecovery {
         window.note_pull(now, stream);
         let catching_up = window.is_catching_up();
         let Some(inbound) = parts.streams.get_mut(stream) else { return };
-        let is_hole = plan.flows && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
+        let is_hole =
+            plan.is_arriving && inbound.first_gap_end().is_some_and(|end| end < inbound.known_through());
         let route = inbound.route();
         let Some(missing) = inbound.repair().map(Repair::missing) else { return };
         let by_tree = !catching_up && !inbound.flow().is_striped(missing);

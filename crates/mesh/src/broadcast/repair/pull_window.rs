@@ -32,7 +32,7 @@ const QUEUED_MAX: Duration = Duration::from_secs(10);
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
 /// Spacing between the retries of waiting streams: at most 10,000 pulls a second.
-const TURN: Duration = Duration::from_micros(100);
+const RETRY_SPACING: Duration = Duration::from_micros(100);
 
 /// Number of outstanding pulls from which this node counts as catching up (a guess).
 const CATCHING_UP: usize = SERVING_MAX * 3 / 4;
@@ -48,7 +48,7 @@ pub(crate) struct PullWindow {
     answered: Time,
     swept: Time,
     /// When the last waiting stream retries.
-    next_turn: Time,
+    next_retry: Time,
 }
 
 impl PullWindow {
@@ -71,7 +71,7 @@ impl PullWindow {
 
     /// Returns whether any stream waits for a slot.
     fn has_waiting(&self, now: Time) -> bool {
-        now < self.next_turn
+        now < self.next_retry
     }
 
     /// Returns whether the answer to a pull sent at `pulled` is probably still in the neighbor's queue.
@@ -108,10 +108,10 @@ impl LossRecovery {
     ) -> bool {
         let Some(inbound) = streams.get(stream) else { return false };
         let Some(repair) = inbound.repair() else { return false };
-        let able = inbound.sources().iter().filter(|(_, has)| *has >= repair.missing());
-        let able = able.filter_map(|(id, _)| env.links.get(id)).filter(|link| link.carries_floods());
+        let sources = inbound.sources().iter().filter(|(_, has)| *has >= repair.missing());
+        let sources = sources.filter_map(|(id, _)| env.links.get(id)).filter(|link| link.carries_floods());
         let (mut full, mut free): (Option<LinkId>, bool) = (None, false);
-        for link in able {
+        for link in sources {
             let window = &mut self.peers.of_mut(link).pulls;
             window.sweep(now, streams);
             free |= window.has_room();
@@ -130,8 +130,8 @@ impl LossRecovery {
         }
         let Some(link) = full.filter(|_| !free).and_then(|id| env.links.get(id)) else { return false };
         let window = &mut self.peers.of_mut(link).pulls;
-        window.next_turn = (window.next_turn + TURN).clamp(now + REPAIR_MIN, now + RETRY);
-        env.cx.timers.set(Timer::Repair(stream.clone()), window.next_turn);
+        window.next_retry = (window.next_retry + RETRY_SPACING).clamp(now + REPAIR_MIN, now + RETRY);
+        env.cx.timers.set(Timer::Repair(stream.clone()), window.next_retry);
         if let Some(repair) = streams.get_mut(stream).and_then(|inbound| inbound.repair_mut()) {
             repair.restart_deadline(now);
         }

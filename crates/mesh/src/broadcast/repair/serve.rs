@@ -134,9 +134,9 @@ impl LossRecovery {
             return rest(last);
         }
         *budget = budget.saturating_sub(1024);
-        let position_of = parts.streams.position_of(env.cx, stream);
-        if first > position_of {
-            return None; // not here yet, and somebody else was asked too
+        let position = parts.streams.position_of(env.cx, stream);
+        if first > position {
+            return None; // not received yet; the neighbor also asks other sources
         }
         let whole = env.store.find(stream, first).map(|retained| retained.batch.last());
         if whole.is_none() && parts.streams.get(stream).is_some_and(|inbound| inbound.was_skipped(first)) {
@@ -146,7 +146,7 @@ impl LossRecovery {
         // A message too large for a frame is reported as gone to a neighbor without chunk support.
         let end = whole
             .unwrap_or_else(|| env.store.next_after(stream, first).map_or(range.last(), Sequence::previous));
-        let end = end.min(range.last()).min(position_of);
+        let end = end.min(range.last()).min(position);
         let barred = parts.streams.get(stream).and_then(|inbound| inbound.barred_through(first));
         let (end, frame): (Sequence, fn(Vec<StreamRange>) -> ControlFrame) = match barred {
             Some(through) => (end.min(through), ControlFrame::NotFromMe),

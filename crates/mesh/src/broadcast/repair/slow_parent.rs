@@ -18,7 +18,7 @@ use crate::time::Time;
 
 /// Pulls at once the messages that the parent has announced instead of pushing them. The parent sends them
 /// after those in its queue.
-pub(super) fn note_unsent(
+pub(super) fn on_parent_ihave(
     cx: &mut Context,
     parts: &mut RecoveryParts<'_>,
     now: Time,
@@ -30,7 +30,7 @@ pub(super) fn note_unsent(
         return;
     }
     let Some(inbound) = parts.streams.get_mut(stream) else { return };
-    let Some(first) = inbound.flow_mut().note_unsent(now, range.first(), range.last()) else { return };
+    let Some(first) = inbound.flow_mut().on_parent_ihave(now, range.first(), range.last()) else { return };
     let is_hole = inbound.first_gap_end().is_some_and(|end| end < range.last());
     let contiguous = inbound.contiguous();
     let Some(repair) = inbound.repair_mut() else { return };
@@ -42,7 +42,7 @@ pub(super) fn note_unsent(
     if repair.asked() == Some(from) {
         repair.extend_pull(range.last());
     } else if repair.asked().is_none() && !is_hole {
-        repair.ask(now, from, range.last());
+        repair.record_advertised_pull(now, from, range.last());
         cx.timers.set(Timer::Repair(stream.clone()), now + PULL_TIMEOUT_MIN);
     }
     cx.send_control(from, ControlFrame::Pull(vec![news]));
@@ -141,7 +141,7 @@ fn pull_all_after(
     let Some(inbound) = streams.get_mut(stream) else { return };
     let through = inbound.known_through();
     if let Some(repair) = inbound.repair_mut() {
-        repair.ask(now, from, through);
+        repair.record_advertised_pull(now, from, through);
     }
     let range =
         |(first, last): (Sequence, Sequence)| StreamRange::new(stream.clone(), first.max(after.next()), last);
@@ -161,7 +161,7 @@ fn replace_parent(
     after: Sequence,
 ) {
     let Some(inbound) = parts.streams.get_mut(stream) else { return };
-    inbound.flow_mut().stop();
+    inbound.flow_mut().reset();
     let route = inbound.route();
     pull_all_after(env.cx, parts.streams, now, by, stream, after);
     parts.tree.switch_parent(env, now, by, stream.origin, route);

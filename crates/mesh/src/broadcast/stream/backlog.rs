@@ -16,10 +16,10 @@ pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
 const TRIAL_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// Factor by which a neighbor must be faster than the parent to replace it.
-const FASTER: u128 = 4;
+const SPEEDUP_MIN: u128 = 4;
 
 /// Length of the measurement window at which it is halved, together with its byte count.
-const LATELY: Duration = Duration::from_secs(8);
+const RATE_WINDOW: Duration = Duration::from_secs(8);
 
 /// The throughput of a congested parent, and the state of the trials of other neighbors.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Backlog {
     pub(crate) fn note_pushed(&mut self, now: Time, bytes: usize) {
         self.pushed += bytes;
         let since = now.since(self.since);
-        if since > LATELY {
+        if since > RATE_WINDOW {
             (self.since, self.pushed) = (self.since + since / 2, self.pushed / 2);
         }
     }
@@ -81,7 +81,7 @@ impl Backlog {
     /// parent. The parent is credited with `bytes` more, since one of its batches may be partly received.
     pub(crate) fn is_outperformed(&mut self, now: Time, bytes: usize, after: Duration) -> bool {
         let parent = (self.pushed + bytes) as u128 * after.as_micros().max(1000);
-        let outdone = bytes as u128 * now.since(self.since).as_micros() >= FASTER * parent;
+        let outdone = bytes as u128 * now.since(self.since).as_micros() >= SPEEDUP_MIN * parent;
         if !outdone && self.pushed > 0 {
             self.pause = TRIAL_DELAY_MAX;
             self.try_at = now + self.pause;
@@ -121,11 +121,11 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_takes_as_long_as_the_parent_took_for_as_much() {
+    fn batch_time_follows_the_parents_rate() {
         let ms = |ms| Some(Duration::from_millis(ms));
         for (pushed, after, expected) in [
             (0, 999, Some(SECOND)),
-            (0, 1000, None), // nothing comes
+            (0, 1000, None), // stalled
             (BATCH_BYTES_MAX, 600, ms(600)),
             (BATCH_BYTES_MAX * 4, 2000, ms(500)),
             (BATCH_BYTES_MAX, 3000, Some(SECOND)),
@@ -137,10 +137,10 @@ mod tests {
     }
 
     #[test]
-    fn only_who_is_much_faster_outdoes_the_parent() {
+    fn only_a_much_faster_neighbor_replaces_the_parent() {
         for (pushed, bytes, after, outdone) in [
             (0, 8192, 10, true),
-            (0, 8192, 200, false), // a batch of the parent may be half here
+            (0, 8192, 200, false), // a batch from the parent may be partly received
             (8192, 8192, 10, true),
             (65_536, 8192, 30, false),
             (65_536, 65_536, 50, true),
@@ -159,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_tried_while_an_answer_may_be_behind_what_the_parent_sends() {
+    fn open_trial_blocks_new_ones_while_parent_sends() {
         let mut backlog = Backlog::new(at(0), at(250));
         assert!(!backlog.is_due(at(249)) && backlog.is_due(at(250)));
         backlog.trial = Some((LinkId(1), at(250)));
-        assert!(backlog.is_due(at(500)), "nothing comes of the parent");
+        assert!(backlog.is_due(at(500)), "the parent has stalled");
         backlog.trial = Some((LinkId(2), at(500)));
         backlog.pushed = 1000;
         let due = (6..200).map(|n| n * 100).find(|ms| backlog.is_due(at(*ms)));

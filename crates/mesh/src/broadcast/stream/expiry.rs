@@ -50,7 +50,7 @@ impl StreamTable {
             if over {
                 self.retire(&stream);
             } else {
-                self.rest(&stream);
+                self.make_dormant(&stream);
             }
             env.cx.timers.cancel(&Timer::Repair(stream));
         }

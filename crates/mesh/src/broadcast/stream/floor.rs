@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_epoch_that_was_never_retired_is_exempted() {
+    fn only_never_retired_epochs_are_exempted() {
         let epoch = |n| Epoch::new(n).unwrap();
         let mut floor = Floor::default();
         (1..=20).for_each(|n| floor.retire(epoch(10 * n)));

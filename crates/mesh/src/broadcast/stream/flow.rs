@@ -25,11 +25,11 @@ const OVERDUE: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct Flow {
     /// When the last new message arrived.
-    came: Time,
+    last_arrival: Time,
     /// Average payload bytes per message in the last batch.
     message_bytes: u64,
     /// The latest contiguous range that the parent announced instead of pushing.
-    unsent: Option<(Sequence, Sequence)>,
+    announced: Option<(Sequence, Sequence)>,
     /// The throughput of the parent, while it is congested.
     backlog: Option<Box<Backlog>>,
     /// The last known message at the start of the current wait, and when that wait began.
@@ -37,14 +37,14 @@ pub(crate) struct Flow {
     /// The last message that its publisher has striped.
     striped: Sequence,
     /// The last message that arrived and cannot have overtaken another.
-    passed: Sequence,
+    arrived_through: Sequence,
     has_bulk: bool,
 }
 
 impl Flow {
     /// Records that a batch with new messages arrived.
-    pub(crate) fn note(&mut self, now: Time, batch: &Batch) {
-        self.came = now;
+    pub(crate) fn note_new_messages(&mut self, now: Time, batch: &Batch) {
+        self.last_arrival = now;
         self.message_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
     }
 
@@ -59,13 +59,13 @@ impl Flow {
         self.has_bulk |= is_bulk;
         // Small messages overtake those on the bulk lane.
         if is_bulk || !self.has_bulk {
-            self.passed = self.passed.max(last);
+            self.arrived_through = self.arrived_through.max(last);
         }
     }
 
     /// Returns whether a missing message cannot be queued at the parent, because a later one has arrived.
     pub(crate) fn is_hole(&self, missing: Sequence) -> bool {
-        missing < self.passed && !self.is_striped(missing)
+        missing < self.arrived_through && !self.is_striped(missing)
     }
 
     /// Returns whether a message may come through a forwarder, and therefore out of order.
@@ -75,14 +75,14 @@ impl Flow {
 
     /// Records a range that the parent announced instead of pushing. Returns its first message that was not
     /// announced before.
-    pub(crate) fn note_unsent(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
+    pub(crate) fn on_parent_ihave(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
         self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRIAL_DELAY)));
-        let before = self.unsent.filter(|before| before.0 <= first && first <= before.1.next());
-        let news = self.unsent.is_none_or(|before| last > before.1);
+        let before = self.announced.filter(|before| before.0 <= first && first <= before.1.next());
+        let news = self.announced.is_none_or(|before| last > before.1);
         let from = before.map_or(first, |before| before.1.next());
         if news {
             // An earlier, non-adjacent range becomes a hole as soon as the next message arrives.
-            self.unsent = Some((before.map_or(first, |before| before.0), last));
+            self.announced = Some((before.map_or(first, |before| before.0), last));
         }
         news.then_some(from)
     }
@@ -97,13 +97,13 @@ impl Flow {
     }
 
     /// Ends the wait, since no message is missing.
-    pub(crate) fn rest(&mut self) {
-        (self.awaited, self.unsent, self.backlog) = (None, None, None);
+    pub(crate) fn end_wait(&mut self) {
+        (self.awaited, self.announced, self.backlog) = (None, None, None);
     }
 
     /// Records that no message is in flight any more.
-    pub(crate) fn stop(&mut self) {
-        (self.came, self.unsent, self.backlog) = (Time::ZERO, None, None);
+    pub(crate) fn reset(&mut self) {
+        (self.last_arrival, self.announced, self.backlog) = (Time::ZERO, None, None);
     }
 
     /// Returns the expected time for the next batch, while the parent is congested.
@@ -137,13 +137,13 @@ impl Flow {
     /// Returns since when messages have been awaited without a new one arriving. Duplicates do not count,
     /// since any peer can send those.
     pub(crate) fn stalled_since(&self) -> Time {
-        self.awaited.map_or(self.came, |(_, since)| since.max(self.came))
+        self.awaited.map_or(self.last_arrival, |(_, since)| since.max(self.last_arrival))
     }
 
     /// Returns until when more messages are assumed to be in flight if none arrives. `late` is the expected
     /// delay of a message.
-    pub(crate) fn until(&self, late: Duration, health: u32) -> Time {
-        let until = self.came + late;
+    pub(crate) fn in_flight_until(&self, late: Duration, health: u32) -> Time {
+        let until = self.last_arrival + late;
         self.due(health).map_or(until, |due| due.min(until))
     }
 
@@ -153,17 +153,17 @@ impl Flow {
         &self,
         missing: &mut Vec<(Sequence, Sequence)>,
         through: Sequence,
-        slow_batch_time: bool,
+        is_congested: bool,
     ) {
         let is_queue = |(first, last): &mut (Sequence, Sequence)| {
             let messages = last.get() - first.get() + 1;
             let bytes = messages.saturating_mul(self.message_bytes);
-            *last == through && (slow_batch_time || messages >= QUEUED_MESSAGES && bytes > QUEUED_MIN)
+            *last == through && (is_congested || messages >= QUEUED_MESSAGES && bytes > QUEUED_MIN)
         };
         let Some((first, last)) = missing.pop_if(is_queue) else { return };
         // Announced messages are still pulled. Only those that the parent pushed may be in its queue.
-        let unsent = self.unsent.map(|unsent| (unsent.0.max(first), unsent.1.min(last)));
-        missing.extend(unsent.filter(|unsent| unsent.0 <= unsent.1));
+        let announced = self.announced.map(|announced| (announced.0.max(first), announced.1.min(last)));
+        missing.extend(announced.filter(|announced| announced.0 <= announced.1));
     }
 
     pub(crate) const fn has_backlog(&self) -> bool {

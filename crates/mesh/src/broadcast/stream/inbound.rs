@@ -379,7 +379,7 @@ impl Inbound {
     }
 
     pub(super) fn remove_link(&mut self, link: LinkId) {
-        self.sources.forget(link);
+        self.sources.remove(link);
         self.remove_suppressor(link);
         for (_, sources) in self.verifying.values_mut() {
             sources.retain(|source| *source != link);
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_ranges_lie_between_what_is_held() {
+    fn missing_ranges_lie_between_held_messages() {
         assert_eq!(missing(&inbound(2, &[4, 5, 8]), 10), [(3, 3), (6, 7), (9, 10)]);
         assert_eq!(missing(&inbound(2, &[]), 2), []);
         assert_eq!(missing(&inbound(2, &[3]), 3), []);
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_number_there_is_ends_the_search() {
+    fn missing_ranges_end_at_the_maximum_sequence() {
         let last = peerchannel_wire::limits::SEQUENCE_MAX;
         assert_eq!(missing(&inbound(0, &[last]), last), [(1, last - 1)]);
         assert_eq!(missing(&inbound(last - 1, &[last]), last), []);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_leave_in_order_and_once() {
+    fn held_messages_are_popped_in_order_and_once() {
         let mut inbound = inbound(0, &[1, 2, 4]);
         let mut out = Vec::new();
         while let Some((sequence, _)) = inbound.pop_next() {

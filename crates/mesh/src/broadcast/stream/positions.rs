@@ -46,7 +46,7 @@ impl StreamTable {
     }
 
     /// Returns this node's position in a stream, and the message after which it has no gap.
-    pub(crate) fn held_range(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
+    pub(crate) fn position_and_gap(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return (self.local.sent(&stream.channel), Sequence::ZERO);
         }

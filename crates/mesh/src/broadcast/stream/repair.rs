@@ -67,7 +67,7 @@ impl Repair {
     }
 
     /// Records a pull up to `through` from a neighbor that is known to have those messages.
-    pub(crate) fn ask(&mut self, now: Time, link: LinkId, through: Sequence) {
+    pub(crate) fn record_advertised_pull(&mut self, now: Time, link: LinkId, through: Sequence) {
         self.record_pull(now, link, through);
         self.advertised_by.insert(link);
     }

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_published_later_and_never_came_disproves() {
+    fn only_newer_unseen_messages_disprove_a_position() {
         let seq = |n| Sequence::new(n).unwrap();
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         // Messages arrived up to 5, and a neighbor claimed position 100 when the wall clock showed 12 s.

@@ -15,7 +15,7 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// Records that a neighbor has the stream up to `through`.
-    pub(crate) fn note(&mut self, link: LinkId, through: Sequence) {
+    pub(super) fn note(&mut self, link: LinkId, through: Sequence) {
         match self.list.binary_search_by_key(&link, |(link, _)| *link) {
             Ok(place) => self.list[place].1 = self.list[place].1.max(through),
             Err(place) => {
@@ -39,14 +39,14 @@ impl Sources {
     }
 
     /// Caps all positions at `most`.
-    pub(crate) fn limit(&mut self, most: Sequence) {
+    pub(super) fn limit(&mut self, most: Sequence) {
         for (_, through) in &mut self.list {
             *through = most.min(*through);
         }
     }
 
     /// Removes the position of a closed link.
-    pub(crate) fn forget(&mut self, link: LinkId) {
+    pub(super) fn remove(&mut self, link: LinkId) {
         self.list.retain(|(of, _)| *of != link);
     }
 
@@ -72,12 +72,12 @@ mod tests {
     proptest! {
         /// The reference model is a `BTreeMap`.
         #[test]
-        fn it_does_what_a_map_does(steps in prop::collection::vec((0..3u8, 0..12u64, 0..9u64), 0..100)) {
+        fn sources_match_a_btree_map(steps in prop::collection::vec((0..3u8, 0..12u64, 0..9u64), 0..100)) {
             let (mut sources, mut naive) = (Sources::default(), BTreeMap::new());
             for (step, link, through) in steps {
                 let (link, through) = (LinkId(link), Sequence::new(through).unwrap_or_default());
                 if step == 0 {
-                    sources.forget(link);
+                    sources.remove(link);
                     naive.remove(&link);
                 } else {
                     sources.note(link, through);

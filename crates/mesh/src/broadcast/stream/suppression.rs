@@ -32,10 +32,10 @@ impl StreamTable {
     }
 
     /// Returns the streams whose latest batch was not needed, and that match a predicate.
-    pub(crate) fn unused_where(&self, of: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
-        let unused_batches = self.iter().filter(|(_, inbound)| inbound.unused_batches > 0);
-        unused_batches
-            .filter(|(stream, inbound)| of(stream, inbound))
+    pub(crate) fn unused_where(&self, matches: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
+        let unused = self.iter().filter(|(_, inbound)| inbound.unused_batches > 0);
+        unused
+            .filter(|(stream, inbound)| matches(stream, inbound))
             .map(|(stream, _)| stream.clone())
             .collect()
     }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_passed_over_can_come_again_and_is_delivered_to_nobody() {
+    fn rewind_refetches_without_moving_the_application() {
         let mut inbound = Inbound::new(seq(10), Time::ZERO);
         inbound.skip_unwanted(seq(20));
         inbound.skip_unwanted(seq(15));

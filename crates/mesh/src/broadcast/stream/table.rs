@@ -71,7 +71,7 @@ pub(crate) struct StreamTable {
     /// dropped. Its publisher may still be alive outside a sampled table.
     dormant: BTreeMap<StreamId, (u64, Sequence)>,
     // Invariant: the streams of `dormant` in eviction order, the longest idle first.
-    turns: BTreeMap<u64, StreamId>,
+    dormant_order: BTreeMap<u64, StreamId>,
     /// The highest epoch of each origin for which a dormant position was evicted. Further messages of it are
     /// refused and reported, since they could be old or new.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
@@ -101,7 +101,7 @@ impl StreamTable {
             floors: BTreeMap::new(),
             floor_lost: None,
             dormant: BTreeMap::new(),
-            turns: BTreeMap::new(),
+            dormant_order: BTreeMap::new(),
             evicted_epochs: BTreeMap::new(),
             held_bytes: 0,
             counted: BTreeMap::new(),
@@ -166,7 +166,7 @@ impl StreamTable {
     }
 
     /// Returns the positions of a channel's streams, except those that were only advertised.
-    pub(crate) fn standing(
+    pub(crate) fn positions_in(
         &self,
         channel: &ChannelName,
     ) -> impl Iterator<Item = ((NodeId, Epoch), Sequence)> {
@@ -204,7 +204,7 @@ impl StreamTable {
         debug_assert!(held == self.held_bytes, "{held} bytes are held back, not {}", self.held_bytes);
         debug_assert!(self.floors.len() <= self.streams_max, "{} floors", self.floors.len());
         debug_assert!(self.dormant.len() <= self.streams_max, "{} dormant", self.dormant.len());
-        debug_assert!(self.dormant.len() == self.turns.len(), "{} turns", self.turns.len());
+        debug_assert!(self.dormant.len() == self.dormant_order.len(), "{} turns", self.dormant_order.len());
         debug_assert!(self.evicted_epochs.len() <= self.streams_max, "{} crowded", self.evicted_epochs.len());
     }
 
@@ -220,8 +220,8 @@ impl StreamTable {
             Ok(place) => place,
             Err(_) => {
                 self.reserve_slot(id, evidence, now)?;
-                let (turn, processed) = self.dormant.remove(id).unwrap_or_default();
-                self.turns.remove(&turn);
+                let (order, processed) = self.dormant.remove(id).unwrap_or_default();
+                self.dormant_order.remove(&order);
                 let mut inbound = Inbound::new(baseline.max(processed), now);
                 inbound.seen = processed;
                 // A stream becomes dormant after at least this much silence.
@@ -313,20 +313,20 @@ impl StreamTable {
     }
 
     /// Drops all state of an idle stream except its position, from which it resumes if more messages arrive.
-    pub(super) fn rest(&mut self, id: &StreamId) {
+    pub(super) fn make_dormant(&mut self, id: &StreamId) {
         let Some(inbound) = self.remove(id) else { return };
         if inbound.processed() == Sequence::ZERO {
-            return; // it was only said to exist
+            return; // the stream was only advertised
         }
         if self.dormant.len() >= self.streams_max
-            && let Some((_, longest)) = self.turns.pop_first()
+            && let Some((_, longest)) = self.dormant_order.pop_first()
         {
             self.dormant.remove(&longest);
-            _ = raise(&mut self.evicted_epochs, &longest, self.streams_max);
+            _ = raise_epoch(&mut self.evicted_epochs, &longest, self.streams_max);
         }
-        let turn = self.turns.last_key_value().map_or(1, |(last, _)| last + 1);
-        self.turns.insert(turn, id.clone());
-        self.dormant.insert(id.clone(), (turn, inbound.processed()));
+        let order = self.dormant_order.last_key_value().map_or(1, |(last, _)| last + 1);
+        self.dormant_order.insert(order, id.clone());
+        self.dormant.insert(id.clone(), (order, inbound.processed()));
     }
 
     /// Returns whether a stream is dormant at `through` or a later position.
@@ -396,7 +396,7 @@ impl JoinRanks {
 }
 
 /// Raises the epoch recorded for a stream's origin. Beyond `max` origins, evicts one and returns its epoch.
-fn raise(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
+fn raise_epoch(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
     let epoch = last.entry(id.origin).or_insert(id.epoch);
     *epoch = (*epoch).max(id.epoch);
     // The lowest epoch is the oldest join, which is least likely to appear again.
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_stream_goes_on_where_it_stood() {
+    fn dormant_stream_resumes_at_its_position() {
         let id = |origin| StreamId {
             origin: NodeId::from_bytes([origin; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -435,7 +435,7 @@ mod tests {
         for origin in 1..=3 {
             assert_eq!(follow(&mut streams, id(origin)), Ok(0));
             streams.get_mut(&id(origin)).unwrap().skip_to(seq(7));
-            streams.rest(&id(origin));
+            streams.make_dormant(&id(origin));
         }
         assert!(streams.is_dormant_through(&id(2), seq(7)) && !streams.is_dormant_through(&id(2), seq(8)));
         assert_eq!(follow(&mut streams, id(2)), Ok(7));
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_epoch_never_comes_back() {
+    fn retired_epoch_is_not_followed_again() {
         let id = |epoch, channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(epoch).unwrap(),
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_that_were_only_said_to_exist_make_room_for_real_ones() {
+    fn received_stream_evicts_an_advertised_one() {
         let id = |channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_stream_is_found_behind_many_busy_ones() {
+    fn idle_stream_is_found_behind_many_busy_ones() {
         let id = |number: usize| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),

@@ -51,7 +51,7 @@ fn every_skip_updates_held_bytes_and_fingerprint() {
         |_, streams, stream| assert!(streams.skip_suppressed(NOW, LinkId(1), stream, seq(3)).is_some()),
         |_, streams, stream| streams.skip_dated(NOW, LinkId(1), &position(stream, 3), seq(3), false),
         |_, streams, stream| {
-            streams.start_after(NOW, LinkId(1), &position(stream, 3), Moment::at(NOW)).unwrap()
+            streams.start_after(NOW, LinkId(1), &position(stream, 3), Moment::at(NOW)).unwrap();
         },
     ];
     for (case, skip) in skips.into_iter().enumerate() {

@@ -35,22 +35,22 @@ impl Plumtree {
     ) -> bool {
         let (first, last) = (flood.batch.first(), flood.batch.last());
         let Some(messages) = StreamRange::new(flood.stream.clone(), first, last) else { return false };
-        let (mut edges, mut others) = self.partition_peers(env, now, messages, flood.route, have);
-        let waits = !edges.is_empty();
+        let (mut eager, mut lazy) = self.partition_peers(env, now, messages, flood.route, have);
+        let has_eager = !eager.is_empty();
         let fallback = self.needs_fallback_for(env, now, flood.stream.origin, flood.route);
         if self.uses_fallback_push(env, now, flood) {
-            edges.extend(self.take_fallback_peers(env, flood, &mut others));
+            eager.extend(self.take_fallback_peers(env, flood, &mut lazy));
         }
-        omit_later_joiners(env, streams, now, flood, &mut edges);
-        for id in edges {
-            self.push(env, chunks, now, id, flood);
+        omit_later_joiners(env, streams, now, flood, &mut eager);
+        for id in eager {
+            self.eager_push(env, chunks, now, id, flood);
         }
         // So far, only this node has a batch that it has just published.
         let is_first = flood.hops == 0 && flood.stream.origin == env.cx.me.node;
         if flood.route == Route::OwnTree || fallback || is_first {
-            self.lazy_push(env, streams, now, flood, others, fallback);
+            self.lazy_push(env, streams, now, flood, lazy, fallback);
         }
-        waits
+        has_eager
     }
 
     pub(crate) fn forward_manifest(
@@ -66,14 +66,14 @@ impl Plumtree {
         let Some(messages) = StreamRange::new(key.0.clone(), key.1, key.1) else { return };
         let (hops, route, manifest) = (reassembly.hops(), reassembly.route(), reassembly.manifest().clone());
         let have = reassembly.sources();
-        let (edges, _) = self.partition_peers(env, now, messages, route, &have);
+        let (eager, _) = self.partition_peers(env, now, messages, route, &have);
         // A neighbor that has opted out of the stream gets an announcement once the message is complete.
         let takes = |link: &Link| {
             link.features.contains(Features::LARGE_MESSAGES) && !self.peers.of(link).unwanted.contains(&key.0)
         };
-        let edges: Vec<LinkId> =
-            edges.into_iter().filter(|id| env.links.get(*id).is_some_and(takes)).collect();
-        for id in &edges {
+        let eager: Vec<LinkId> =
+            eager.into_iter().filter(|id| env.links.get(*id).is_some_and(takes)).collect();
+        for id in &eager {
             let (stream, manifest) = (key.0.clone(), manifest.clone());
             self.push_manifest(
                 env,
@@ -83,7 +83,7 @@ impl Plumtree {
                 Large { stream, hops, route, supply: Supply::Asked, manifest },
             );
         }
-        chunks.record_forwarded(key, edges);
+        chunks.record_forwarded(key, eager);
     }
 
     /// Records the use of a route's tree, and returns its eager and lazy peers, without those that `have` the
@@ -112,7 +112,7 @@ impl Plumtree {
     }
 
     /// Returns the neighbors to which a roll call is forwarded: the eager peers for this publisher and route.
-    pub(crate) fn onward(
+    pub(crate) fn roll_call_peers(
         &self,
         cx: &Context,
         links: &Links,
@@ -132,7 +132,7 @@ impl Plumtree {
     }
 
     /// Pushes a batch to a neighbor, or queues an announcement if the neighbor is congested or has opted out.
-    pub(crate) fn push(
+    pub(crate) fn eager_push(
         &mut self,
         env: &mut Env<'_>,
         chunks: &mut ChunkTransfers,
@@ -144,8 +144,8 @@ impl Plumtree {
         let Some(link) = env.links.get(id) else { return };
         // Neighbors of a publisher retain its messages, and all members the latest values, so those are never
         // suppressed.
-        let sparable = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
-        if sparable && self.peers.of(link).unwanted.contains(&flood.stream) {
+        let is_suppressible = hops > 0 && flood.route == Route::OwnTree && batch.keys().next().is_none();
+        if is_suppressible && self.peers.of(link).unwanted.contains(&flood.stream) {
             return self.queue_position(env, now, id, &flood.stream, (batch.first(), batch.last()));
         }
         let in_chunks =

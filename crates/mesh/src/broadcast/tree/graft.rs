@@ -79,11 +79,11 @@ impl Plumtree {
             let renews = state.busy && now.since(state.heard) <= span;
             // An existing child was already sent these batches.
             if !renews && !state.children.contains(&from) {
-                let lately = state.within(span, now);
+                let recent = state.within(span, now);
                 let kept = |range: &StreamRange| env.store.find(range.stream(), range.first());
-                let batches = lately.iter().filter_map(kept);
+                let batches = recent.iter().filter_map(kept);
                 let is_much = batches.map(|kept| kept.batch.payload_bytes()).sum::<usize>() > CATCH_UP_MAX;
-                if is_much { &mut to_announce } else { &mut to_send }.extend(lately);
+                if is_much { &mut to_announce } else { &mut to_send }.extend(recent);
             }
             if state.parent == Some(from) {
                 // The parent has become a child, so this node needs a new parent.
@@ -106,7 +106,7 @@ impl Plumtree {
         let mut grafts = Grafts::new();
         for tree in trees {
             let state = self.trees.entry(*tree, now);
-            if state.cut(from) {
+            if state.remove_link(from) {
                 regraft(&mut grafts, *tree, state, &neighbors);
             }
             if state.round == 0 {
@@ -121,7 +121,7 @@ impl Plumtree {
         let neighbors = tree_peers_except(links, id);
         let mut grafts = Grafts::new();
         for (tree, state) in self.trees.iter_mut() {
-            if state.cut(id) {
+            if state.remove_link(id) {
                 regraft(&mut grafts, *tree, state, &neighbors);
             }
         }
@@ -133,7 +133,7 @@ impl Plumtree {
         let mut grafts = Grafts::new();
         for (tree, state) in self.trees.iter_mut().filter(|(_, state)| state.parent == Some(from)) {
             let had = state.children.contains(&from);
-            state.cut(from);
+            state.remove_link(from);
             if had {
                 state.add_child(from);
             }
@@ -190,12 +190,13 @@ impl Plumtree {
             state.parent = Some(faster);
             state.children.retain(|child| *child != faster);
         }
-        let told = state.told.is_some_and(|(link, at)| link == from && now.since(at) < PRUNE_INTERVAL);
-        state.told = Some((from, now)).filter(|_| !told).or(state.told);
+        let is_repeat =
+            state.last_pruned.is_some_and(|(link, at)| link == from && now.since(at) < PRUNE_INTERVAL);
+        state.last_pruned = Some((from, now)).filter(|_| !is_repeat).or(state.last_pruned);
         if let Some(faster) = instead {
             send_graft(env.cx, faster, &[tree]);
         }
-        if told {
+        if is_repeat {
             return;
         }
         env.cx.stats.cuts += 1;

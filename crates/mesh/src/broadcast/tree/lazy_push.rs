@@ -72,14 +72,14 @@ impl Plumtree {
         let (stream, first, last) = (&flood.stream, flood.batch.first(), flood.batch.last());
         let lacks = |id: &LinkId| streams.get(stream).is_none_or(|i| !i.sources().has(*id, last));
         others.retain(lacks);
-        let (told, after) = if fallback {
+        let (selected, after) = if fallback {
             (others, ANNOUNCE_MIN)
         } else if flood.route != Route::OwnTree && flood.batch.payload_bytes() <= FALLBACK_PAYLOAD_MAX {
             (others, LAZY_DELAY)
         } else {
             (self.select_lazy_peers(env.cx, stream, others), LAZY_DELAY)
         };
-        for id in told {
+        for id in selected {
             let Some(link) = env.links.get(id) else { continue };
             self.peers.of_mut(link).announce.add(stream, first, last);
             let delay = after.max(link.rtt / 4);
@@ -95,10 +95,10 @@ impl Plumtree {
             others.retain(|id| pending(id).contains_key(stream));
             return others;
         }
-        let mut told: Vec<LinkId> =
+        let mut selected: Vec<LinkId> =
             others.extract_if(.., |id| !pending(id).is_empty()).take(LAZY_FANOUT).collect();
-        told.extend(cx.rng.sample(others, LAZY_FANOUT - told.len()));
-        told
+        selected.extend(cx.rng.sample(others, LAZY_FANOUT - selected.len()));
+        selected
     }
 
     /// Queues an announcement of ranges for a neighbor.

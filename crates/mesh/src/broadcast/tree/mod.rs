@@ -31,7 +31,7 @@ use crate::links::{Links, PerLink};
 #[derive(Debug, Default)]
 pub(crate) struct Plumtree {
     trees: Trees,
-    activity: PublishRate,
+    publish_rate: PublishRate,
     interest: Interest,
     /// Patterns of the channels that the application subscribes to in addition to `interest`.
     patterns: Vec<ChannelPattern>,

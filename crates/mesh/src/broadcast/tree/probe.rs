@@ -52,7 +52,7 @@ impl Plumtree {
 
     /// Sends a new neighbor the probes of the trees in use. A joining node attaches to them, and two
     /// partitions that meet merge their trees.
-    pub(crate) fn tell_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn advertise_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if !env.links.supports(id, Features::TREES) {
             return;
         }

@@ -47,7 +47,7 @@ impl PublishRate {
 impl Plumtree {
     /// Counts a published message. A frequent publisher gets a tree of its own.
     pub(crate) fn note_published(&mut self, now: Time) {
-        self.activity.note(now);
+        self.publish_rate.note(now);
     }
 
     /// Returns the route for this node's next message, and builds a tree if one is needed.
@@ -56,19 +56,19 @@ impl Plumtree {
             return Route::AllLinks;
         }
         let is_full_mesh = env.membership.are_all_neighbors(env.links);
-        let active = self.activity.is_high(now);
+        let active = self.publish_rate.is_high(now);
         if (is_full_mesh || active) && self.prepare_own_tree(env, now, is_full_mesh) {
             return Route::OwnTree;
         }
         // Each publisher claims one shared tree if it has no root, so that all trees get one.
         self.claim_shared_tree(env, now, env.cx.me.node.as_bytes()[0] % SHARED_TREES);
         // A message travels to the root first, so the nearest root gives the smallest detour.
-        let standing = (0..SHARED_TREES).filter_map(|number| {
+        let established = (0..SHARED_TREES).filter_map(|number| {
             let state = self.trees.get(&Tree::Shared(number))?;
             let is_established = state.is_established(now) && is_rooted(env, state, now);
             is_established.then_some((state.distance_us, number))
         });
-        standing.min().map_or(Route::AllLinks, |(_, number)| Route::SharedTree(number))
+        established.min().map_or(Route::AllLinks, |(_, number)| Route::SharedTree(number))
     }
 
     /// Builds or renews this node's own tree, and returns whether it is usable. In a full mesh it needs no
@@ -112,18 +112,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_is_active_from_its_eighth_message_until_it_falls_silent() {
+    fn rate_is_high_from_eighth_message_until_idle() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
-        let mut activity = PublishRate::default();
+        let mut publish_rate = PublishRate::default();
         for second in 0..7 {
-            activity.note(at(100 + 20 * second));
-            assert!(!activity.is_high(at(100 + 20 * second)), "slower than eight in a minute");
+            publish_rate.note(at(100 + 20 * second));
+            assert!(!publish_rate.is_high(at(100 + 20 * second)), "slower than eight in a minute");
         }
         for _ in 0..8 {
-            activity.note(at(300));
+            publish_rate.note(at(300));
         }
-        assert!(activity.is_high(at(419)) && !activity.is_high(at(420)));
-        activity.note(at(500));
-        assert!(!activity.is_high(at(500)), "it begins anew");
+        assert!(publish_rate.is_high(at(419)) && !publish_rate.is_high(at(420)));
+        publish_rate.note(at(500));
+        assert!(!publish_rate.is_high(at(500)), "it begins anew");
     }
 }

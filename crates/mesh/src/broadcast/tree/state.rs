@@ -36,7 +36,7 @@ const OVERDUE: Duration = Duration::from_secs(10);
 const SETUP_TIME: Duration = Duration::from_secs(2);
 
 /// Time after its last message for which a tree counts as in use.
-const LATELY: Duration = Duration::from_secs(120);
+const IN_USE_WINDOW: Duration = Duration::from_secs(120);
 
 /// The path from the root through one neighbor, as its probe reported it.
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +90,7 @@ pub(crate) struct TreeState {
     /// A neighbor other than the parent that delivered the last message first.
     pub(super) faster: Option<LinkId>,
     /// The link that was pruned last, and when.
-    pub(super) told: Option<(LinkId, Time)>,
+    pub(super) last_pruned: Option<(LinkId, Time)>,
     /// When the last round began here.
     pub(super) heard: Time,
     /// Since when the next round is due.
@@ -121,7 +121,7 @@ impl TreeState {
             declined: Vec::new(),
             paths: Vec::new(),
             faster: None,
-            told: None,
+            last_pruned: None,
             heard: now,
             due: None,
             used: Time::ZERO,
@@ -199,7 +199,7 @@ impl TreeState {
     }
 
     pub(super) fn record_path(&mut self, link: LinkId, probe: &TreeProbe, through_us: u32) {
-        self.paths.retain(|way| way.link != link);
+        self.paths.retain(|path| path.link != link);
         self.paths.push(ProbePath { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
     }
 
@@ -207,18 +207,18 @@ impl TreeState {
     /// nearer to the root, or in another subtree. A neighbor that changed its parent since may form a loop,
     /// which the next round breaks.
     fn next_parent(&self) -> Option<LinkId> {
-        let apart = |way: &&ProbePath| way.distance_us < self.distance_us || way.limb != self.limb;
-        let able = self.paths.iter().filter(apart).filter(|way| !self.children.contains(&way.link));
-        able.min_by_key(|way| (way.through_us, way.link)).map(|way| way.link)
+        let apart = |path: &&ProbePath| path.distance_us < self.distance_us || path.limb != self.limb;
+        let candidates = self.paths.iter().filter(apart).filter(|path| !self.children.contains(&path.link));
+        candidates.min_by_key(|path| (path.through_us, path.link)).map(|path| path.link)
     }
 
     /// Removes a link from the tree. Returns whether it led to the parent.
-    pub(super) fn cut(&mut self, link: LinkId) -> bool {
+    pub(super) fn remove_link(&mut self, link: LinkId) -> bool {
         self.children.retain(|child| *child != link);
         self.declined.retain(|declined| *declined != link);
-        self.paths.retain(|way| way.link != link);
+        self.paths.retain(|path| path.link != link);
         self.faster = self.faster.filter(|faster| *faster != link);
-        self.told = self.told.filter(|(told, _)| *told != link);
+        self.last_pruned = self.last_pruned.filter(|(pruned, _)| *pruned != link);
         let was_parent = self.parent == Some(link);
         if was_parent {
             self.parent = None;
@@ -282,7 +282,7 @@ impl TreeState {
     }
 
     pub(super) fn is_used(&self, now: Time) -> bool {
-        self.used > Time::ZERO && now.since(self.used) < LATELY
+        self.used > Time::ZERO && now.since(self.used) < IN_USE_WINDOW
     }
 
     /// Returns the batches that the tree has carried within the last `span`.
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn trees_that_carry_nothing_make_room_first() {
+    fn unused_trees_are_evicted_first() {
         let mut trees = Trees::default();
         let real = Tree::Own(id(0));
         trees.entry(real, at(1)).used = at(2);
@@ -392,7 +392,7 @@ mod tests {
 
     /// A new root is not bound by the round that the previous root claimed.
     #[test]
-    fn no_claim_of_a_round_outlives_its_root() {
+    fn new_root_ignores_the_previous_roots_round() {
         let mut state = TreeState::new(at(0));
         let probe = |root, round| TreeProbe { tree: Tree::Shared(1), root, round, distance_us: 1, limb: 1 };
         state.follow(&probe(id(5), u64::MAX), LinkId(1), (2, 1), at(0));

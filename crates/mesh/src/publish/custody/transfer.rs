@@ -234,7 +234,7 @@ impl Publisher {
 
     /// Up to which message of a range this node has received every one.
     fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
-        let (position, whole_after) = env.broadcast.streams().held_range(env.cx, range.stream());
+        let (position, whole_after) = env.broadcast.streams().position_and_gap(env.cx, range.stream());
         // What it skipped counts only if it was fetched into retention.
         let fetched = if whole_after < range.first() {
             whole_after
@@ -258,7 +258,7 @@ impl Publisher {
         let skipped = StreamRange::new(
             stream.clone(),
             range.first(),
-            env.broadcast.streams().held_range(env.cx, stream).1.min(range.last()),
+            env.broadcast.streams().position_and_gap(env.cx, stream).1.min(range.last()),
         );
         let pull = skipped.and_then(|skipped| self.custody.backfills.want(now, from, &skipped, received));
         self.pull_backfill(env, from, Vec::from_iter(pull));

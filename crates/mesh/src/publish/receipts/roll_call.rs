@@ -77,15 +77,21 @@ impl Publisher {
             self.end_call(env, now, crowding);
         }
         let here = self.comes_to(env, asker, &call.messages);
-        let to =
-            env.broadcast.onward(env.cx, env.links, now, asker, call.messages.stream().origin, call.route);
+        let to = env.broadcast.roll_call_peers(
+            env.cx,
+            env.links,
+            now,
+            asker,
+            call.messages.stream().origin,
+            call.route,
+        );
         for link in &to {
             env.cx.send_control(*link, ControlFrame::RollCall(call.clone()));
         }
         let RollCall { nonce, messages, count, .. } = call;
         let asked = to.into_iter().map(|link| Asked::new(link, now, here)).collect();
         let (had, told) =
-            (env.broadcast.streams().held_range(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
+            (env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
         let kept = env.store.kept();
         self.roll_calls.begin(Call {
             nonce,
@@ -109,7 +115,7 @@ impl Publisher {
     /// Up to where this node is done with a stream that is asked about. If it does without it, the
     /// neighbor that keeps it knows best whether it is there.
     fn comes_to(&self, env: &Env<'_>, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
-        let position = env.broadcast.streams().held_range(env.cx, messages.stream()).0;
+        let position = env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0;
         let kept =
             asker.is_some_and(|asker| env.broadcast.streams().is_suppressed_by(messages.stream(), asker));
         if kept { position.max(messages.last()) } else { position }
@@ -207,7 +213,7 @@ impl Publisher {
     fn count(&self, env: &Env<'_>, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
         let (position, whole_after) =
-            (self.position_for(env, call), env.broadcast.streams().held_range(env.cx, stream).1);
+            (self.position_for(env, call), env.broadcast.streams().position_and_gap(env.cx, stream).1);
         let here = last <= position;
         let whole = whole_after < call.messages.first() || self.does_without(env.broadcast, stream);
         // Those that do without have what this node keeps for them, and nothing before.
@@ -241,7 +247,7 @@ impl Publisher {
         let asleep = now < env.cx.withheld_until;
         for call in calls.iter_mut() {
             let stream = call.messages.stream().clone();
-            let here = env.broadcast.streams().held_range(env.cx, &stream).0;
+            let here = env.broadcast.streams().position_and_gap(env.cx, &stream).0;
             let before = before.get(&stream);
             for asked in &mut call.asked {
                 let next = env.store.find(&stream, asked.position().next());
