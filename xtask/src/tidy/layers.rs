@@ -436,7 +436,8 @@ mod tests {
         let root = "mod dispatch; mod swap; mod view; pub(crate) use self::dispatch::Overlay;";
         for (name, code, expected) in [
             ("overlay/swap/a.rs", "use crate::{links::Link, overlay::view::View};", &[][..]),
-            ("overlay/swap/a.rs", "use super::{dispatch, super::view, super::super::links};", &[]),
+            ("overlay/swap/a.rs", "use super::{dispatch, super::view};", &[]),
+            ("overlay/view.rs", "use super::super::swap::Swap;", &[]),
             ("overlay/dispatch/a.rs", "impl Overlay {}", &[]),
             ("node/a.rs", "use crate::overlay::Overlay;", &[]),
             ("overlay/view.rs", "use crate::overlay::swap::Swap;", &["layer order"]),

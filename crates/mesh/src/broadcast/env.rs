@@ -21,7 +21,7 @@ pub(crate) struct Env<'a> {
 /// Borrows an [`Env`] from the fields of a value that has them all.
 macro_rules! broadcast_env {
     ($owner:expr) => {
-        $crate::broadcast::Env {
+        $crate::broadcast::env::Env {
             cx: &mut $owner.cx,
             links: &$owner.links,
             store: &mut $owner.store,

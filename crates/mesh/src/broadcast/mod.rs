@@ -25,7 +25,7 @@
 mod baseline;
 mod chunked;
 mod dispatch;
-mod env;
+pub(crate) mod env;
 mod repair;
 mod stream;
 mod stripes;
@@ -35,7 +35,7 @@ mod uncertified;
 pub(crate) use self::baseline::Discovery;
 pub(crate) use self::chunked::is_sent_in_chunks;
 pub(crate) use self::dispatch::Broadcast;
-pub(crate) use self::env::{BroadcastEvent, Env, broadcast_env};
+pub(crate) use self::env::{BroadcastEvent, broadcast_env};
 pub(crate) use self::stream::{COMPARED_AFTER_END, Inbound};
 pub(crate) use self::stripes::STRIPE_TIMEOUT;
 pub use self::tree::Interest;
