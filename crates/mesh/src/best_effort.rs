@@ -301,7 +301,7 @@ impl BestEffort {
             return None;
         };
         let content = message.content();
-        if !cx.jobs.has_room_of(content.stream.origin, content.payload.len()) {
+        if !cx.jobs.has_capacity_for_origin(content.stream.origin, content.payload.len()) {
             cx.overloaded("verifications");
             return None;
         }

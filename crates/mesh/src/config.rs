@@ -282,7 +282,7 @@ impl Config {
 
     /// Returns the time to transfer `bytes` at the minimum rate. A member that keeps up may be silent this
     /// long.
-    pub(crate) fn time_at_least_rate(&self, bytes: usize) -> Duration {
+    pub(crate) fn transfer_time_at_min_rate(&self, bytes: usize) -> Duration {
         // `min_rate` may be zero, but the time must be finite.
         let rate = self.min_rate.max(1024) as u64;
         Duration::from_millis(bytes as u64 * 1000 / rate)

@@ -116,7 +116,7 @@ impl Jobs {
 
     /// Returns whether there is capacity to verify a message from `origin`. An origin may use at most half of
     /// the capacity that the others leave free, so one that publishes too fast delays only itself.
-    pub(crate) fn has_room_of(&self, origin: NodeId, bytes: usize) -> bool {
+    pub(crate) fn has_capacity_for_origin(&self, origin: NodeId, bytes: usize) -> bool {
         let (jobs, own) = self.shares.get(&origin).copied().unwrap_or_default();
         let fair = |own: usize, all: usize, max: usize| own * 2 + (all - own) <= max;
         self.has_room(bytes)
@@ -147,7 +147,7 @@ impl Jobs {
     }
 
     /// Returns whether a local or volatile message of this node is awaiting its signature.
-    pub(crate) fn sign_asides(&self) -> bool {
+    pub(crate) fn is_signing_aside(&self) -> bool {
         self.pending.values().any(|job| matches!(**job, Job::SignLocal { .. } | Job::SignVolatile { .. }))
     }
 
@@ -271,7 +271,7 @@ mod tests {
         let mut jobs = Jobs::new(1 << 20);
         let mut fill = |origin: u8| {
             let mut ids = Vec::new();
-            while jobs.has_room_of(NodeId::from_bytes([origin; 32]), 10) {
+            while jobs.has_capacity_for_origin(NodeId::from_bytes([origin; 32]), 10) {
                 ids.push(jobs.add(message(origin)));
             }
             ids

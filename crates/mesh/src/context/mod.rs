@@ -66,9 +66,9 @@ pub(crate) struct Context {
     pub(crate) suspension: Suspension,
     pub(crate) health: Health,
     /// No member is suspected before this time, because this node was paused or its network changed.
-    pub(crate) withheld_until: Time,
-    /// Whether link failures before `withheld_until` are attributed to this node.
-    pub(crate) own_fault: bool,
+    pub(crate) suspicion_paused_until: Time,
+    /// Whether link failures before `suspicion_paused_until` are attributed to this node.
+    pub(crate) blames_self: bool,
     /// When the node last resumed after a pause.
     pub(crate) woke: Time,
     pub(crate) rng: Rng,
@@ -91,8 +91,8 @@ impl Context {
             leaving: Leaving::No,
             suspension: Suspension::Active,
             health: Health::default(),
-            withheld_until: Time::ZERO,
-            own_fault: false,
+            suspicion_paused_until: Time::ZERO,
+            blames_self: false,
             woke: Time::ZERO,
             rng,
             timers: Timers::default(),

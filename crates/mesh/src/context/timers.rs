@@ -27,9 +27,9 @@ pub(crate) enum Timer {
     /// Queries the resolvers again.
     Resolve,
     /// Expires tombstones and streams that ended long ago.
-    Forget,
+    Expiry,
     /// Detects neighbors that no longer keep up with local messages.
-    Slow,
+    SlowNeighbors,
     /// Signs the messages that have accumulated in a channel.
     Sign(ChannelName),
     /// Stops waiting for a baseline.
@@ -51,7 +51,7 @@ pub(crate) enum Timer {
     /// Expires a probe, identified by its nonce and target.
     Probe(u64, NodeId),
     /// Reports a member that was declared failed and has returned.
-    JustFailed(NodeId),
+    FlapDamping(NodeId),
     /// Advances the rejoin under a higher epoch.
     Rejoin,
     /// Times out a direct message.
@@ -61,13 +61,13 @@ pub(crate) enum Timer {
     /// Sends a neighbor its queued member records.
     GossipFlush(LinkId),
     /// Forwards member updates that flap damping has delayed.
-    Withheld,
+    DelayedGossip,
     /// Checks the progress of a joining node's wait for the member table.
     Snapshot,
     /// Refines the member sample after the mesh has shrunk.
-    Sample,
+    RefineSample,
     /// Closes links that did not answer a ping after a pause.
-    Confirm,
+    ConfirmLinks,
     /// Dials a former member, to detect a partition.
     Reservoir,
     /// Checks the liveness of a member that is not linked to this node.
@@ -77,15 +77,15 @@ pub(crate) enum Timer {
     /// Continues gathering a history.
     History(u64),
     /// Advances the open roll calls.
-    Calls,
+    RollCalls,
     /// Renews the broadcast trees rooted at this node.
-    Renew,
+    RenewTrees,
     /// Checks the chunked transfers in progress.
     Chunks,
     /// Expires bans.
     Bans,
     /// Sends more of the queued local messages.
-    Waiting,
+    SendQueued,
     /// Requests an introduction to a member that does not answer a dial.
     Introduce(NodeId),
     /// Re-evaluates this node's role, or retries the search for a custodian.
@@ -109,23 +109,23 @@ const NODE_TIMERS: [Timer; 23] = [
     Timer::Swap,
     Timer::Rotate,
     Timer::Resolve,
-    Timer::Forget,
-    Timer::Slow,
+    Timer::Expiry,
+    Timer::SlowNeighbors,
     Timer::Baseline,
     Timer::Leave,
     Timer::OwnRecord,
-    Timer::Withheld,
+    Timer::DelayedGossip,
     Timer::Snapshot,
-    Timer::Sample,
-    Timer::Confirm,
+    Timer::RefineSample,
+    Timer::ConfirmLinks,
     Timer::Reservoir,
     Timer::Liveness,
     Timer::Hint,
-    Timer::Calls,
-    Timer::Renew,
+    Timer::RollCalls,
+    Timer::RenewTrees,
     Timer::Chunks,
     Timer::Bans,
-    Timer::Waiting,
+    Timer::SendQueued,
 ];
 
 /// The timers that exist once per link, in firing order.
@@ -148,23 +148,23 @@ impl Timer {
             Self::Swap => 3,
             Self::Rotate => 4,
             Self::Resolve => 5,
-            Self::Forget => 6,
-            Self::Slow => 7,
+            Self::Expiry => 6,
+            Self::SlowNeighbors => 7,
             Self::Baseline => 8,
             Self::Leave => 9,
             Self::OwnRecord => 10,
-            Self::Withheld => 11,
+            Self::DelayedGossip => 11,
             Self::Snapshot => 12,
-            Self::Sample => 13,
-            Self::Confirm => 14,
+            Self::RefineSample => 13,
+            Self::ConfirmLinks => 14,
             Self::Reservoir => 15,
             Self::Liveness => 16,
             Self::Hint => 17,
-            Self::Calls => 18,
-            Self::Renew => 19,
+            Self::RollCalls => 18,
+            Self::RenewTrees => 19,
             Self::Chunks => 20,
             Self::Bans => 21,
-            Self::Waiting => 22,
+            Self::SendQueued => 22,
             Self::Link(link) => return Slot::Link(*link, 0),
             Self::Digest(link) => return Slot::Link(*link, 1),
             Self::Announce(link) => return Slot::Link(*link, 2),
@@ -175,7 +175,7 @@ impl Timer {
             | Self::Suspect(_)
             | Self::Probe(..)
             | Self::Rejoin
-            | Self::JustFailed(_)
+            | Self::FlapDamping(_)
             | Self::Direct(_)
             | Self::Introduce(_)
             | Self::Custody

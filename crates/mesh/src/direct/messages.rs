@@ -366,7 +366,7 @@ impl Direct {
     }
 
     /// Handles a failed dial by requesting an introduction, since the member may be able to dial this node.
-    pub(crate) fn no_way_to(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+    pub(crate) fn on_direct_dial_failed(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.wants(node) && env.links.up_to(node).is_none() && !self.request_introduction(env, now, node) {
             self.fail_waiting_directs(env.cx, node);
         }

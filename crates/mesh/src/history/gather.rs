@@ -223,7 +223,7 @@ impl Histories {
     /// Until when to wait; nothing if the history is as complete as it gets.
     fn next_step(&mut self, env: &mut Env<'_>, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
         let Some((began, _)) = fetch.began else { return Some(now + SETTLING) };
-        let earned = env.cx.config.time_at_least_rate(fetch.pulled_bytes).min(EARNED_MAX);
+        let earned = env.cx.config.transfer_time_at_min_rate(fetch.pulled_bytes).min(EARNED_MAX);
         let limit = began + env.cx.config.repair_limit + earned;
         if now >= limit {
             return None;

@@ -15,7 +15,7 @@ use crate::time::Time;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for sending a farewell.
-pub(crate) const FINISH_LIMIT: Duration = DRAIN_TIMEOUT.saturating_mul(2);
+pub(crate) const FINISH_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_mul(2);
 
 /// The state of a link at the time when it closed.
 pub(crate) struct Closed {
@@ -45,7 +45,7 @@ impl Links {
         let was_present = link.is_present();
         link.state = LinkState::Finishing;
         cx.timers.cancel_link(id);
-        cx.timers.set(Timer::Link(id), now + FINISH_LIMIT);
+        cx.timers.set(Timer::Link(id), now + FINISH_TIMEOUT);
         Some(was_present)
     }
 

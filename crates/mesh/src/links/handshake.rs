@@ -142,7 +142,7 @@ impl Links {
 
     /// Decides between a new link and an existing link to the same node, ignoring `except`. `known` is the
     /// peer's epoch in the member table.
-    pub(crate) fn judge_duplicate(
+    pub(crate) fn resolve_duplicate(
         &self,
         cx: &Context,
         now: Time,

@@ -21,7 +21,7 @@ mod vivaldi;
 
 use peerchannel_wire::NodeId;
 
-pub(crate) use self::closing::{Closed, FINISH_LIMIT};
+pub(crate) use self::closing::{Closed, FINISH_TIMEOUT};
 pub(crate) use self::handshake::{DuplicateVerdict, HEALING, HEALING_MAX, LINKS_MAX};
 pub(crate) use self::link::{Level, Link, LinkState};
 pub(crate) use self::per_link::PerLink;

@@ -73,7 +73,7 @@ impl Links {
     }
 
     /// Returns the coordinate to advertise in a handshake, if the peer supports coordinates.
-    pub(crate) fn place_for(&self, id: LinkId) -> Option<Coordinate> {
+    pub(crate) fn coordinate_for(&self, id: LinkId) -> Option<Coordinate> {
         self.vivaldi.advertised().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
     }
 

@@ -360,7 +360,7 @@ impl Membership {
         {
             self.members.set_level(level);
             self.level_changed(env);
-            env.cx.timers.set_by(Timer::Sample, now + COMPARE_RETRY);
+            env.cx.timers.set_by(Timer::RefineSample, now + COMPARE_RETRY);
         }
     }
 

@@ -91,7 +91,7 @@ impl Membership {
 
     /// Returns whether to expel a member whose record is authentic but whose certificate is rejected. The
     /// peer that forwarded the record is not at fault, since it may have an older revocation list.
-    pub(crate) fn is_unwelcome_join(&self, member: &Member) -> bool {
+    pub(crate) fn should_expel_join(&self, member: &Member) -> bool {
         let facts = member.record.facts();
         // An old record of a known member may be a replay. Only a record from a newer epoch counts.
         let known = self.members.get(facts.node).map(|known| known.record.facts().epoch);

@@ -42,7 +42,7 @@ impl Membership {
             }
             Change::Down if failed.is_none() && member.status == MemberStatus::Failed => {
                 self.just_failed.insert(facts.node, facts.epoch);
-                cx.timers.set(Timer::JustFailed(facts.node), now + DAMPING_PERIOD);
+                cx.timers.set(Timer::FlapDamping(facts.node), now + DAMPING_PERIOD);
                 true
             }
             _ => failed.is_none(),
@@ -50,7 +50,7 @@ impl Membership {
     }
 
     /// Ends the damping period of a failed member, and reports its return if it is alive again.
-    pub(crate) fn on_failed_for_a_while(&mut self, cx: &mut Context, node: NodeId) {
+    pub(crate) fn on_damping_expired(&mut self, cx: &mut Context, node: NodeId) {
         if self.just_failed.remove(&node).is_some()
             && let Some(member) = self.members.get(node).filter(|member| member.status == MemberStatus::Alive)
         {

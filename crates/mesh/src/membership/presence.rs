@@ -147,7 +147,7 @@ impl Membership {
         let should_emit = inside && self.should_report(env.cx, now, member, &change);
         if self.members.level() != level {
             self.level_changed(env);
-            env.cx.timers.set_by(Timer::Sample, now + SAMPLE_INTERVAL);
+            env.cx.timers.set_by(Timer::RefineSample, now + SAMPLE_INTERVAL);
         }
         match change {
             Change::Nothing => return from.into_iter().for_each(|from| self.settle(env.links, from, node)),
@@ -190,7 +190,7 @@ impl Membership {
         let again = matches!(change, Change::Facts | Change::Restated | Change::Back);
         if again && !self.members.may_forward_change(node, now) {
             self.withheld.insert(node);
-            return env.cx.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
+            return env.cx.timers.set_by(Timer::DelayedGossip, now + FACTS_INTERVAL);
         }
         self.spread(env, now, node, from);
     }
@@ -210,13 +210,13 @@ impl Membership {
     }
 
     /// Forwards the current records of members whose changes were delayed by the rate limit.
-    pub(crate) fn spread_withheld(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn spread_delayed_changes(&mut self, env: &mut Env<'_>, now: Time) {
         for node in std::mem::take(&mut self.withheld) {
             if self.members.may_forward_change(node, now) {
                 self.spread(env, now, node, None);
             } else {
                 self.withheld.insert(node);
-                env.cx.timers.set_by(Timer::Withheld, now + FACTS_INTERVAL);
+                env.cx.timers.set_by(Timer::DelayedGossip, now + FACTS_INTERVAL);
             }
         }
     }
@@ -250,11 +250,11 @@ impl Membership {
             self.members.note_widened(bound, now);
         }
         let pause = env.cx.rng.jitter(SAMPLE_INTERVAL);
-        env.cx.timers.set(Timer::Sample, now + pause);
+        env.cx.timers.set(Timer::RefineSample, now + pause);
     }
 
     /// Declares members failed that have been suspended for too long.
-    pub(crate) fn give_up_suspended(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn expire_suspended(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_suspended() || env.cx.leaving != Leaving::No {
             return; // no neighbor would receive the report
         }

@@ -234,20 +234,20 @@ impl Membership {
         if !self.may_be_suspected(env, node) {
             return false;
         }
-        if now < env.cx.withheld_until {
+        if now < env.cx.suspicion_paused_until {
             // After a pause, this node must first confirm its own links.
-            let stage = if env.cx.own_fault { Stage::Excused } else { Stage::Doubted };
-            return self.set_suspect(env.cx, node, stage, env.cx.withheld_until, Asked::First);
+            let stage = if env.cx.blames_self { Stage::Excused } else { Stage::Doubted };
+            return self.set_suspect(env.cx, node, stage, env.cx.suspicion_paused_until, Asked::First);
         }
         self.start_probe(env, now, node, Asked::First)
     }
 
     /// Probes a member to which this node lost no link. One vouch is enough: if the voucher's link turns out
     /// to be dead, the voucher sends its own probe.
-    pub(crate) fn check_on(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
+    pub(crate) fn probe_member(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.may_be_suspected(env, node)
             && self.suspects.is_unsuspected(node)
-            && now >= env.cx.withheld_until
+            && now >= env.cx.suspicion_paused_until
         {
             self.start_probe(env, now, node, Asked::Last);
         }
@@ -329,7 +329,7 @@ impl Membership {
                 return env.cx.overloaded("probes");
             }
             if let Some((nonce, node)) = instead {
-                self.forget_question(env.cx, nonce, node);
+                self.expire_probe(env.cx, nonce, node);
             }
         }
         // A probe keeps its nonce on every hop, so that duplicates are recognized.
@@ -359,7 +359,7 @@ impl Membership {
         }
     }
 
-    pub(crate) fn forget_question(&mut self, cx: &mut Context, nonce: u64, node: NodeId) {
+    pub(crate) fn expire_probe(&mut self, cx: &mut Context, nonce: u64, node: NodeId) {
         self.suspects.forget((nonce, node));
         cx.timers.cancel(&Timer::Probe(nonce, node));
     }
@@ -378,7 +378,7 @@ impl Membership {
             let own = self.suspects.probes.iter().filter(|(_, probe)| probe.first.is_none());
             let own: Vec<ProbeKey> = own.map(|(key, _)| *key).collect();
             for (nonce, node) in own {
-                self.forget_question(env.cx, nonce, node);
+                self.expire_probe(env.cx, nonce, node);
             }
             for node in suspects {
                 self.suspect(env, now, node);
@@ -407,9 +407,9 @@ impl Membership {
         }
         let Suspect { stage, due, asked } = suspect;
         let late = now.since(due) > LATE;
-        if now < env.cx.withheld_until {
+        if now < env.cx.suspicion_paused_until {
             let stage = if stage == Stage::Excused { stage } else { Stage::Doubted };
-            self.set_suspect(env.cx, node, stage, env.cx.withheld_until, asked);
+            self.set_suspect(env.cx, node, stage, env.cx.suspicion_paused_until, asked);
         } else if stage == Stage::Excused && env.links.flooding().next().is_some() {
             // If the member has failed, its other neighbors report it.
             self.members.set_linked(node, false);

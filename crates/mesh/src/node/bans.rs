@@ -21,7 +21,7 @@ impl Node {
         self.end_links(now, node, None, DisconnectReason::Banned);
         self.overlay.forget_candidate(node);
         self.direct.fail_waiting_directs(&mut self.cx, node);
-        self.overlay.member_places_changed(&mut overlay_env!(self), now);
+        self.overlay.maintain_if_below_target(&mut overlay_env!(self), now);
         self.dispatch(now);
         Ok(())
     }
@@ -46,9 +46,9 @@ impl Node {
     fn welcome_back(&mut self, now: Time, node: NodeId) {
         let address = self.membership.members().get(node).and_then(|member| member.record.address());
         if let Some(address) = address {
-            self.overlay.hear_of_member(&mut overlay_env!(self), now, &address);
+            self.overlay.add_member_candidate(&mut overlay_env!(self), now, &address);
         }
-        self.overlay.member_places_changed(&mut overlay_env!(self), now);
+        self.overlay.maintain_if_below_target(&mut overlay_env!(self), now);
     }
 
     /// Ends everything with a node whose certificate is no longer accepted. `epoch` limits this to the
@@ -58,8 +58,8 @@ impl Node {
         self.end_links(now, node, epoch, DisconnectReason::Expelled);
         self.membership.expel(&mut membership_env!(self), node);
         self.overlay.forget_candidate(node);
-        self.overlay.forget_past(node);
+        self.overlay.remove_from_reservoir(node);
         self.direct.fail_waiting_directs(&mut self.cx, node);
-        self.overlay.member_places_changed(&mut overlay_env!(self), now);
+        self.overlay.maintain_if_below_target(&mut overlay_env!(self), now);
     }
 }

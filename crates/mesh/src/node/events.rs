@@ -63,7 +63,7 @@ impl Node {
             }
             MembershipEvent::Synced => {
                 self.membership.offer_table(&mut membership_env!(self), now);
-                self.overlay.leave_half_the_dials(&mut overlay_env!(self), now);
+                self.overlay.defer_dials_to_peers(&mut overlay_env!(self), now);
             }
             MembershipEvent::SuspectVouched => self.overlay.maintain_soon(&mut self.cx, now),
             MembershipEvent::Certified(node) => {
@@ -88,7 +88,7 @@ impl Node {
         match event {
             OverlayEvent::Disconnect(link) => self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor),
             OverlayEvent::Unreachable(node) => {
-                self.membership.check_on(&mut membership_env!(self), now, node);
+                self.membership.probe_member(&mut membership_env!(self), now, node);
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::input::{DialFailure, DialId, LinkId, LinkOpened};
 use crate::links::{DuplicateVerdict, LINKS_MAX, Link, LinkState, NeighborStatus};
 use crate::membership::membership_env;
 use crate::output::{CloseCause, Event, NeighborLoss, Output};
-use crate::overlay::{PAUSE_AFTER_GOODBYE, Room, overlay_env};
+use crate::overlay::{BACKOFF_AFTER_DISCONNECT, Room, overlay_env};
 use crate::publish::publish_env;
 use crate::time::Time;
 
@@ -38,7 +38,7 @@ impl Node {
         let redundant = dial.as_ref().is_some_and(|dial| dial.purpose != DialPurpose::Direct)
             && self.links.awaits_welcome(opened.peer);
         if closed || redundant || opened.peer == self.cx.me.node || self.links.len() >= LINKS_MAX {
-            self.overlay.dial_came_to_nothing(&mut self.cx, now, opened.dial, None);
+            self.overlay.abort_swap_or_rotation(&mut self.cx, now, opened.dial, None);
             return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Unwanted });
         }
         self.links.open(&mut self.cx, now, opened, dial.as_ref());
@@ -61,7 +61,7 @@ impl Node {
         match (dial.purpose, dial.node, &failure) {
             (DialPurpose::Liveness | DialPurpose::Heal, ..) => return,
             (DialPurpose::Direct, Some(node), DialFailure::Unreachable(_) | DialFailure::WrongNode(_)) => {
-                self.direct.no_way_to(&mut direct_env!(self), now, node);
+                self.direct.on_direct_dial_failed(&mut direct_env!(self), now, node);
             }
             // A node that refused would refuse again.
             (DialPurpose::Direct, Some(node), _) => self.direct.on_dial_refused(&mut direct_env!(self), node),
@@ -97,7 +97,7 @@ impl Node {
     /// Sends Connect on a link we opened, once our own record is signed.
     fn send_connect(&mut self, now: Time, id: LinkId) {
         let urgent = self.links.flooding().next().is_none();
-        let coordinate = self.links.place_for(id);
+        let coordinate = self.links.coordinate_for(id);
         let lacking = self.overlay.is_lacking(&overlay_env!(self), now);
         let (Some(member), Some(link)) = (self.membership.record().cloned(), self.links.get(id)) else {
             return;
@@ -201,7 +201,7 @@ impl Node {
             member,
             link_number: link.number,
             referrals,
-            coordinate: self.links.place_for(id),
+            coordinate: self.links.coordinate_for(id),
         };
         // First: the peer may answer with messages and a goodbye at once.
         self.cx.push_output(Output::Establish { link: id, number: link.number });
@@ -256,14 +256,14 @@ impl Node {
     /// Both ends have accepted each other.
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
         self.epochs.announce_replacement(&mut epochs_env!(self), now, id, &member);
-        let apart = self.broadcast.was_apart(&broadcast_env!(self), now, id, member.facts().node, joining);
+        let apart = self.broadcast.is_returning(&broadcast_env!(self), now, id, member.facts().node, joining);
         let status =
             self.broadcast.status_on_arrival(&self.membership, now, member.facts().node, joining, apart);
         self.membership.note_newcomer(&self.links, id, joining);
         self.membership.on_member_statement(&mut membership_env!(self), now, id, member, MemberStatus::Alive);
         self.link_up(now, id, status);
         if apart && self.links.get(id).is_some_and(Link::carries_floods) {
-            self.broadcast.tell_ended(&mut broadcast_env!(self), now, id);
+            self.broadcast.send_ended_positions(&mut broadcast_env!(self), now, id);
         }
     }
 
@@ -288,12 +288,12 @@ impl Node {
         self.broadcast.note_online(now);
         self.publish.custodians_changed(&mut self.cx, now);
         if joining {
-            self.broadcast.tell_or_owe_baseline(&mut broadcast_env!(self), now, id);
+            self.broadcast.send_or_defer_baseline(&mut broadcast_env!(self), now, id);
         }
         self.membership.start_members(&mut membership_env!(self), now, id);
-        self.broadcast.tell_trees(&mut broadcast_env!(self), now, id);
-        self.broadcast.want_for_neighbor(&mut broadcast_env!(self), now, id);
-        self.policy.introduce_revocations(&mut self.cx, &self.links, id);
+        self.broadcast.advertise_trees(&mut broadcast_env!(self), now, id);
+        self.broadcast.resume_for_neighbor(&mut broadcast_env!(self), now, id);
+        self.policy.send_all_revocations(&mut self.cx, &self.links, id);
         self.publish.send_acks(&mut publish_env!(self), id);
         self.publish.send_unconfirmed(&mut publish_env!(self), now, id);
         self.direct.send_waiting_directs(&mut direct_env!(self), now, peer, id);
@@ -320,7 +320,7 @@ impl Node {
             self.cx.emit(Event::ConnectRefused { node: peer, address, reason: refuse.reason });
         }
         let pause =
-            if self.epochs.recovery().is_displaced() { REDIAL_DISPLACED } else { PAUSE_AFTER_GOODBYE };
+            if self.epochs.recovery().is_displaced() { REDIAL_DISPLACED } else { BACKOFF_AFTER_DISCONNECT };
         self.overlay.note_refused(&overlay_env!(self), now, peer, refuse.reason, pause);
         self.cx.push_output(Output::Close { link: id, cause: CloseCause::Done });
         self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::NotUsefulNeighbor));
@@ -329,7 +329,7 @@ impl Node {
 
     fn compare_with_duplicate(&self, now: Time, id: LinkId, except: Option<LinkId>) -> DuplicateVerdict {
         let member = self.links.get(id).and_then(|link| self.membership.members().get(link.peer));
-        self.links.judge_duplicate(
+        self.links.resolve_duplicate(
             &self.cx,
             now,
             id,

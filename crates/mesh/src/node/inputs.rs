@@ -79,7 +79,7 @@ impl Node {
             },
             Input::Unwelcome { job } => {
                 if let Some(Job::VerifyMember { member, .. }) = self.cx.jobs.take(job)
-                    && self.membership.is_unwelcome_join(&member)
+                    && self.membership.should_expel_join(&member)
                 {
                     let facts = member.record.facts();
                     self.expel(now, facts.node, Some(facts.epoch));

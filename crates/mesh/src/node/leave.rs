@@ -54,7 +54,7 @@ impl Node {
     /// acknowledges it.
     fn all_said(&self) -> bool {
         self.publish.all_committed()
-            && !self.cx.jobs.sign_asides()
+            && !self.cx.jobs.is_signing_aside()
             && !self.goodbye_wants_link
             && !self.awaits_handoff()
     }

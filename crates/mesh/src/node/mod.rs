@@ -108,7 +108,7 @@ impl Node {
         node.membership.sign_own_record(&mut node.cx);
         node.overlay.start_maintaining(&mut node.cx, now);
         node.overlay.start_healing(&mut node.cx, now);
-        node.cx.timers.set(Timer::Forget, now + FORGET_INTERVAL);
+        node.cx.timers.set(Timer::Expiry, now + FORGET_INTERVAL);
         Ok(node)
     }
 

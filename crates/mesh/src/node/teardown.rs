@@ -8,7 +8,7 @@ use crate::context::{Leaving, Timer};
 use crate::direct::direct_env;
 use crate::history::history_env;
 use crate::input::{LinkId, LinkLoss};
-use crate::links::{FINISH_LIMIT, Link, LinkState};
+use crate::links::{FINISH_TIMEOUT, Link, LinkState};
 use crate::membership::membership_env;
 use crate::output::{CloseCause, Event, Farewell, NeighborLoss, Output};
 use crate::overlay::overlay_env;
@@ -142,7 +142,7 @@ impl Node {
                 self.older_is_silent(now, id, old, &connect);
             }
             LinkState::Finishing if self.direct.end_delay(&mut self.cx, id) => {
-                self.cx.timers.set(Timer::Link(id), now + FINISH_LIMIT);
+                self.cx.timers.set(Timer::Link(id), now + FINISH_TIMEOUT);
             }
             LinkState::Awaiting | LinkState::Connecting | LinkState::Finishing => {
                 self.cx.push_output(Output::Close { link: id, cause: CloseCause::TooLate });
@@ -159,7 +159,7 @@ impl Node {
             }
             self.after_link_down(now, id);
         }
-        self.overlay.dial_came_to_nothing(&mut self.cx, now, closed.unanswered, Some(id));
+        self.overlay.abort_swap_or_rotation(&mut self.cx, now, closed.unanswered, Some(id));
         self.history.forget_link(&mut history_env!(self), now, id);
         self.links.discard(&mut self.cx, id);
         self.cx.pacing.forget_link(id);
@@ -173,7 +173,7 @@ impl Node {
             && let Some(epoch) = closed.epoch
             && self.membership.on_member_left(&mut membership_env!(self), now, closed.peer, epoch)
         {
-            self.overlay.forget_past(closed.peer);
+            self.overlay.remove_from_reservoir(closed.peer);
         }
         self.direct.forget_link(&mut direct_env!(self), now, id);
         self.sweep_replaced(now, closed.peer);

@@ -27,8 +27,8 @@ impl Node {
                 Timer::Swap => self.overlay.swap(&mut overlay_env!(self), now),
                 Timer::Rotate => self.overlay.rotate(&mut overlay_env!(self), now),
                 Timer::Resolve => self.overlay.resolve(&mut self.cx, now),
-                Timer::Forget => self.forget_old(now),
-                Timer::Slow => self.publish.check_slow(&mut publish_env!(self), now),
+                Timer::Expiry => self.forget_old(now),
+                Timer::SlowNeighbors => self.publish.check_slow(&mut publish_env!(self), now),
                 Timer::Sign(channel) => self.publish.sign_next(&mut publish_env!(self), now, &channel),
                 Timer::Baseline => {
                     let discovery = Discovery {
@@ -54,29 +54,31 @@ impl Node {
                 Timer::Suspect(node) => {
                     self.membership.on_suspicion_deadline(&mut membership_env!(self), now, node);
                 }
-                Timer::Probe(nonce, node) => self.membership.forget_question(&mut self.cx, nonce, node),
+                Timer::Probe(nonce, node) => self.membership.expire_probe(&mut self.cx, nonce, node),
                 Timer::OwnRecord => self.membership.on_own_record_due(&mut self.cx, now),
                 Timer::GossipFlush(link) => {
                     self.membership.flush_gossip(&mut membership_env!(self), now, link);
                 }
                 Timer::Rejoin => self.on_rejoin_deadline(now),
                 Timer::Hint => self.membership.hint(&mut membership_env!(self), now),
-                Timer::Calls => self.publish.tend_calls(&mut publish_env!(self), now),
+                Timer::RollCalls => self.publish.tend_calls(&mut publish_env!(self), now),
                 Timer::Lag => self.publish.check_lag(&mut publish_env!(self), now),
                 Timer::Pacing => self.cx.pacing.flush(&mut self.cx.outputs),
                 Timer::Chunks => self.broadcast.on_chunk_timeout(&mut broadcast_env!(self), now),
                 Timer::Bans => self.end_bans(now),
-                Timer::Waiting => self.publish.send_waiting(&mut publish_env!(self), now),
-                Timer::Renew => self.broadcast.renew_trees(&mut broadcast_env!(self), now),
-                Timer::Withheld => self.membership.spread_withheld(&mut membership_env!(self), now),
+                Timer::SendQueued => self.publish.send_waiting(&mut publish_env!(self), now),
+                Timer::RenewTrees => self.broadcast.renew_trees(&mut broadcast_env!(self), now),
+                Timer::DelayedGossip => {
+                    self.membership.spread_delayed_changes(&mut membership_env!(self), now)
+                }
                 Timer::Snapshot => self.membership.on_snapshot_timer(&mut membership_env!(self), now),
-                Timer::Sample => self.membership.refine_sample(&mut membership_env!(self), now),
-                Timer::Confirm => self.on_confirm_deadline(now),
-                Timer::Reservoir => self.overlay.probe_past(&mut overlay_env!(self), now),
+                Timer::RefineSample => self.membership.refine_sample(&mut membership_env!(self), now),
+                Timer::ConfirmLinks => self.on_confirm_deadline(now),
+                Timer::Reservoir => self.overlay.probe_reservoir(&mut overlay_env!(self), now),
                 Timer::Liveness => self.overlay.probe_liveness(&mut overlay_env!(self), now),
                 Timer::History(token) => self.history.pursue_history(&mut history_env!(self), now, token),
                 Timer::Direct(token) => self.direct.on_direct_deadline(&mut self.cx, token),
-                Timer::JustFailed(node) => self.membership.on_failed_for_a_while(&mut self.cx, node),
+                Timer::FlapDamping(node) => self.membership.on_damping_expired(&mut self.cx, node),
                 Timer::Introduce(node) => self.direct.on_head_start_over(&mut direct_env!(self), now, node),
                 Timer::Custody => self.publish.after_acknowledgement(&mut publish_env!(self), now),
                 Timer::Timelines(link) => {
@@ -102,7 +104,7 @@ impl Node {
 
     /// Lets every component drop what has expired.
     fn forget_old(&mut self, now: Time) {
-        self.membership.give_up_suspended(&mut membership_env!(self), now);
+        self.membership.expire_suspended(&mut membership_env!(self), now);
         for id in self.membership.unproven_links(&self.links, now) {
             self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
         }
@@ -111,6 +113,6 @@ impl Node {
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self));
-        self.cx.timers.set(Timer::Forget, now + FORGET_INTERVAL);
+        self.cx.timers.set(Timer::Expiry, now + FORGET_INTERVAL);
     }
 }

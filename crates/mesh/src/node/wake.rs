@@ -70,16 +70,16 @@ impl Node {
         self.cx.woke = now;
         // A clock that stood still meanwhile makes a long pause look like a short one until the
         // driver tells: then the links are still to be confirmed.
-        let confirm = paused >= CONFIRM_AFTER && !self.cx.timers.is_set(&Timer::Confirm);
-        if now < self.cx.withheld_until && !confirm {
+        let confirm = paused >= CONFIRM_AFTER && !self.cx.timers.is_set(&Timer::ConfirmLinks);
+        if now < self.cx.suspicion_paused_until && !confirm {
             return; // awake already
         }
         self.cx.stats.resumes += 1;
         if confirm {
             self.confirm_links(now);
         } else {
-            self.cx.own_fault &= now < self.cx.withheld_until;
-            self.cx.withheld_until = self.cx.withheld_until.max(now + WITHHELD_AFTER);
+            self.cx.blames_self &= now < self.cx.suspicion_paused_until;
+            self.cx.suspicion_paused_until = self.cx.suspicion_paused_until.max(now + WITHHELD_AFTER);
         }
         self.overlay.shorten_backoff(now);
         self.overlay.maintain_soon(&mut self.cx, now);
@@ -90,14 +90,14 @@ impl Node {
         let slowest = self.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
         // Not stretched: this node runs again, and the answers are only as old as its question.
         let wait = (slowest * 4).clamp(CONFIRM_MIN, CONFIRM_MAX);
-        self.cx.withheld_until = now + wait + WITHHELD_AFTER;
-        self.cx.own_fault = true;
+        self.cx.suspicion_paused_until = now + wait + WITHHELD_AFTER;
+        self.cx.blames_self = true;
         for id in self.links.flooding_ids() {
             self.links.confirm_link(&mut self.cx, id);
             // What was said of this node meanwhile shows here.
             self.membership.compare_members(&mut membership_env!(self), now, id);
         }
-        self.cx.timers.set(Timer::Confirm, now + wait);
+        self.cx.timers.set(Timer::ConfirmLinks, now + wait);
     }
 
     pub(super) fn on_confirm_deadline(&mut self, now: Time) {

@@ -49,7 +49,7 @@ impl Overlay {
 
     /// Defers the dials that the other end will make. Called when the member table is complete, at which
     /// point every node of a small mesh wants a link to every other.
-    pub(crate) fn leave_half_the_dials(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn defer_dials_to_peers(&mut self, env: &mut Env<'_>, now: Time) {
         for node in self.passive.nodes() {
             if self.expects_dial_from(env, node) {
                 self.passive.pause(node, now + DIAL_DEFERRAL);

@@ -26,7 +26,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 const BACKOFF_AFTER_PRUNE: Duration = Duration::from_secs(60);
 
 /// Backoff before redialing a node that was dropped or has left.
-pub(crate) const PAUSE_AFTER_GOODBYE: Duration = Duration::from_secs(10);
+pub(crate) const BACKOFF_AFTER_DISCONNECT: Duration = Duration::from_secs(10);
 
 /// Backoff after a peer closed a link during the handshake without a reply, which it may do every time.
 const BACKOFF_UNANSWERED: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl Overlay {
         dial: &Dial,
         failure: &DialFailure,
     ) {
-        self.dial_came_to_nothing(env.cx, now, Some(id), None);
+        self.abort_swap_or_rotation(env.cx, now, Some(id), None);
         match (dial.candidate, dial.node, dial.purpose) {
             (Some(key), ..) => self.back_off_candidate(env, now, key, failure),
             (None, Some(node), DialPurpose::Liveness) => return self.on_probe_failed(env.cx, node, failure),
@@ -156,7 +156,7 @@ impl Overlay {
 
     /// Backs off from a peer after a Disconnect, for longer if either node had too many links.
     pub(crate) fn pause_after(&mut self, env: &Env<'_>, now: Time, peer: NodeId, reason: DisconnectReason) {
-        self.passive.pause(peer, now + PAUSE_AFTER_GOODBYE);
+        self.passive.pause(peer, now + BACKOFF_AFTER_DISCONNECT);
         if reason == DisconnectReason::NotUsefulNeighbor && env.membership.is_large(env.cx) {
             self.passive.spare(peer, now + BACKOFF_AFTER_PRUNE);
         }
@@ -191,12 +191,12 @@ impl Overlay {
             self.forget_candidate(node);
         } else if let Some(address) = member.record.address() {
             if env.membership.members().is_complete() || env.links.reaches(node) {
-                self.hear_of_member(env, now, &address);
+                self.add_member_candidate(env, now, &address);
             }
             self.reservoir.remember(&member.record, now);
         }
         if member.status == MemberStatus::Alive {
-            self.member_places_changed(env, now);
+            self.maintain_if_below_target(env, now);
         }
     }
 

@@ -307,7 +307,7 @@ impl Overlay {
     }
 
     /// Handles a member's new record. Its backoff is reset, since a dial may now succeed.
-    pub(crate) fn hear_of_member(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress) {
+    pub(crate) fn add_member_candidate(&mut self, env: &mut Env<'_>, now: Time, address: &NodeAddress) {
         if address.node() == env.cx.me.node || env.policy.avoids(address.node()) {
             return;
         }

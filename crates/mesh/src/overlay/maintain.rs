@@ -284,7 +284,7 @@ impl Overlay {
         Some(dial)
     }
 
-    pub(crate) fn member_places_changed(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn maintain_if_below_target(&mut self, env: &mut Env<'_>, now: Time) {
         if env.links.flooding().count() < self.wanted(env) {
             env.cx.timers.set_by(Timer::Maintain, now);
         }

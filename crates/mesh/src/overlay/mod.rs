@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use peerchannel_wire::NodeId;
 
-pub(crate) use self::dialing::PAUSE_AFTER_GOODBYE;
+pub(crate) use self::dialing::BACKOFF_AFTER_DISCONNECT;
 use self::kinds::Neighborhood;
 use self::passive_view::PassiveView;
 use self::quota::OverlayPeer;

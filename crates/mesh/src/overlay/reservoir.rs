@@ -214,7 +214,7 @@ impl Overlay {
     }
 
     /// Dials a former member from the reservoir.
-    pub(crate) fn probe_past(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(crate) fn probe_reservoir(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;
         }
@@ -281,7 +281,7 @@ impl Overlay {
     }
 
     /// Removes a member from the reservoir. Must not be called for unsigned third-party reports.
-    pub(crate) fn forget_past(&mut self, node: NodeId) {
+    pub(crate) fn remove_from_reservoir(&mut self, node: NodeId) {
         self.reservoir.forget(node);
     }
 }

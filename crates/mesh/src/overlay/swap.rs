@@ -149,7 +149,7 @@ impl Overlay {
     }
 
     /// Aborts the swap or rotation whose dial or link has failed.
-    pub(crate) fn dial_came_to_nothing(
+    pub(crate) fn abort_swap_or_rotation(
         &mut self,
         cx: &mut Context,
         now: Time,
@@ -172,7 +172,7 @@ impl Overlay {
 
     fn evaluate_trial(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, until: Time) {
         let Some(link) = env.links.get(id).filter(|link| link.carries_floods()) else {
-            return self.dial_came_to_nothing(env.cx, now, None, Some(id));
+            return self.abort_swap_or_rotation(env.cx, now, None, Some(id));
         };
         let (peer, measured, pings) = (link.peer, link.rtt, link.round_trips.count());
         if pings < PINGS && now < until {

@@ -132,7 +132,7 @@ impl Policy {
     }
 
     /// Sends all stored revocations to a new neighbor.
-    pub(crate) fn introduce_revocations(&mut self, cx: &mut Context, links: &Links, to: LinkId) {
+    pub(crate) fn send_all_revocations(&mut self, cx: &mut Context, links: &Links, to: LinkId) {
         if links.get(to).is_some_and(supports_revocations) {
             let revocation =
                 |(grant, expires_ms): (&GrantId, &u64)| Revocation { grant: *grant, expires_ms: *expires_ms };

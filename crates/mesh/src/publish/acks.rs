@@ -125,13 +125,13 @@ impl Publisher {
 
     /// Begins to look for neighbors that fall behind: each has its full time from here on.
     pub(super) fn watch_slow(&mut self, env: &mut Env<'_>, now: Time) {
-        if env.cx.timers.is_set(&Timer::Slow) {
+        if env.cx.timers.is_set(&Timer::SlowNeighbors) {
             return;
         }
         for link in env.links.iter() {
             self.peers.of_mut(link).progress = now;
         }
-        env.cx.timers.set(Timer::Slow, now + SLOW_CHECK);
+        env.cx.timers.set(Timer::SlowNeighbors, now + SLOW_CHECK);
     }
 
     /// Sends uncommitted own messages, as if the new neighbor had pulled them.
@@ -243,8 +243,11 @@ impl Publisher {
         let unconfirmed: Vec<(ChannelName, Sequence)> =
             behind().map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
         let largest = behind().map(|(_, outgoing)| outgoing.largest_unconfirmed()).max();
-        let patience =
-            env.cx.config.time_at_least_rate(largest.unwrap_or_default()).max(env.cx.config.slow_after);
+        let patience = env
+            .cx
+            .config
+            .transfer_time_at_min_rate(largest.unwrap_or_default())
+            .max(env.cx.config.slow_after);
         for link in env.links.iter().filter(|link| link.carries_floods()) {
             let unacked = |(channel, flooded): &(ChannelName, Sequence)| {
                 owed_ack(env, link, channel).is_some_and(|acked| acked < *flooded)
@@ -262,7 +265,7 @@ impl Publisher {
         self.publishing.acknowledged.extend(unconfirmed.iter().map(|(channel, _)| channel.clone()));
         self.recompute_confirmed(env);
         if !unconfirmed.is_empty() || self.publishing.turned_away.any() {
-            env.cx.timers.set_by(Timer::Slow, now + SLOW_CHECK);
+            env.cx.timers.set_by(Timer::SlowNeighbors, now + SLOW_CHECK);
         }
     }
 }

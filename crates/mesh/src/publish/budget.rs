@@ -116,7 +116,7 @@ impl Publisher {
                 // A channel's priority may have changed since it got in line.
                 let cost = self.next_cost(&channel).filter(|cost| cost.lane == lane);
                 if cost.is_some_and(|cost| self.must_wait(env, now, cost)) {
-                    env.cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
+                    env.cx.timers.set_by(Timer::SendQueued, now + LOOK_AGAIN);
                     break;
                 }
                 let budget = self.publishing.budget.of_mut(lane);
@@ -128,7 +128,7 @@ impl Publisher {
                     self.sign_batch(env, now, &channel);
                 }
                 if !self.publishing.budget.any_waiting() {
-                    env.cx.timers.cancel(&Timer::Waiting);
+                    env.cx.timers.cancel(&Timer::SendQueued);
                 }
             }
         }
@@ -152,7 +152,7 @@ impl Publisher {
             budget.in_line.insert(channel.clone());
             budget.waiting.push_back(channel.clone());
         }
-        cx.timers.set_by(Timer::Waiting, now + LOOK_AGAIN);
+        cx.timers.set_by(Timer::SendQueued, now + LOOK_AGAIN);
     }
 
     /// What the next batch of a channel takes at most. `None` if there is none, or it is chunked.

@@ -197,7 +197,7 @@ impl Store {
     }
 
     /// See [`Values::note_publish_time`].
-    pub(crate) fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
+    pub(crate) fn note_value_publish_time(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.values.note_publish_time(channel, key, published_ms);
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::{Diagnostics, NodeId};
 use tokio::time::timeout;
 
-use crate::driver::{Command, DriverHandle, approach};
+use crate::driver::{Command, DriverHandle, connect_to_member};
 use crate::net::diagnostics::Session;
 use crate::types::DiagnosticsError;
 
@@ -59,7 +59,8 @@ impl Inspector {
             self.session = Some(session);
             return Ok(report);
         }
-        let mut session = Session::open(approach(&self.driver.weak_commands(), self.member).await?).await?;
+        let mut session =
+            Session::open(connect_to_member(&self.driver.weak_commands(), self.member).await?).await?;
         let report = session.request().await?;
         self.session = Some(session);
         Ok(report)

@@ -177,7 +177,7 @@ impl Published {
         let Some(write) = write else { return Ok(()) };
         let rest = || within.saturating_sub(began.elapsed());
         let Ok(checked) = timeout(rest(), self.checked(write, copies)).await else {
-            let stored = write.archives_heard();
+            let stored = write.archives_checked();
             return Err(StoredError::TimedOut { stored, wanted: copies, archives: copies, failure: None });
         };
         durable.receipts().stored(durable.host(), &checked?, copies, rest()).await

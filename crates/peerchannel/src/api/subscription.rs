@@ -11,7 +11,7 @@ use peerchannel_mesh::{History, IncompleteReason, Reader};
 use peerchannel_wire::{Channels, Cursor, NameError};
 
 use crate::dispatch::{Next, Prelude, QueueReceiver, Registers, Yielded};
-use crate::driver::{Begun, Command, DriverHandle, report};
+use crate::driver::{Command, DriverHandle, Started, report};
 use crate::types::{HistoryError, Incoming, IncomingDirect, MeshEvent};
 
 /// A subscription to the messages, events or direct messages of one mesh.
@@ -361,7 +361,7 @@ impl Subscribed<Incoming> {
             resumes_latest,
             reply,
         };
-        let Begun { prelude, receiver, start } = driver.ask(begin).await?;
+        let Started { prelude, receiver, start } = driver.ask(begin).await?;
         let progress = Progress {
             prelude: Some(prelude),
             overflow: Some(report(&channels, IncompleteReason::HistoryTruncated)),
@@ -406,7 +406,7 @@ impl Subscribed<Incoming> {
 
     fn is_in_history(&self) -> bool {
         self.progress.as_ref().is_some_and(|progress| {
-            progress.prelude.is_some() || progress.report.is_some() || self.receiver.is_in_beginning()
+            progress.prelude.is_some() || progress.report.is_some() || self.receiver.has_initial_items()
         })
     }
 
@@ -439,7 +439,7 @@ impl Subscribed<Incoming> {
     #[must_use]
     pub fn cursor(&self) -> Option<Cursor> {
         let progress = self.progress.as_ref()?;
-        if progress.latest && self.receiver.is_in_beginning() {
+        if progress.latest && self.receiver.has_initial_items() {
             return None;
         }
         let reader = progress.reader.as_ref().or_else(|| progress.start.get());

@@ -481,7 +481,7 @@ impl<T> QueueReceiver<T> {
     }
 
     /// Returns whether any initial items are still to be read.
-    pub(crate) fn is_in_beginning(&self) -> bool {
+    pub(crate) fn has_initial_items(&self) -> bool {
         let state = lock(&self.shared);
         state.held || state.beginning > 0
     }

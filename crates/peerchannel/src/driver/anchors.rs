@@ -38,7 +38,7 @@ impl Anchors {
         if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
             let (node, mesh) = (cx.node.clone(), cx.info.mesh);
             tasks.spawn(Purpose::StoreAnchors, async move {
-                node.keep_anchors(mesh, changed).await;
+                node.save_anchors(mesh, changed).await;
                 Done::Nothing
             });
         }
@@ -47,7 +47,7 @@ impl Anchors {
     /// Persists the core's anchors if they have changed, and waits for the write.
     pub(super) async fn flush(&mut self, cx: &Context) {
         if let Some(changed) = self.update(cx.core.with(|core, _| core.anchors())) {
-            cx.node.keep_anchors(cx.info.mesh, changed).await;
+            cx.node.save_anchors(cx.info.mesh, changed).await;
         }
     }
 

@@ -49,11 +49,11 @@ impl Archives {
     }
 
     pub(super) fn live(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
-        self.live.iter().filter(|archive| archive.may_keep(channels))
+        self.live.iter().filter(|archive| archive.may_store(channels))
     }
 
     pub(super) fn absent(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
-        self.absent.iter().filter(|archive| archive.may_keep(channels))
+        self.absent.iter().filter(|archive| archive.may_store(channels))
     }
 
     pub(super) fn all(&self, channels: &Channels) -> impl Iterator<Item = &Archive> {
@@ -62,12 +62,12 @@ impl Archives {
 }
 
 impl Archive {
-    pub(super) fn may_keep(&self, channels: &Channels) -> bool {
-        self.stated().is_none_or(|kept| kept.iter().any(|kept| kept.may_overlap(channels)))
+    pub(super) fn may_store(&self, channels: &Channels) -> bool {
+        self.declared_channels().is_none_or(|kept| kept.iter().any(|kept| kept.may_overlap(channels)))
     }
 
     /// Returns the channels that the archive stores, if its record lists them.
-    pub(super) fn stated(&self) -> Option<&[Channels]> {
+    pub(super) fn declared_channels(&self) -> Option<&[Channels]> {
         self.0.archive_scope().map(|scope| &scope.channels[..]).filter(|channels| !channels.is_empty())
     }
 

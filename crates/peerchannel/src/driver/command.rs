@@ -35,7 +35,7 @@ pub(crate) enum Command {
         history: History,
         /// Whether the cursor belongs to a subscription to latest values.
         resumes_latest: bool,
-        reply: oneshot::Sender<Begun>,
+        reply: oneshot::Sender<Started>,
     },
     /// Counts the members that have a message published by this node.
     CountMembersWith {
@@ -110,7 +110,7 @@ pub(crate) async fn ask<T>(
 }
 
 /// A subscription that waits for its history.
-pub(crate) struct Begun {
+pub(crate) struct Started {
     /// The items that precede live delivery, if the history is replayed from other members.
     pub(crate) prelude: Prelude<Incoming>,
     pub(crate) receiver: QueueReceiver<Incoming>,

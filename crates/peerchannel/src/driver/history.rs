@@ -8,9 +8,9 @@ use peerchannel_mesh::{History, IncompleteReason, Past, PastItem, Reader};
 use peerchannel_wire::Channels;
 use peerchannel_wire::limits::CURSOR_STREAMS_MAX;
 
-use super::command::Begun;
+use super::command::Started;
 use super::context::Context;
-use super::replay::{Began, Follower, Replay, report};
+use super::replay::{Follower, Replay, ReplayStart, report};
 use super::tasks::Tasks;
 use crate::dispatch::{Beginning, Inlet, PreludeSender, Queued as _, prelude};
 use crate::types::{Gap, Incoming, Message};
@@ -33,7 +33,7 @@ pub(super) struct Histories(HashMap<u64, Pending>);
 
 #[derive(Debug)]
 struct Pending {
-    began: Began,
+    began: ReplayStart,
     /// Used only if the history is replayed.
     output: PreludeSender<Incoming>,
     beginning: Beginning<Incoming>,
@@ -47,7 +47,7 @@ struct Pending {
 impl Histories {
     /// Subscribes to live messages and requests the earlier ones in a single step, so that no message falls
     /// between the two. Returns `None` for `Channels::All`, which has no history.
-    pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Begun> {
+    pub(super) fn subscribe(&mut self, cx: &Context, tasks: &mut Tasks, request: Request) -> Option<Started> {
         let Request { channels, largest, lossless, history, resumes_latest } = request;
         let name = match &channels {
             Channels::One(name) => name.clone(),
@@ -65,7 +65,7 @@ impl Histories {
         let ((output, prelude), start) = (prelude(largest), Arc::default());
         let wall_ms = cx.registry.clock().now_ms();
         let pending = Pending {
-            began: Began { channels, name, history, resumes_latest, wall_ms, arrivals },
+            began: ReplayStart { channels, name, history, resumes_latest, wall_ms, arrivals },
             output,
             beginning,
             inlet,
@@ -76,11 +76,12 @@ impl Histories {
         if can_replay(cx, &pending.began) {
             pending.replay(cx, tasks);
         } else {
-            let (Began { name, history, .. }, bytes_max) = (&pending.began, cx.registry.history_bytes());
+            let (ReplayStart { name, history, .. }, bytes_max) =
+                (&pending.began, cx.registry.history_bytes());
             let token = cx.core.with(|core, now| core.history(now, name, history.clone(), bytes_max));
             self.0.insert(token, pending);
         }
-        Some(Begun { prelude, receiver, start })
+        Some(Started { prelude, receiver, start })
     }
 
     /// Makes the history with this token begin with a report that it is incomplete.
@@ -186,7 +187,7 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
 
 /// Returns whether a history is served by a replay. Otherwise the core gathers it from the neighbors, which also
 /// works with release 0.1.0, and sends no request for a history of zero messages.
-fn can_replay(cx: &Context, Began { channels, history, .. }: &Began) -> bool {
+fn can_replay(cx: &Context, ReplayStart { channels, history, .. }: &ReplayStart) -> bool {
     let host = cx.durable.host();
     let needs_replay = matches!(history, History::From(cursor)
         if cursor.positions.len() > CURSOR_STREAMS_MAX || cursor.relies_on_archive());
@@ -197,7 +198,7 @@ fn can_replay(cx: &Context, Began { channels, history, .. }: &Began) -> bool {
 }
 
 /// Returns whether a known stream uses another spelling of the channel name.
-fn has_other_spelling(cx: &Context, Began { channels, name, .. }: &Began) -> bool {
+fn has_other_spelling(cx: &Context, ReplayStart { channels, name, .. }: &ReplayStart) -> bool {
     cx.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
 }
 

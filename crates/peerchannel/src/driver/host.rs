@@ -87,8 +87,9 @@ impl Host {
     ) -> bool {
         let mut own = self.archive.iter().flat_map(|store| store.rules().channels());
         own.any(|kept| kept.covers(channels))
-            || archives
-                .any(|archive| archive.stated().into_iter().flatten().any(|kept| kept.covers(channels)))
+            || archives.any(|archive| {
+                archive.declared_channels().into_iter().flatten().any(|kept| kept.covers(channels))
+            })
     }
 
     /// Returns whether this node archives any of `channels`.

@@ -25,7 +25,6 @@
 
 mod access;
 mod anchors;
-mod approach;
 mod archives;
 mod catch_up;
 mod certificate_files;
@@ -47,6 +46,7 @@ mod info;
 mod invite;
 mod leave;
 mod links;
+mod member_link;
 mod metrics;
 mod network;
 mod notifier;
@@ -103,13 +103,13 @@ use crate::types::MeshEvent;
 
 pub use self::certificate_files::CertificateFiles;
 
-pub(crate) use self::approach::approach;
-pub(crate) use self::command::{Accepted, Begun, Command, PublishLane, WhenBusy, ask};
+pub(crate) use self::command::{Accepted, Command, PublishLane, Started, WhenBusy, ask};
 pub(crate) use self::discovery::{CheckedChoice, ResolverChoice};
 pub(crate) use self::durable::Durable;
 pub(crate) use self::handle::DriverHandle;
 pub(crate) use self::info::MeshInfo;
 pub(crate) use self::invite::Invitation;
+pub(crate) use self::member_link::connect_to_member;
 pub(crate) use self::replay::report;
 pub(crate) use self::start::{Plan, Secret, start, stretch};
 pub(crate) use self::writes::KeyedWrite;

@@ -87,7 +87,7 @@ pub(super) fn log_resume(cx: &Context, paused: Duration) {
 pub(super) fn reset_nat(cx: &Context) {
     tracing::info!(target: LOG_TARGET, mesh = %cx.info.mesh_name, "the network changed");
     if let Some(nat) = &cx.node.state().nat {
-        nat.forget_exposure();
+        nat.reset_exposure();
     }
 }
 

@@ -53,7 +53,7 @@ impl Notifier {
             }
             Event::Gap { .. } => cx.durable.note_missed(),
             Event::PublishReady => cx.durable.note_publish_ready(),
-            Event::GrantRevoked(revocation) => cx.durable.keep_revocation(*revocation),
+            Event::GrantRevoked(revocation) => cx.durable.store_revocation(*revocation),
             _ => {}
         }
         self.update_readiness(event);

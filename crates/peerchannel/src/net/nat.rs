@@ -102,7 +102,7 @@ impl Nat {
 
     /// Discards the evidence of reachability after a network change, because the node may now be behind a
     /// NAT.
-    pub(crate) fn forget_exposure(&self) {
+    pub(crate) fn reset_exposure(&self) {
         self.exposure.send_if_modified(|exposure| std::mem::take(&mut exposure.was_dialed));
     }
 }

@@ -113,7 +113,7 @@ impl LocalNode {
     }
 
     /// Saves the anchors of a mesh for a later run. A started write completes even if the future is dropped.
-    pub(crate) async fn keep_anchors(&self, mesh: MeshId, anchors: Vec<Candidate>) {
+    pub(crate) async fn save_anchors(&self, mesh: MeshId, anchors: Vec<Candidate>) {
         let node = self.clone();
         let store = move || {
             if let Some(file) = node.lock_epochs().file() {

@@ -79,7 +79,7 @@ impl Inspection {
         if self.live_bytes != Some(intact_bytes) {
             let is_lost =
                 |location: Location| location.segment == self.segment && !intact.contains(&location.offset);
-            for record in stand_ins(view, is_lost)? {
+            for record in placeholders(view, is_lost)? {
                 salvage.losses.extend(loss_of(&record)?);
                 salvage.records.push((record, Bytes::new()));
             }
@@ -107,7 +107,7 @@ impl Salvage {
 
 /// Returns placeholder records, without bodies, for the rows whose frames are lost. This scans the whole
 /// index, but damage is rare.
-fn stand_ins(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
+fn placeholders(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
     let mut records = Vec::new();
     for row in view.range(BATCHES, ..) {
         let (row_key, row) = row?;

@@ -46,7 +46,7 @@ pub(crate) enum Record {
     #[prost(message, tag = "11")]
     Catalog(Catalog),
     #[prost(message, tag = "12")]
-    RemoveStandIn(StandInKey),
+    RemovePlaceholder(PlaceholderKey),
 }
 
 #[derive(Message)]
@@ -100,7 +100,7 @@ pub(crate) struct BatchRecord {
 }
 
 #[derive(Clone, Message)]
-pub(crate) struct StandInKey {
+pub(crate) struct PlaceholderKey {
     /// A [`stream_key`].
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) stream: Vec<u8>,

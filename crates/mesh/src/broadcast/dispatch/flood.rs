@@ -70,7 +70,7 @@ impl Broadcast {
         let Some(signature) = flood.batch.signature().copied() else {
             return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
-        if !env.cx.jobs.has_room_of(flood.stream.origin, flood.batch.encoded().len()) {
+        if !env.cx.jobs.has_capacity_for_origin(flood.stream.origin, flood.batch.encoded().len()) {
             // The sender has the batch, so it is pulled when there is capacity.
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &flood.stream);
             return env.cx.overloaded("verifications");

@@ -74,7 +74,7 @@ impl Broadcast {
         } else {
             self.reserve_memory(env, now, large.manifest.size(), next)
         };
-        if !fits || !env.cx.jobs.has_room_of(key.0.origin, large.manifest.encoded_len()) {
+        if !fits || !env.cx.jobs.has_capacity_for_origin(key.0.origin, large.manifest.encoded_len()) {
             decline_chunks(env.cx, from, &key, large.supply);
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &key.0);
             return env.cx.overloaded("large messages");

@@ -15,7 +15,7 @@ use crate::membership::Membership;
 use crate::time::Time;
 
 impl Broadcast {
-    pub(crate) fn was_apart(
+    pub(crate) fn is_returning(
         &self,
         env: &Env<'_>,
         now: Time,
@@ -37,12 +37,12 @@ impl Broadcast {
         self.baseline.status_on_arrival(membership, now, peer, joining, apart)
     }
 
-    pub(crate) fn tell_ended(&self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn send_ended_positions(&self, env: &mut Env<'_>, now: Time, id: LinkId) {
         send_ended_positions(env, &self.streams, now, id);
     }
 
     /// Sends a joining neighbor its baseline, now or as soon as this node knows its own.
-    pub(crate) fn tell_or_owe_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn send_or_defer_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let event = self.baseline.send_or_defer(env, &self.streams, now, id);
         self.events.extend(event);
     }
@@ -51,12 +51,12 @@ impl Broadcast {
         self.baseline.send_missed_timelines(env, &self.streams, now, id);
     }
 
-    pub(crate) fn tell_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn advertise_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.tree.advertise_trees(env, now, id);
     }
 
     /// Resumes the streams that a new neighbor relies on this node for: its own, or all if it lacks trees.
-    pub(crate) fn want_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn resume_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
         let all = !env.links.supports(id, Features::TREES);
         let suppressed = self.streams.unused_where(|stream, _| all || stream.origin == peer);

@@ -130,7 +130,7 @@ impl LossRecovery {
         stream: &StreamId,
         mut holes: Holes,
     ) -> Option<PullPlan> {
-        let batch_time = env.cx.config.time_at_least_rate(BATCH_BYTES_MAX).min(REPAIR_MAX);
+        let batch_time = env.cx.config.transfer_time_at_min_rate(BATCH_BYTES_MAX).min(REPAIR_MAX);
         let health = env.cx.health.factor(now);
         let route = parts.streams.get(stream)?.route();
         let fallback = parts.tree.needs_fallback_for(env, now, stream.origin, route);

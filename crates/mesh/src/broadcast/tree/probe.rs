@@ -154,7 +154,7 @@ impl Plumtree {
             && state.note_use(now, messages)
             && state.root == Some(me)
         {
-            cx.timers.set_by(Timer::Renew, now + RENEW_DELAY);
+            cx.timers.set_by(Timer::RenewTrees, now + RENEW_DELAY);
         }
     }
 

@@ -82,7 +82,7 @@ impl Publisher {
                 // If no neighbor answers, the cause is this node or its link.
                 let answers = |other: &Link| other.heard >= pinged || !owes(other);
                 now.since(pinged) >= timeout
-                    && now >= env.cx.withheld_until
+                    && now >= env.cx.suspicion_paused_until
                     && env.links.flooding().any(answers)
             });
             let quiet = now.since(link.heard) >= CHECK_EVERY;

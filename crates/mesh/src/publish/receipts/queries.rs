@@ -176,7 +176,7 @@ impl Publisher {
         }
         if self.publishing.used() > CALLED_APART && self.queries.waiting.len() > MANY_QUERIES {
             if now < self.queries.resting_until {
-                return env.cx.timers.set_by(Timer::Calls, self.queries.resting_until);
+                return env.cx.timers.set_by(Timer::RollCalls, self.queries.resting_until);
             }
             self.queries.resting_until = now + PASS_PAUSE;
         }
@@ -190,7 +190,7 @@ impl Publisher {
         }
         let next = self.queries.waiting.iter().map(|count| count.until).min();
         if let Some(next) = next {
-            env.cx.timers.set_by(Timer::Calls, next.min(now + PAUSE));
+            env.cx.timers.set_by(Timer::RollCalls, next.min(now + PAUSE));
         }
     }
 
@@ -323,7 +323,7 @@ impl Publisher {
         let (bucket, rate) = (&mut self.queries.calls[purpose as usize], CALLS_PER_SECOND[purpose as usize]);
         let may = self.publishing.used() <= CALLED_APART || bucket.take(now, rate, Duration::from_secs(1));
         if !may {
-            env.cx.timers.set_by(Timer::Calls, now + PASS_PAUSE);
+            env.cx.timers.set_by(Timer::RollCalls, now + PASS_PAUSE);
         }
         may
     }

@@ -108,7 +108,7 @@ impl Publisher {
         if !count {
             env.cx.timers.set_by(Timer::Lag, now + CHECK_EVERY);
         }
-        env.cx.timers.set_by(Timer::Calls, now + TICK);
+        env.cx.timers.set_by(Timer::RollCalls, now + TICK);
         self.end_if_done(env, now, nonce);
     }
 
@@ -232,7 +232,7 @@ impl Publisher {
         self.tend_counts(env, now);
         self.resume_calls(env, now);
         if !self.roll_calls.is_empty() {
-            env.cx.timers.set_by(Timer::Calls, now + TICK);
+            env.cx.timers.set_by(Timer::RollCalls, now + TICK);
         }
     }
 
@@ -244,7 +244,7 @@ impl Publisher {
         let (least, little) = (within(env.cx.config.slow_after), within(LATE) / 4);
         let before = calls.before(now, env.cx.config.slow_after);
         // This node was asleep: what they answered is still to be read.
-        let asleep = now < env.cx.withheld_until;
+        let asleep = now < env.cx.suspicion_paused_until;
         for call in calls.iter_mut() {
             let stream = call.messages.stream().clone();
             let here = env.broadcast.streams().position_and_gap(env.cx, &stream).0;
@@ -254,7 +254,7 @@ impl Publisher {
                 let next = env
                     .cx
                     .config
-                    .time_at_least_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
+                    .transfer_time_at_min_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
                 let took = |after, through, least| {
                     through > after && self.come_to(env.store, &stream, after, through, least)
                 };

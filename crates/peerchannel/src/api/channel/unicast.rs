@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use super::Channel;
 use crate::api::request::RequestSpec;
 use crate::api::{Request, RequestAll, RequestAny, Requests, Streams};
-use crate::driver::approach;
+use crate::driver::connect_to_member;
 use crate::net::{MemberStream, stream};
 use crate::types::StreamError;
 
@@ -137,7 +137,7 @@ impl Channel {
     /// ```
     pub async fn open_stream(&self, member: NodeId) -> Result<MemberStream, StreamError> {
         let channel = self.name.clone()?;
-        stream::open(approach(&self.driver.weak_commands(), member).await?, &channel).await
+        stream::open(connect_to_member(&self.driver.weak_commands(), member).await?, &channel).await
     }
 
     /// Accepts the streams that other members open to this node in this channel. Until this is called, they

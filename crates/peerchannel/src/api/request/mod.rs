@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::channel::Channel;
 use crate::driver::Command;
-use crate::driver::approach;
+use crate::driver::connect_to_member;
 use crate::net::{REQUEST_MAX, exchange};
 use crate::types::{Left, MemberInfo, RequestError, log_target};
 
@@ -127,8 +127,12 @@ impl<T> RequestSpec<T> {
         }
         let exchange = async {
             let _turn = driver.turns().take(member).await;
-            exchange::ask(approach(&driver.weak_commands(), member).await?, channel, self.payload.clone())
-                .await
+            exchange::ask(
+                connect_to_member(&driver.weak_commands(), member).await?,
+                channel,
+                self.payload.clone(),
+            )
+            .await
         };
         let reply =
             timeout(self.within, exchange).await.map_err(|_| RequestError::TimedOut(self.within))??;

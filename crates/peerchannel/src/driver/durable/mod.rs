@@ -219,7 +219,7 @@ impl Durable {
         self.local.as_ref().inspect(|local| local.demands.note_missed());
     }
 
-    pub(super) fn keep_revocation(&self, revocation: Revocation) {
+    pub(super) fn store_revocation(&self, revocation: Revocation) {
         self.local.as_ref().inspect(|local| _ = local.writer.submit(|changes| changes.revoke(revocation)));
     }
 

@@ -239,7 +239,7 @@ impl Receipts {
     fn relevant(&self, host: &Host) -> Vec<(NodeId, Epoch)> {
         let (archives, state) = (host.archives(), self.lock());
         let is_relevant = |archive: &&Archive| {
-            state.order.iter().any(|stream| archive.may_keep(&Channels::One(stream.channel.clone())))
+            state.order.iter().any(|stream| archive.may_store(&Channels::One(stream.channel.clone())))
         };
         archives
             .live(&Channels::All)

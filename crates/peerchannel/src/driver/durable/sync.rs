@@ -79,7 +79,7 @@ pub(super) async fn from_archives(
             let source = Source { member: Some(archive.node()), tier: Tier::Archive };
             let (fetch, rules) =
                 (Fetch { host: &host, writer: &writer, source }, writer.store().rules().channels());
-            for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_keep(channels)) {
+            for channels in rules.filter(|channels| index < FEW_ARCHIVES || archive.may_store(channels)) {
                 if fetch.limited(fetch.follow(&mut plan, &(peer(archive), channels.clone()))).await.is_none()
                 {
                     failed = true;

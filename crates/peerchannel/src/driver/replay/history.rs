@@ -51,7 +51,7 @@ const LOOKUP_PASSES_MAX: u32 = 3;
 
 /// The parameters of a subscription at the time it began.
 #[derive(Debug)]
-pub(crate) struct Began {
+pub(crate) struct ReplayStart {
     pub(crate) channels: Channels,
     /// The channel or pattern, as named in a cursor.
     pub(crate) name: ChannelName,
@@ -94,11 +94,11 @@ impl Replay {
     pub(crate) fn new(
         host: Arc<Host>,
         turns: Arc<Semaphore>,
-        began: Began,
+        began: ReplayStart,
         sender: PreludeSender<Incoming>,
         former: Beginning<Incoming>,
     ) -> Self {
-        let Began { channels, name, mut history, resumes_latest, wall_ms, arrivals } = began;
+        let ReplayStart { channels, name, mut history, resumes_latest, wall_ms, arrivals } = began;
         former.set_fallback(report(&channels, IncompleteReason::HistoryUnanswered));
         former.abandon();
         let (silent, sender) = ((!host.config.echo).then_some(host.info.node), Arc::new(sender));

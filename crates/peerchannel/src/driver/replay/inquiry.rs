@@ -134,7 +134,7 @@ impl Inquiry {
         self.gather(host, &mut survey, (lookups, began), &is_relevant).await;
 
         for archive in archives.all(channels) {
-            survey.note_archive(Source::of(archive), archive.store(), archive.stated(), channels);
+            survey.note_archive(Source::of(archive), archive.store(), archive.declared_channels(), channels);
         }
         if let Some(store) = &host.archive {
             let kept: Vec<_> = store.rules().channels().cloned().collect();

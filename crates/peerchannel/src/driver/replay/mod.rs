@@ -43,7 +43,7 @@ mod values;
 mod verify;
 
 pub(super) use self::follow::Follower;
-pub(super) use self::history::{Began, Replay};
+pub(super) use self::history::{Replay, ReplayStart};
 pub(super) use self::memory::record_of;
 pub(crate) use self::output::report;
 pub(super) use self::serve::serve;

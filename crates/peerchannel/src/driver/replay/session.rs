@@ -11,7 +11,7 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
-use crate::driver::approach::approach;
+use crate::driver::connect_to_member::connect_to_member;
 use crate::driver::host::Host;
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::{Left, Printable, StreamError};
@@ -65,7 +65,7 @@ pub(super) async fn connect_with<T: AsRef<[u8]>>(
     request: impl FnOnce(Duration) -> T,
 ) -> Result<MemberStream, SessionError> {
     let channel = ChannelName::new(Builtin::Replay.channel()).map_err(StreamError::from)?;
-    let (admitted, began) = (approach(&host.commands, member).await?, Instant::now());
+    let (admitted, began) = (connect_to_member(&host.commands, member).await?, Instant::now());
     let mut stream = stream::open(admitted, &channel).await?;
     write_frames(&mut stream, request(began.elapsed()).as_ref()).await?;
     Ok(stream)

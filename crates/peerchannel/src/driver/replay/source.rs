@@ -35,7 +35,7 @@ impl Source {
     pub(super) fn all(host: &Host, archives: &Archives, channels: &Channels) -> Vec<Self> {
         let mut sources = vec![Self { member: None, tier: Tier::Memory }];
         sources.extend(Self::archives(host, archives, channels));
-        let others = archives.live(&Channels::All).filter(|archive| !archive.may_keep(channels));
+        let others = archives.live(&Channels::All).filter(|archive| !archive.may_store(channels));
         sources
             .extend(others.map(Self::of).take(FEW_ARCHIVES.saturating_sub(archives.live(channels).count())));
         sources

@@ -102,12 +102,12 @@ impl Survey {
         &mut self,
         source: Source,
         store: Option<NonZeroU64>,
-        stated: Option<&[Channels]>,
+        declared_channels: Option<&[Channels]>,
         asked: &Channels,
     ) {
         let end = self.sources.iter().find(|(other, _)| *other == source).and_then(|(_, end)| *end);
         let assumed = end.is_none_or(|end| end.archived).then(|| asked.clone());
-        let kept: Vec<_> = stated
+        let kept: Vec<_> = declared_channels
             .unwrap_or(assumed.as_slice())
             .iter()
             .filter(|kept| kept.may_overlap(asked))

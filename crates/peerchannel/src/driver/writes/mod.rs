@@ -207,7 +207,7 @@ impl KeyedWrite {
     }
 
     /// Returns the number of archives that the write was checked against.
-    pub(crate) fn archives_heard(&self) -> usize {
+    pub(crate) fn archives_checked(&self) -> usize {
         self.slot.lock().check_of(self.number, 0).map_or(0, |checked| checked.archives)
     }
 

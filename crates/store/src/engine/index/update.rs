@@ -19,8 +19,8 @@ use super::schema::{
 };
 use crate::engine::log::Location;
 use crate::engine::record::{
-    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, Property, PropertyRecord, Record,
-    StandInKey, ValueRecord, ValueState, sequence,
+    self, Arrival, BatchRecord, Catalog, ExpiryRecord, OutboxRecord, PlaceholderKey, Property,
+    PropertyRecord, Record, ValueRecord, ValueState, sequence,
 };
 use crate::error::Fault;
 use crate::rules::{Pool, Rules};
@@ -85,7 +85,7 @@ impl<'a> Update<'a> {
                 self.property(Change::Insert, &key, &PropertyRow { location, value })
             }
             Record::RemoveStream(name) => self.remove_stream(&name),
-            Record::RemoveStandIn(row_key) => self.remove_stand_in(&row_key),
+            Record::RemovePlaceholder(row_key) => self.remove_placeholder(&row_key),
             Record::RemoveValue(name) => self.remove_value(&name),
             Record::RemoveOutbox(id) => self.remove_outbox(id),
             Record::RemoveProperty(name) => self.remove_property(&name),
@@ -277,7 +277,10 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    fn remove_stand_in(&mut self, StandInKey { stream: name, last }: &StandInKey) -> Result<(), Fault> {
+    fn remove_placeholder(
+        &mut self,
+        PlaceholderKey { stream: name, last }: &PlaceholderKey,
+    ) -> Result<(), Fault> {
         let Some(old) = self.view().get(STREAMS, name)? else { return Ok(()) };
         let row = self.view().get(BATCHES, &key([old.number, *last]))?;
         let Some(row) = row.filter(|row| row.is_unverified) else { return Ok(()) };

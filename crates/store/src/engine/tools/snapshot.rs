@@ -114,7 +114,7 @@ impl Snapshot {
         table: &Table<V>,
         key: &[u8],
         locate: fn(&V) -> Location,
-        stand_in: impl Fn(View<'_>, &V) -> Result<Record, Fault>,
+        placeholder: impl Fn(View<'_>, &V) -> Result<Record, Fault>,
     ) -> Result<Option<(Record, Bytes)>, Fault> {
         let mut failed = None;
         loop {
@@ -123,7 +123,7 @@ impl Snapshot {
                 return Ok(Some((Record::parse(&header)?, body)));
             }
             if failed.replace(locate(&row)) == Some(locate(&row)) || !self.is_stale() {
-                return Ok(Some((self.read(|view| stand_in(view, &row))?, Bytes::new())));
+                return Ok(Some((self.read(|view| placeholder(view, &row))?, Bytes::new())));
             }
             self.reload()?;
         }

@@ -9,7 +9,7 @@ use crate::engine::index::schema::{
     BATCHES, Cost, EVICTION, Meta, PoolRow, STREAMS, StreamRow, VALUES, ValueRow,
 };
 use crate::engine::index::{View, key, numbers, removed};
-use crate::engine::record::{self, ExpiryRecord, Record, StandInKey, Times, ValueState};
+use crate::engine::record::{self, ExpiryRecord, PlaceholderKey, Record, Times, ValueState};
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
 
@@ -22,7 +22,7 @@ struct Victims {
     /// Each stream's key, row and last message to evict, by stream number.
     streams: BTreeMap<u64, (Vec<u8>, StreamRow, u64)>,
     /// Unverified placeholders, as stream key and last sequence.
-    stand_ins: Vec<(Vec<u8>, u64)>,
+    placeholders: Vec<(Vec<u8>, u64)>,
     values: Vec<ValueRow>,
     /// The key of the oldest entry that stays.
     floor: Option<Vec<u8>>,
@@ -41,7 +41,7 @@ pub(super) fn enforce(
         let Some(pool) = pool.filter(|pool| wait_ms(&budget, pool.cost, &pool.floor, now) == Some(0)) else {
             continue;
         };
-        let Victims { streams, stand_ins, values, floor } =
+        let Victims { streams, placeholders, values, floor } =
             choose(transaction.view(), (&budget, pool), now, count)?;
         for (name, row, through) in streams.into_values() {
             if budget.pool == Pool::Expired {
@@ -51,7 +51,7 @@ pub(super) fn enforce(
                 expire(transaction, (name, &row), through, now)?;
             }
         }
-        stand_ins.iter().try_for_each(|(name, last)| evict_stand_in(transaction, name, *last))?;
+        placeholders.iter().try_for_each(|(name, last)| evict_placeholder(transaction, name, *last))?;
         values.into_iter().try_for_each(|row| evict_value(transaction, row))?;
         if let Some(floor) = floor {
             transaction.meta_mut().pools.entry(budget.pool.number()).or_default().floor = floor;
@@ -96,24 +96,28 @@ pub(super) fn expire(
 
 /// Removes an unverified placeholder because of a limit or a purge. Readers that have not seen it yet get a
 /// truncation report.
-pub(super) fn evict_stand_in(transaction: &mut Transaction<'_>, name: &[u8], last: u64) -> Result<(), Fault> {
+pub(super) fn evict_placeholder(
+    transaction: &mut Transaction<'_>,
+    name: &[u8],
+    last: u64,
+) -> Result<(), Fault> {
     let Some(stream) = transaction.view().get(STREAMS, name)? else { return Ok(()) };
     let row = transaction.view().get(BATCHES, &key([stream.number, last]))?;
     // A placeholder that expires on arrival was never part of this store's history.
     if let Some(row) = row.filter(|row| transaction.is_committed(row.location) || row.offsets().count() > 1) {
         removed::note(transaction.summary_mut(), &record::split_key(name)?.0, row.offset);
     }
-    remove_stand_in(transaction, name, last)
+    remove_placeholder(transaction, name, last)
 }
 
 /// Removes an unverified placeholder. Expiring it instead would let a false report remove earlier batches,
 /// and make the store reject later ones.
-pub(super) fn remove_stand_in(
+pub(super) fn remove_placeholder(
     transaction: &mut Transaction<'_>,
     name: &[u8],
     last: u64,
 ) -> Result<(), Fault> {
-    transaction.add(Record::RemoveStandIn(StandInKey { stream: name.to_vec(), last }))?;
+    transaction.add(Record::RemovePlaceholder(PlaceholderKey { stream: name.to_vec(), last }))?;
     // Without a batch or an expiry, no record would bring the stream back in a rebuild.
     match transaction.view().get(STREAMS, name)? {
         Some(row) if row.is_emptied() && row.expiry.is_none() => {
@@ -160,7 +164,7 @@ fn choose(
         let batch = (last > 0).then(|| view.require(BATCHES, &key([number, last]))).transpose()?;
         batch.inspect(|batch| cost.subtract(batch.cost()));
         if batch.is_some_and(|batch| batch.is_unverified) {
-            victims.stand_ins.push((view.stream(number)?.0, last));
+            victims.placeholders.push((view.stream(number)?.0, last));
             continue;
         }
         let (name, row, through) = match victims.streams.entry(number) {

@@ -54,7 +54,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
                 continue;
             }
             if *is_live {
-                self.remove_stand_ins_after(&logged.stream, logged.batch.last().get())?;
+                self.remove_placeholders_after(&logged.stream, logged.batch.last().get())?;
             }
             self.add_batch(logged, times, if *is_live { logged.batch.first().get() } else { 0 })?;
             self.add_values(logged, times)?;
@@ -65,7 +65,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             }
         }
         for damaged in changes.damaged.iter().filter(|damaged| is_kept(damaged.range.stream())) {
-            self.add_stand_in(damaged, storage)?;
+            self.add_placeholder(damaged, storage)?;
         }
         for damaged in changes.damaged_values.iter().filter(|damaged| is_kept(&damaged.stream)) {
             self.add_damaged_value(damaged)?;
@@ -129,7 +129,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
 
     /// Stores a placeholder for another archive's damaged batch, or extends an existing placeholder's list of
     /// stores.
-    fn add_stand_in(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
+    fn add_placeholder(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
             (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
         let (name, dates) = (record::stream_key(stream), Dates::from(damaged));
@@ -189,7 +189,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
 
     /// Removes the unverified placeholders at the end of a stream that lie beyond `newest`, which was just
     /// published.
-    fn remove_stand_ins_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
+    fn remove_placeholders_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
         let name = record::stream_key(stream);
         loop {
             let row = self.stream(&name)?;
@@ -198,7 +198,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
             }
             match self.transaction.view().batch_from(&row, row.end())? {
                 Some((last, batch)) if batch.is_unverified && batch.first > newest => {
-                    eviction::remove_stand_in(self.transaction, &name, last)?;
+                    eviction::remove_placeholder(self.transaction, &name, last)?;
                 }
                 _ => return Ok(()),
             }
@@ -341,16 +341,18 @@ impl<'a, 'b> Ingest<'a, 'b> {
     /// expire intact batches.
     fn expire(&mut self, LoggedBatch { stream, batch, .. }: &LoggedBatch) -> Result<bool, Fault> {
         let (name, last) = (record::stream_key(stream), batch.last().get());
-        let mut stand_ins = Vec::new();
+        let mut placeholders = Vec::new();
         for stored in self.transaction.view().batches_from(&self.stream(&name)?, 0) {
             match with_last(stored?) {
                 (_, stored) if stored.first > last => break,
-                (end, stored) if stored.is_unverified => stand_ins.push(end),
+                (end, stored) if stored.is_unverified => placeholders.push(end),
                 (end, stored) if stored.is_damaged && end <= last => {}
                 _ => return Ok(false),
             }
         }
-        stand_ins.into_iter().try_for_each(|end| eviction::remove_stand_in(self.transaction, &name, end))?;
+        placeholders
+            .into_iter()
+            .try_for_each(|end| eviction::remove_placeholder(self.transaction, &name, end))?;
         let mut row = self.stream(&name)?;
         if last > row.expired {
             row.times.published_ms = row.times.published_ms.max(batch.published_ms());

@@ -87,12 +87,12 @@ impl Purge {
                 continue;
             }
             let batches = transaction.view().batches_from(&row, 0).page(budget)?.into_iter().map(with_last);
-            let (mut through, mut stand_ins) = (None, Vec::new());
+            let (mut through, mut placeholders) = (None, Vec::new());
             for (last, batch) in
                 batches.take_while(|(_, batch)| is_before(batch.times, self.request.before_ms, now))
             {
                 if batch.is_unverified {
-                    stand_ins.push(last);
+                    placeholders.push(last);
                 } else {
                     through = Some(last);
                 }
@@ -102,7 +102,9 @@ impl Purge {
             through
                 .into_iter()
                 .try_for_each(|through| eviction::expire(transaction, (name.clone(), &row), through, now))?;
-            stand_ins.into_iter().try_for_each(|last| eviction::evict_stand_in(transaction, &name, last))?;
+            placeholders
+                .into_iter()
+                .try_for_each(|last| eviction::evict_placeholder(transaction, &name, last))?;
             if budget == 0 {
                 self.next_stream = Some(name);
                 break;

@@ -48,7 +48,7 @@ impl Lineage {
     pub(super) fn expects_archive(&self, archives: &Archives, channel: &ChannelName) -> bool {
         self.with_seen(|seen| {
             for archive in archives.all(&Channels::All) {
-                if let Some((store, kept)) = archive.store().zip(archive.stated()) {
+                if let Some((store, kept)) = archive.store().zip(archive.declared_channels()) {
                     seen.note_advertised(store, kept, channel);
                 }
             }

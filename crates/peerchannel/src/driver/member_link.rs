@@ -16,7 +16,7 @@ use crate::types::StreamError;
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Opens a control stream to a member, over an existing connection or a new one.
-pub(crate) async fn approach(
+pub(crate) async fn connect_to_member(
     driver: &WeakSender<Command>,
     member: NodeId,
 ) -> Result<AdmittedStream, StreamError> {
