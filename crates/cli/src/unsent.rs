@@ -1,6 +1,7 @@
 //! Explains a failed direct message, using the recipient's known status.
 
-use peerchannel::{DirectError, DirectFailure, MemberStatus, Mesh, NodeId};
+use peerchannel::error::DirectFailureReason;
+use peerchannel::{DirectError, MemberStatus, Mesh, NodeId};
 
 use crate::json::direct_reason_word;
 
@@ -16,8 +17,10 @@ pub(crate) async fn unsent(mesh: &Mesh, to: NodeId, error: &DirectError) -> (&'s
 
 /// Explains an error by the recipient's status, but only if the recipient was unreachable or unknown.
 fn explain(error: &DirectError, receiver: Option<(MemberStatus, bool)>) -> (&'static str, String) {
-    let missed =
-        matches!(error, DirectError::Failed(DirectFailure::Unreachable | DirectFailure::UnknownMember));
+    let missed = matches!(
+        error,
+        DirectError::Failed(DirectFailureReason::Unreachable | DirectFailureReason::UnknownMember)
+    );
     let (word, text) = match receiver.filter(|_| missed) {
         Some((MemberStatus::Left, _)) => ("left_mesh", "the member has left the mesh"),
         Some((MemberStatus::Failed, _)) => {
@@ -37,7 +40,7 @@ mod tests {
 
     #[test]
     fn recipient_status_explains_unreachable_error() {
-        let unreachable = DirectError::Failed(DirectFailure::Unreachable);
+        let unreachable = DirectError::Failed(DirectFailureReason::Unreachable);
         let word = |status, suspended| explain(&unreachable, Some((status, suspended))).0;
         assert_eq!(word(MemberStatus::Alive, true), "suspended");
         assert_eq!(word(MemberStatus::Alive, false), "unreachable");
@@ -45,7 +48,7 @@ mod tests {
         assert_eq!(word(MemberStatus::Left, false), "left_mesh");
         assert_eq!(explain(&unreachable, None).0, "unreachable");
         // The message may have arrived, so the recipient's later status is irrelevant.
-        let lost = DirectError::Failed(DirectFailure::Lost);
+        let lost = DirectError::Failed(DirectFailureReason::Lost);
         assert_eq!(explain(&lost, Some((MemberStatus::Failed, false))).0, "lost");
     }
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use peerchannel::{Bytes, ChannelName, PublishError, PublishRejection};
+use peerchannel::error::PublishRejectReason;
+use peerchannel::{Bytes, ChannelName, PublishError};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -49,7 +50,7 @@ impl Shared {
         let _turn = self.turn.take().await;
         let attempt = || self.channel.publish_keyed(key.clone(), payload.clone());
         match attempt().await {
-            Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => {}
+            Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {}
             result => return result,
         }
         // If this times out, the second attempt reports that the buffer is still full.
@@ -91,7 +92,7 @@ impl Channel {
             drop(arena);
             match accepted {
                 Ok(Some(published)) => return shared.receipt(runtime, published).into_bound_py_any(py),
-                Ok(None) | Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => payload,
+                Ok(None) | Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => payload,
                 Err(error) => return Err(Failure::from(error).into()),
             }
         } else {

@@ -4,9 +4,10 @@ use std::fmt::Display;
 use std::sync::OnceLock;
 use std::thread::{self, ThreadId};
 
+use peerchannel::error::{DirectFailureReason, PublishRejectReason};
 use peerchannel::{
-    CommitError, DeliveryError, DirectError, DirectFailure, HistoryError, InviteError, JoinError, Left,
-    MetadataError, PasswordError, PublishError, PublishRejection, RevokeError, StoreError, StoredError,
+    CommitError, DeliveryError, DirectError, HistoryError, InviteError, JoinError, Left, MetadataError,
+    PasswordError, PublishError, RevokeError, StoreError, StoredError,
 };
 use pyo3::exceptions::{PySystemExit, PyValueError};
 use pyo3::prelude::*;
@@ -115,7 +116,7 @@ impl From<JoinError> for Failure {
 impl From<PublishError> for Failure {
     fn from(error: PublishError) -> Self {
         match error {
-            PublishError::Left(_) | PublishError::Rejected(PublishRejection::Leaving) => Self::Left,
+            PublishError::Left(_) | PublishError::Rejected(PublishRejectReason::Leaving) => Self::Left,
             error => Self::new("PublishError", error),
         }
     }
@@ -124,7 +125,7 @@ impl From<PublishError> for Failure {
 impl From<DirectError> for Failure {
     fn from(error: DirectError) -> Self {
         match error {
-            DirectError::Left(_) | DirectError::Failed(DirectFailure::Leaving) => Self::Left,
+            DirectError::Left(_) | DirectError::Failed(DirectFailureReason::Leaving) => Self::Left,
             error => Self::new("DirectError", error),
         }
     }

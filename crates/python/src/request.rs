@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use peerchannel::{Bytes, DirectFailure, IncomingRequest, NodeId, REQUEST_MAX, RequestError};
+use peerchannel::error::DirectFailureReason;
+use peerchannel::{Bytes, IncomingRequest, NodeId, REQUEST_MAX, RequestError};
 use pyo3::prelude::*;
 use tokio::time::{Instant, timeout};
 
@@ -106,7 +107,7 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         // Where the library's text names Rust methods, it is replaced.
         let (reason, message) = match &error {
-            RequestError::Left(_) | RequestError::Absent(DirectFailure::Leaving) => return Self::Left,
+            RequestError::Left(_) | RequestError::Absent(DirectFailureReason::Leaving) => return Self::Left,
             RequestError::TooLarge { size, limit } => {
                 return Self::invalid(format!("the request has {size} bytes, the limit is {limit}"));
             }

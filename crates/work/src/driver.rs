@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use peerchannel::{
-    Channel, Events, Incoming, MeshEvent, NodeId, PublishError, PublishRejection, Subscription,
-};
+use peerchannel::error::PublishRejectReason;
+use peerchannel::{Channel, Events, Incoming, MeshEvent, NodeId, PublishError, Subscription};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
@@ -219,7 +218,7 @@ impl Driver {
             // Report an oversized result as a failure. After any other error, the lease expires and another
             // member runs the task.
             News::Outcome(mut frame)
-                if matches!(error, PublishError::Rejected(PublishRejection::TooLarge { .. }))
+                if matches!(error, PublishError::Rejected(PublishRejectReason::TooLarge { .. }))
                     && frame.failure.is_empty() =>
             {
                 frame.failure = format!("the result could not be published: {error}");

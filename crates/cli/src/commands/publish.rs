@@ -8,7 +8,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use peerchannel::{Channel, Mesh, Priority, PublishError, PublishRejection, Published, Reached};
+use peerchannel::error::PublishRejectReason;
+use peerchannel::{Channel, Mesh, Priority, PublishError, Published, Reached};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -178,7 +179,7 @@ async fn publish_all(
                 }
             }
             Err(PublishError::Left(_)) => return Some("left the mesh".into()),
-            Err(PublishError::Rejected(PublishRejection::TooLarge { size, limit })) => {
+            Err(PublishError::Rejected(PublishRejectReason::TooLarge { size, limit })) => {
                 let advice = match lane {
                     Lane::Reliable => TOO_LARGE_HINT,
                     Lane::Local(_) => "without --hops it may be larger",
@@ -229,11 +230,13 @@ async fn publish(
     let payload = peerchannel::Bytes::from(payload);
     let key = peerchannel::Bytes::copy_from_slice(key.as_bytes());
     match lane {
-        Lane::Local(hops) => channel.publish_within(hops, payload).await.map(|_| None),
+        Lane::Local(hops) => channel.publish_hop_limited(hops, payload).await.map(|_| None),
         Lane::Volatile => channel.publish_volatile(key, payload).await.map(|_| None),
         Lane::Reliable => loop {
             match channel.publish_keyed(key.clone(), payload.clone()).await {
-                Err(PublishError::Rejected(PublishRejection::HeldFull { .. })) => mesh.wait_online().await?,
+                Err(PublishError::Rejected(PublishRejectReason::HeldFull { .. })) => {
+                    mesh.wait_online().await?
+                }
                 // With a neighbor, the message is sent without the outbox.
                 Err(error @ PublishError::Store(_)) => {
                     timeout(time_limit, mesh.wait_online()).await.map_err(|_| error)??;

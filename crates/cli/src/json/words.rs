@@ -1,8 +1,9 @@
 //! The machine-readable codes in JSON lines. docs/json.md explains each.
 
+use peerchannel::error::{DirectFailureReason, PublishRejectReason};
 use peerchannel::{
-    CertificateRefusal, DirectError, DirectFailure, DisconnectReason, GapReason, LinkLoss, MemberLoss,
-    MemberStatus, NeighborLoss, PublishError, PublishRejection, Refusal, TicketRefusal,
+    CertificateRefusal, DirectError, DisconnectReason, GapReason, LinkLoss, MemberLoss, MemberStatus,
+    NeighborLoss, PublishError, Refusal, TicketRefusal,
 };
 
 /// Returns the code of a member status.
@@ -110,10 +111,9 @@ pub(super) const fn gap_word(reason: GapReason) -> &'static str {
 pub(crate) const fn publish_error_word(error: &PublishError) -> &'static str {
     match error {
         PublishError::Name(_) => "name",
-        PublishError::Rejected(PublishRejection::TooLarge { .. }) | PublishError::DatagramTooLarge { .. } => {
-            "too_large"
-        }
-        PublishError::Rejected(PublishRejection::HeldFull { .. }) => "held_full",
+        PublishError::Rejected(PublishRejectReason::TooLarge { .. })
+        | PublishError::DatagramTooLarge { .. } => "too_large",
+        PublishError::Rejected(PublishRejectReason::HeldFull { .. }) => "held_full",
         PublishError::Left(_) => "left",
         _ => "publish",
     }
@@ -122,13 +122,13 @@ pub(crate) const fn publish_error_word(error: &PublishError) -> &'static str {
 /// Returns the `reason` code of a failed publish.
 pub(crate) const fn publish_reason_word(error: &PublishError) -> &'static str {
     match error {
-        PublishError::Rejected(PublishRejection::Busy) => "busy",
-        PublishError::Rejected(PublishRejection::KeyTooLong { .. }) => "key_too_long",
-        PublishError::Rejected(PublishRejection::TooManyHops { .. }) => "too_many_hops",
+        PublishError::Rejected(PublishRejectReason::Busy) => "busy",
+        PublishError::Rejected(PublishRejectReason::KeyTooLong { .. }) => "key_too_long",
+        PublishError::Rejected(PublishRejectReason::TooManyHops { .. }) => "too_many_hops",
         PublishError::Rejected(
-            PublishRejection::TooManyChannels(_) | PublishRejection::ChannelsExhausted(_),
+            PublishRejectReason::TooManyChannels(_) | PublishRejectReason::ChannelsExhausted(_),
         ) => "too_many_channels",
-        PublishError::Rejected(PublishRejection::Leaving) => "leaving",
+        PublishError::Rejected(PublishRejectReason::Leaving) => "leaving",
         PublishError::OutboxFull { .. } => "outbox_full",
         PublishError::Store(_) => "store",
         error => publish_error_word(error),
@@ -146,17 +146,17 @@ pub(crate) const fn direct_error_word(error: &DirectError) -> &'static str {
 /// Returns the `reason` code of a failed direct message.
 pub(crate) const fn direct_reason_word(error: &DirectError) -> &'static str {
     match error {
-        DirectError::Failed(DirectFailure::UnknownMember) => "unknown_member",
-        DirectError::Failed(DirectFailure::Suspended) => "oneself_suspended",
-        DirectError::Failed(DirectFailure::MemberSuspended) => "suspended",
-        DirectError::Failed(DirectFailure::Banned) => "banned",
-        DirectError::Failed(DirectFailure::MemberLeft) => "left_mesh",
-        DirectError::Failed(DirectFailure::MemberFailed) => "failed",
-        DirectError::Failed(DirectFailure::Unreachable) => "unreachable",
-        DirectError::Failed(DirectFailure::Lost) => "lost",
-        DirectError::Failed(DirectFailure::TooLarge { .. }) => "too_large",
-        DirectError::Failed(DirectFailure::TooMany(_)) => "too_many",
-        DirectError::Failed(DirectFailure::Leaving) => "leaving",
+        DirectError::Failed(DirectFailureReason::UnknownMember) => "unknown_member",
+        DirectError::Failed(DirectFailureReason::Suspended) => "oneself_suspended",
+        DirectError::Failed(DirectFailureReason::MemberSuspended) => "suspended",
+        DirectError::Failed(DirectFailureReason::Banned) => "banned",
+        DirectError::Failed(DirectFailureReason::MemberLeft) => "left_mesh",
+        DirectError::Failed(DirectFailureReason::MemberFailed) => "failed",
+        DirectError::Failed(DirectFailureReason::Unreachable) => "unreachable",
+        DirectError::Failed(DirectFailureReason::Lost) => "lost",
+        DirectError::Failed(DirectFailureReason::TooLarge { .. }) => "too_large",
+        DirectError::Failed(DirectFailureReason::TooMany(_)) => "too_many",
+        DirectError::Failed(DirectFailureReason::Leaving) => "leaving",
         error => direct_error_word(error),
     }
 }

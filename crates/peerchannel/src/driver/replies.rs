@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use peerchannel_mesh::{DirectError as DirectFailure, TooManyCounts};
+use peerchannel_mesh::{DirectError as DirectFailureReason, TooManyCounts};
 use peerchannel_wire::NodeId;
 use tokio::sync::oneshot;
 
@@ -15,7 +15,7 @@ use crate::types::{DeliveryError, DirectError, Reached};
 
 type DirectReply = oneshot::Sender<Result<(), DirectError>>;
 type CountReply = oneshot::Sender<Result<Reached, DeliveryError>>;
-type RouteReply = oneshot::Sender<Result<PeerRoute, DirectFailure>>;
+type RouteReply = oneshot::Sender<Result<PeerRoute, DirectFailureReason>>;
 
 /// The reply channels of operations in progress.
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct PendingReplies {
 
 impl PendingReplies {
     /// Replies when a direct message is acknowledged or fails, or at once if the core rejected it.
-    pub(super) fn await_direct(&mut self, token: Result<u64, DirectFailure>, reply: DirectReply) {
+    pub(super) fn await_direct(&mut self, token: Result<u64, DirectFailureReason>, reply: DirectReply) {
         match token {
             Ok(token) => _ = self.directs.insert(token, reply),
             Err(error) => _ = reply.send(Err(error.into())),
@@ -58,7 +58,7 @@ impl PendingReplies {
     }
 
     /// Completes a direct message or hole punching.
-    pub(super) fn direct_done(&mut self, cx: &Context, token: u64, result: Result<(), DirectFailure>) {
+    pub(super) fn direct_done(&mut self, cx: &Context, token: u64, result: Result<(), DirectFailureReason>) {
         if let Some((member, reply)) = self.routes.remove(&token) {
             let _ = reply.send(result.and_then(|()| cx.route_to(member)));
         } else if let Some(reply) = self.directs.remove(&token) {

@@ -155,7 +155,7 @@ async fn own_messages_come_back_only_with_echo() {
 async fn local_and_volatile_messages_arrive() {
     let (ann, bob) = pair("asides").await;
     let mut inbox = bob.channel("c").subscribe();
-    ann.channel("c").publish_within(1, "near").await.unwrap();
+    ann.channel("c").publish_hop_limited(1, "near").await.unwrap();
     let near = next_message(&mut inbox).await;
     assert_eq!((near.lane, near.hops_left), (Lane::Local, Some(0)));
     ann.channel("c").publish_volatile("cursor", "3,4").await.unwrap();
@@ -163,7 +163,7 @@ async fn local_and_volatile_messages_arrive() {
     assert_eq!((cursor.lane, &cursor.key[..]), (Lane::Volatile, &b"cursor"[..]));
     let error = ann.channel("c").publish_volatile("cursor", vec![0u8; 2000]).await.unwrap_err();
     assert!(matches!(error, PublishError::DatagramTooLarge { size, limit } if size > limit), "{error}");
-    assert!(ann.channel("c").publish_within(65, "far").await.is_err());
+    assert!(ann.channel("c").publish_hop_limited(65, "far").await.is_err());
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -67,7 +67,7 @@ async fn message_sent_just_before_leave_arrives() {
         let (leaves, stays) = if first_leaves { (ann, bob) } else { (bob, ann) };
         let mut inbox = stays.subscribe_all();
         leaves.wait_online().await.unwrap();
-        leaves.channel("c").publish_within(1, "bye").await.unwrap();
+        leaves.channel("c").publish_hop_limited(1, "bye").await.unwrap();
         leaves.leave().await;
         let got = timeout(LEAVE_NOTICE_MAX, inbox.next()).await;
         assert!(matches!(got, Ok(Some(Incoming::Message(_)))), "the dialed node leaves: {first_leaves}");

@@ -103,7 +103,7 @@ fn runtime_shutdown_while_joined_logs_no_error() {
     let filter = move |view: &FilterView<'_>| filter(view, &judging);
     let mesh = runtime.block_on(join("ending").custom_resolver(Silent).filter(filter).into_future()).unwrap();
     let channel = mesh.channel("c");
-    runtime.spawn(async move { channel.publish_within(1, "held").await });
+    runtime.spawn(async move { channel.publish_hop_limited(1, "held").await });
     judged.recv_timeout(HANG).unwrap();
 
     runtime.shutdown_background();

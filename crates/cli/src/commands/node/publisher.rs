@@ -80,7 +80,7 @@ async fn publish(channel: &Channel, message: Publish) -> Result<Accepted, Publis
             return Ok((name, published.epoch.get(), published.sequence.get(), Some(published)));
         }
         PublishLane::Local { hops } => {
-            let sent = channel.publish_within(hops, payload).await?;
+            let sent = channel.publish_hop_limited(hops, payload).await?;
             (sent.epoch, sent.sequence)
         }
         PublishLane::Volatile { key } => {

@@ -29,7 +29,7 @@ async fn publisher_half_delivers_to_subscriber_half() {
     prices.publish_keyed("tea", "8").await.unwrap();
     assert_eq!(next_message(&mut inbox).await.text(), "7");
     assert_eq!(&next_message(&mut inbox).await.key[..], b"tea");
-    prices.publish_within(1, "9").await.unwrap();
+    prices.publish_hop_limited(1, "9").await.unwrap();
     assert_eq!(next_message(&mut inbox).await.text(), "9");
 }
 
