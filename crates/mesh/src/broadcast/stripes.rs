@@ -136,6 +136,15 @@ pub(crate) struct Striping {
     notices: PerLink<Notices>,
 }
 
+/// Returns whether a stripe notice came from the publisher of its stream. Reports a violation if it did not.
+pub(crate) fn verify_sender(env: &mut Env<'_>, from: LinkId, stream: &StreamId) -> bool {
+    let Some(link) = env.links.get(from) else { return false };
+    if link.peer != stream.origin {
+        env.cx.report_violation(from, "a stripe of another publisher's stream");
+    }
+    link.peer == stream.origin
+}
+
 impl Striping {
     /// Records which forwarder a batch comes from, and forwards or pulls the batch if it overtook this notice.
     pub(crate) fn on_notice(

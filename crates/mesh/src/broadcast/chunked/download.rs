@@ -355,17 +355,30 @@ impl ChunkTransfers {
         self.drop_reassembly(streams, key);
     }
 
-    /// Evicts the longest-stalled reassembly if `size` more bytes would exceed `limit`, and returns its id.
+    /// Evicts the longest-stalled reassembly if a new message would not fit in memory, and returns its id.
     pub(crate) fn evict_stalled(
         &mut self,
+        cx: &Context,
         streams: &mut StreamTable,
         now: Time,
-        size: usize,
-        limit: usize,
+        large: &Large,
+        is_next: bool,
     ) -> Option<MessageId> {
-        let stalled = self.reassemblies.eviction_candidate(now, size, limit)?;
+        let needed = bytes_needed(streams, large, is_next);
+        let stalled = self.reassemblies.eviction_candidate(now, needed, cx.config.hold_back_bytes)?;
         self.drop_reassembly(streams, &stalled);
         Some(stalled)
+    }
+
+    /// Returns whether a new message fits in memory. `is_next` is set if it is next in order in its stream.
+    pub(crate) fn has_capacity(
+        &self,
+        cx: &Context,
+        streams: &StreamTable,
+        large: &Large,
+        is_next: bool,
+    ) -> bool {
+        self.reserved_bytes() + bytes_needed(streams, large, is_next) <= cx.config.hold_back_bytes
     }
 
     /// Drops a reassembly without notifying its sources, so that its message counts as missing again.
@@ -400,9 +413,14 @@ impl ChunkTransfers {
     }
 
     /// Returns the bytes that are reserved for reassemblies.
-    pub(crate) fn reserved_bytes(&self) -> usize {
+    pub(super) fn reserved_bytes(&self) -> usize {
         self.reassemblies.bytes()
     }
+}
+
+/// Returns the size of a message, plus the held bytes if it will be held back and so shares their budget.
+fn bytes_needed(streams: &StreamTable, large: &Large, is_next: bool) -> usize {
+    large.manifest.size() + if is_next { 0 } else { streams.held_bytes() }
 }
 
 /// Returns whether chunks may be forwarded before the message is complete. A propagation filter needs the

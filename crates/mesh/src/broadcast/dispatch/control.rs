@@ -10,7 +10,8 @@ use peerchannel_wire::{
 use super::{Broadcast, recovery_parts, striping_parts};
 use crate::broadcast::baseline::TimelineOutcome;
 use crate::broadcast::env::{BroadcastEvent, Env};
-use crate::broadcast::repair::{Advertised, SERVING_MAX};
+use crate::broadcast::repair::Advertised;
+use crate::broadcast::stripes::verify_sender;
 use crate::broadcast::tree::Grafted;
 use crate::context::Context;
 use crate::input::LinkId;
@@ -30,8 +31,7 @@ impl Broadcast {
 
     /// Adds a neighbor as a child in `trees`, and sends it the recent messages that it may have missed.
     pub(crate) fn on_graft(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, trees: &[Tree]) {
-        let Some(Grafted { grafts, mut to_send, to_announce }) = self.tree.on_graft(env, now, from, trees)
-        else {
+        let Some(Grafted { grafts, to_send, to_announce }) = self.tree.on_graft(env, now, from, trees) else {
             return;
         };
         self.recovery.send_grafts(env, &mut recovery_parts!(self), now, grafts);
@@ -39,8 +39,7 @@ impl Broadcast {
             inbound.route().tree(stream.origin).is_some_and(|tree| trees.contains(&tree))
         });
         self.recovery.resume_streams(env, &mut recovery_parts!(self), now, &suppressed);
-        to_send.truncate(SERVING_MAX);
-        self.recovery.on_pull(env, &mut recovery_parts!(self), now, from, to_send);
+        self.recovery.serve_graft(env, &mut recovery_parts!(self), now, from, to_send);
         self.tree.queue_ihave(env, now, from, &to_announce);
     }
 
@@ -105,9 +104,8 @@ impl Broadcast {
         forwarder: NodeId,
     ) {
         let (stream, first, last) = (messages.stream(), messages.first(), messages.last());
-        let Some(link) = env.links.get(from) else { return };
-        if link.peer != stream.origin {
-            return env.cx.report_violation(from, "a stripe of another publisher's stream");
+        if !verify_sender(env, from, stream) {
+            return;
         }
         self.recovery.note_source(
             env,

@@ -65,14 +65,11 @@ impl Broadcast {
         ) {
             return decline_chunks(env.cx, from, &key, large.supply);
         }
-        // Of a message that is too large, only the signature is verified.
-        let refused = is_too_large(env.cx, &large.manifest);
-        let room = env.cx.config.hold_back_bytes.saturating_sub(self.streams.held_bytes());
-        let fits = if refused {
-            // Only a placeholder for the gap is held back.
-            next || self.streams.get(&key.0).is_some_and(|inbound| inbound.may_hold(0, room))
+        // Of a message that is too large, only the signature is verified and a placeholder is held back.
+        let fits = if is_too_large(env.cx, &large.manifest) {
+            next || self.streams.may_hold_gap(env.cx, &key.0)
         } else {
-            self.reserve_memory(env, now, large.manifest.size(), next)
+            self.reserve_memory(env, now, &large, next)
         };
         if !fits || !env.cx.jobs.has_capacity_for_origin(key.0.origin, large.manifest.encoded_len()) {
             decline_chunks(env.cx, from, &key, large.supply);
@@ -110,7 +107,7 @@ impl Broadcast {
         match awaited.then(|| self.chunks.match_manifest(now, from, &key, &large)) {
             // This neighbor continues a transfer that another one began.
             Some(ManifestMatch::Duplicate) => {}
-            Some(ManifestMatch::New) if self.reserve_memory(env, now, large.manifest.size(), true) => {
+            Some(ManifestMatch::New) if self.reserve_memory(env, now, &large, true) => {
                 self.chunks.begin_history(env.cx, now, from, large);
             }
             _ => decline_chunks(env.cx, from, &key, large.supply),
@@ -197,15 +194,12 @@ impl Broadcast {
         self.advance(env, now, &key.0);
     }
 
-    /// Returns whether a message of `size` bytes fits in memory, after evicting a stalled one if necessary.
-    fn reserve_memory(&mut self, env: &mut Env<'_>, now: Time, size: usize, next: bool) -> bool {
-        let limit = env.cx.config.hold_back_bytes;
-        // A message that is not next in order will be held back, so it shares the hold-back budget.
-        let held = if next { 0 } else { self.streams.held_bytes() };
-        if let Some(stalled) = self.chunks.evict_stalled(&mut self.streams, now, size + held, limit) {
+    /// Returns whether a message fits in memory, after evicting a stalled one if necessary.
+    fn reserve_memory(&mut self, env: &mut Env<'_>, now: Time, large: &Large, is_next: bool) -> bool {
+        if let Some(stalled) = self.chunks.evict_stalled(env.cx, &mut self.streams, now, large, is_next) {
             self.recovery.detect_loss(env, &mut recovery_parts!(self), now, &stalled.0);
         }
-        self.chunks.reserved_bytes() + size + held <= limit
+        self.chunks.has_capacity(env.cx, &self.streams, large, is_next)
     }
 
     /// Declines the chunks of an unwanted manifest, and counts it as a duplicate.

@@ -18,7 +18,7 @@ pub(crate) use self::catch_up::send_ended_positions;
 pub(crate) use self::detect::Advertised;
 pub(crate) use self::digest::request_positions;
 use self::pull_window::PullWindow;
-pub(crate) use self::serve::SERVING_MAX;
+use self::serve::SERVING_MAX;
 pub(crate) use self::slow_parent::compare_with_parent;
 use crate::broadcast::baseline::JoinBaseline;
 use crate::broadcast::chunked::ChunkTransfers;

@@ -15,7 +15,7 @@ use crate::time::Time;
 
 /// Maximum number of pulled ranges queued for one neighbor. A further pull drops the oldest, which the
 /// neighbor requests again.
-pub(crate) const SERVING_MAX: usize = 256;
+pub(super) const SERVING_MAX: usize = 256;
 
 /// Maximum bytes served in one burst. With [`SERVE_PAUSE`], that is at most 128 MB/s while the queue is low.
 const SERVE_BURST: usize = 256 * 1024;
@@ -36,6 +36,19 @@ impl LossRecovery {
         let Some(link) = env.links.get(to) else { return };
         self.peers.of_mut(link).offered = ranges;
         self.serve(env, parts, now, to);
+    }
+
+    /// Sends a new child the recent messages of its trees, as many ranges as it could pull at once.
+    pub(crate) fn serve_graft(
+        &mut self,
+        env: &mut Env<'_>,
+        parts: &mut RecoveryParts<'_>,
+        now: Time,
+        child: LinkId,
+        mut ranges: Vec<StreamRange>,
+    ) {
+        ranges.truncate(SERVING_MAX);
+        self.on_pull(env, parts, now, child, ranges);
     }
 
     pub(crate) fn on_pull(

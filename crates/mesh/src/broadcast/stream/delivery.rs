@@ -130,6 +130,12 @@ impl StreamTable {
         Inserted { fresh, barred, in_order: None }
     }
 
+    /// Returns whether the hold-back budget has capacity for the placeholder of a gap in a stream.
+    pub(crate) fn may_hold_gap(&self, cx: &Context, stream: &StreamId) -> bool {
+        let free = cx.config.hold_back_bytes.saturating_sub(self.held_bytes);
+        self.get(stream).is_some_and(|inbound| inbound.may_hold(0, free))
+    }
+
     /// Holds a placeholder for a message that exceeds the size limit, so that its gap is reported in order.
     pub(crate) fn hold_too_large(&mut self, stream: &StreamId, sequence: Sequence) {
         let Some(inbound) = self.table.get_mut(stream) else { return };
