@@ -11,13 +11,13 @@ mod doctor;
 mod files;
 mod invite;
 mod key;
-mod look;
 mod manual;
 mod node;
 mod publish;
 mod reply;
 mod request;
 mod resolver;
+mod status;
 mod store;
 mod subscribe;
 mod topology;
@@ -55,8 +55,8 @@ pub(crate) async fn run(command: Command, settings: &Settings) -> Result<(), Fai
         Command::SendFile(args) => files::send(args, settings, stop).await,
         Command::ReceiveFiles(args) => files::receive(args, settings, stop).await,
         Command::Node(args) => node::run(args, settings, stop).await,
-        Command::Members(args) => look::members(args, settings, stop).await,
-        Command::Status(args) => look::status(args, settings, stop).await,
+        Command::Members(args) => status::members(args, settings, stop).await,
+        Command::Status(args) => status::status(args, settings, stop).await,
         Command::Topology(args) => topology::run(args, settings, stop).await,
         Command::Dashboard(args) => dashboard::run(args, settings, stop).await,
         Command::Invite(args) => invite::run(args, settings, stop).await,

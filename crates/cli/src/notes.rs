@@ -7,9 +7,9 @@ use peerchannel::{
     CertificateRefusal, DisconnectReason, MemberLoss, MemberName, MeshEvent, NeighborLoss, NodeId, Refusal,
 };
 
-use crate::kept_out::explained;
 use crate::output;
 use crate::printable::printable;
+use crate::refusals::explained;
 
 /// Number of distinct notes remembered for deduplication. Older ones may be repeated.
 const REPORTED_MAX: usize = 64;
@@ -246,7 +246,7 @@ mod tests {
     use peerchannel::Epoch;
 
     use super::*;
-    use crate::kept_out::WRONG_PASSWORD;
+    use crate::refusals::WRONG_PASSWORD;
 
     fn node(byte: u8) -> NodeId {
         NodeId::from_bytes([byte; 32])

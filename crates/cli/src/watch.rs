@@ -7,14 +7,14 @@ use tokio::time::timeout;
 
 use crate::args::duration_text;
 use crate::failure::Failure;
-use crate::kept_out::RefusalTracker;
 use crate::notes::Notes;
+use crate::refusals::RefusalTracker;
 use crate::session::hint;
 
 /// Prints connection problems to stderr. Returns only if this node's credential is refused, or if no member
 /// is found within `alone_timeout`; `None` waits indefinitely.
 pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option<Duration>) -> Failure {
-    let (mut notes, mut kept_out) = (Notes::default(), RefusalTracker::default());
+    let (mut notes, mut refusals) = (Notes::default(), RefusalTracker::default());
     let alone = async {
         let Some(alone_timeout) = alone_timeout else { return std::future::pending().await };
         if timeout(alone_timeout, mesh.wait_online()).await.is_ok() {
@@ -29,13 +29,13 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option
             event = events.next() => match event {
                 None => std::future::pending().await,
                 Some(event) => {
-                    if !kept_out.note(&event) {
+                    if !refusals.note(&event) {
                         notes.tell(&event);
                     }
                 }
             },
-            why = kept_out.final_refusal(), if !mesh.is_online() => return Failure::runtime(why),
-            waited = &mut alone => return no_member_failure(mesh, waited, kept_out.why()).await,
+            why = refusals.final_refusal(), if !mesh.is_online() => return Failure::runtime(why),
+            waited = &mut alone => return no_member_failure(mesh, waited, refusals.why()).await,
         }
     }
 }

@@ -8,7 +8,7 @@ use peerchannel::{Events, Mesh, MeshEvent};
 use tokio::time::{Instant, timeout_at};
 
 use crate::args::{InviteArgs, Settings};
-use crate::commands::look;
+use crate::commands::status;
 use crate::credential::read_ticket;
 use crate::failure::{Failure, with_causes};
 use crate::new_file::{self, Readers};
@@ -37,7 +37,7 @@ pub(super) async fn run(args: InviteArgs, settings: &Settings, mut stop: Stop) -
     let work = async {
         // Wait for other members. Otherwise the ticket would name only this short-lived process, and its
         // holders would be left without peers.
-        look::found(&mesh, args.timeout).await?;
+        status::found(&mesh, args.timeout).await?;
         if let Some(uses) = args.uses {
             return admit_newcomers(&mesh, events, lifetime.unwrap_or(ADMIT_LIFETIME), uses, out).await;
         }

@@ -2,7 +2,7 @@
 
 mod certificate;
 mod database;
-mod numbers;
+mod report;
 mod websocket;
 
 use std::ffi::OsString;
@@ -117,7 +117,7 @@ async fn watch(
     stop: &mut Stop,
 ) -> Result<(), Failure> {
     // Without `--metrics` there is no recorder, so this is a no-op.
-    let mut recording = pin!(numbers::record(server));
+    let mut recording = pin!(report::record(server));
     let mut following = pin!(Certificate::follow(certificate, server));
     loop {
         let report = async {
@@ -130,7 +130,7 @@ async fn watch(
             () = stop.requested() => return Ok(()),
             () = &mut recording => {}
             () = &mut following => {}
-            () = report => say(&numbers::reported(&server.metrics(), args.json))?,
+            () = report => say(&report::reported(&server.metrics(), args.json))?,
         }
     }
 }

@@ -1,16 +1,16 @@
 //! `subscribe`: prints messages to stdout as they arrive.
 
+mod checkpoint;
 mod cursor_file;
 mod format;
-mod place;
 mod selection;
 
 use std::time::Duration;
 
 use peerchannel::{History, Incoming, IncompleteReason, Mesh};
 
+use self::checkpoint::Checkpoint;
 use self::format::Format;
-use self::place::Checkpoint;
 use self::selection::{Merged, Selection};
 use crate::args::{Settings, SubscribeArgs};
 use crate::failure::Failure;

@@ -14,9 +14,9 @@ use super::paste::{PasteMode, PastedLines};
 use super::talk::{self, Outcome};
 use crate::failure::Failure;
 use crate::input::{self, InputLine};
-use crate::kept_out::RefusalTracker;
 use crate::notes::Notes;
 use crate::output::{Closed, Lines, tell};
+use crate::refusals::RefusalTracker;
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::{ALONE_TIME, no_member_text, still_alone};
@@ -92,7 +92,7 @@ async fn talk(
     let (mut ending, mut quit): (Option<Instant>, bool) = (None, false);
     let (mut reported_alone, mut reported_refusal) = (false, false);
     let mut alone = pin!(still_alone(mesh));
-    let mut kept_out = RefusalTracker::default();
+    let mut refusals = RefusalTracker::default();
     loop {
         let since = ending.unwrap_or_else(Instant::now);
         let committed = async {
@@ -114,13 +114,13 @@ async fn talk(
                     names = None;
                 }
                 // A refusal is reported only once it is final, since another member may admit this node.
-                if !kept_out.note(&event)
+                if !refusals.note(&event)
                     && let Some(note) = notes.in_chat(&event)
                 {
                     tell(&format!("note: {note}"));
                 }
             }
-            why = kept_out.final_refusal(), if (ending.is_some() || !reported_refusal) && !mesh.is_online() => {
+            why = refusals.final_refusal(), if (ending.is_some() || !reported_refusal) && !mesh.is_online() => {
                 // The input has ended, so do not wait for other members.
                 if ending.is_some() {
                     return Ok(Some(Failure::runtime(why)));
@@ -151,7 +151,7 @@ async fn talk(
                         last.committed = done;
                         None
                     }
-                    None => kept_out.why().filter(|_| !mesh.is_online()).map(Failure::runtime),
+                    None => refusals.why().filter(|_| !mesh.is_online()).map(Failure::runtime),
                 });
             }
             line = input.recv(), if ending.is_none() => match line {

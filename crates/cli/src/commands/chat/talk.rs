@@ -9,7 +9,7 @@ use super::names;
 use super::offers::Offers;
 use crate::args::{duration_text, parse_duration};
 use crate::commands::BAN_TIME;
-use crate::commands::look::{Listing, members_table, status_table};
+use crate::commands::status::{Listing, members_table, status_table};
 use crate::failure::with_causes;
 use crate::printable::printable;
 use crate::unsent::unsent;

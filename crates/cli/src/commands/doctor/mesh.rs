@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::{Finding, network};
 use crate::args::{MeshOptions, Settings, duration_text};
 use crate::failure::Failure;
-use crate::kept_out::{REFUSED_GRACE, explained};
+use crate::refusals::{REFUSED_GRACE, explained};
 use crate::session;
 use crate::signals::Stop;
 use crate::watch::is_discovery_disabled;

@@ -30,9 +30,9 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 
 /// Prints the members of the mesh.
 pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let MembersArgs { look: args, all } = args;
+    let MembersArgs { join_briefly: args, all } = args;
     let json = args.json;
-    let Some(mesh) = look(args, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
     let (members, size) = (mesh.members().await, mesh.size().await);
     session::leave(&mesh).await;
     let (members, size) = (members?, size?);
@@ -70,9 +70,9 @@ const fn rank(status: MemberStatus) -> u8 {
 
 /// Prints this node's status, once or, with `--watch`, until a signal.
 pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let StatusArgs { look: args, watch } = args;
+    let StatusArgs { join_briefly: args, watch } = args;
     let json = args.json;
-    let Some(mesh) = look(args, settings, &mut stop).await? else { return Ok(()) };
+    let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
     let result = loop {
         let printed = match (mesh.status().await, mesh.stats().await) {
             (Ok(status), Ok(stats)) if json => say(&status_json(&status, &stats)),
@@ -93,7 +93,7 @@ pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop
 }
 
 /// Joins, and waits for a link and the initial membership. Returns `None` if a signal interrupts.
-pub(super) async fn look(
+pub(super) async fn join_briefly(
     args: LookArgs,
     settings: &Settings,
     stop: &mut Stop,

@@ -122,18 +122,18 @@ mod tests {
 
     #[test]
     fn earliest_final_refusal_wins_until_admitted() {
-        let mut kept_out = RefusalTracker::default();
-        assert!(!kept_out.note(&refused(Refusal::UnknownMesh)));
-        assert!(kept_out.why().is_some_and(|why| why.contains("certificates, both")), "{kept_out:?}");
-        assert!(kept_out.note(&refused(Refusal::Ticket(TicketRefusal::Elsewhere))));
-        assert!(kept_out.why().is_some_and(|why| why.contains("used up")), "{kept_out:?}");
+        let mut refusals = RefusalTracker::default();
+        assert!(!refusals.note(&refused(Refusal::UnknownMesh)));
+        assert!(refusals.why().is_some_and(|why| why.contains("certificates, both")), "{refusals:?}");
+        assert!(refusals.note(&refused(Refusal::Ticket(TicketRefusal::Elsewhere))));
+        assert!(refusals.why().is_some_and(|why| why.contains("used up")), "{refusals:?}");
         let (reason, own) = (CertificateRefusal::Expired, true);
-        assert!(kept_out.note(&refused(Refusal::Certificate { reason, own })));
-        let (due, why) = kept_out.verdict.as_ref().unwrap();
+        assert!(refusals.note(&refused(Refusal::Certificate { reason, own })));
+        let (due, why) = refusals.verdict.as_ref().unwrap();
         assert!(*due <= Instant::now() + REFUSED_GRACE && why.contains("has expired"), "{why}");
 
-        kept_out.note(&MeshEvent::Online);
-        assert!(!kept_out.note(&refused(Refusal::BadCredential)), "a stranger");
-        assert_eq!(kept_out.why(), None);
+        refusals.note(&MeshEvent::Online);
+        assert!(!refusals.note(&refused(Refusal::BadCredential)), "a stranger");
+        assert_eq!(refusals.why(), None);
     }
 }
