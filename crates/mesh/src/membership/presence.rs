@@ -159,7 +159,7 @@ impl Membership {
                 env.cx.emit(Event::MemberUp { node, name: facts.name.clone(), epoch: facts.epoch });
             }
             Change::Facts if should_emit => {
-                env.cx.emit(Event::MemberChanged { node, name: facts.name.clone() })
+                env.cx.emit(Event::MemberChanged { node, name: facts.name.clone() });
             }
             Change::Down if inside => {
                 let left = member.status == MemberStatus::Left;

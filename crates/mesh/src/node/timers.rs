@@ -69,7 +69,7 @@ impl Node {
                 Timer::SendQueued => self.publish.send_waiting(&mut publish_env!(self), now),
                 Timer::RenewTrees => self.broadcast.renew_trees(&mut broadcast_env!(self), now),
                 Timer::DelayedGossip => {
-                    self.membership.spread_delayed_changes(&mut membership_env!(self), now)
+                    self.membership.spread_delayed_changes(&mut membership_env!(self), now);
                 }
                 Timer::Snapshot => self.membership.on_snapshot_timer(&mut membership_env!(self), now),
                 Timer::RefineSample => self.membership.refine_sample(&mut membership_env!(self), now),

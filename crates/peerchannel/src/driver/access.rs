@@ -137,12 +137,14 @@ pub(super) fn unban(cx: &Context, node: NodeId) -> bool {
     cx.core.with(|core, now| core.unban(now, node))
 }
 
-/// Stops admitting by a revoked ticket. Returns whether this node issued it with a limited number of uses.
-pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) -> bool {
+/// Stops admitting by a revoked ticket, and notifies the application if this node issued it with limited uses.
+pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) {
     let admission = &cx.entry.admission;
     let is_own = admission.grant_uses_left(&revocation.grant).is_some();
     admission.revoke_grant(revocation, wall_ms());
-    is_own
+    if is_own {
+        cx.registry.event(MeshEvent::TicketRevoked);
+    }
 }
 
 /// Penalizes a neighbor for a protocol violation: its next admission is treated as that of an unknown peer,

@@ -8,7 +8,6 @@ use super::certificates::Certificates;
 use super::command::Command;
 use super::history::Request;
 use super::{Driver, access};
-use crate::types::Ban;
 
 impl Driver {
     /// Executes a command. Errors in sending a reply are ignored: they only mean that the caller stopped waiting.
@@ -66,10 +65,7 @@ impl Driver {
             Command::ProbeNetwork(reply) => _ = reply.send(self.view().network_probe()),
             Command::Ban { node, lasts, reply } => _ = reply.send(access::ban(cx, node, lasts)),
             Command::Unban { node, reply } => _ = reply.send(access::unban(cx, node)),
-            Command::Bans(reply) => {
-                let ban = |(node, left)| Ban { node, left };
-                let _ = reply.send(cx.core.with(|core, now| core.bans(now).map(ban).collect()));
-            }
+            Command::Bans(reply) => _ = reply.send(self.view().bans()),
             Command::ChangePassword { password, overlap, reply } => {
                 self.credentials.password().change(cx, &self.discovery, &password, overlap);
                 let _ = reply.send(());
@@ -79,9 +75,7 @@ impl Driver {
             }
             Command::Stats(reply) => _ = reply.send(self.view().stats()),
             Command::Positions { channels, reply } => {
-                let positions = cx.core.with(|core, _| {
-                    core.positions(&channels).map(|position| (position.stream, position.contiguous)).collect()
-                });
+                let positions = self.view().positions(&channels);
                 self.drain();
                 let _ = reply.send(positions);
             }

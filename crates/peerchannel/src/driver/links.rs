@@ -196,6 +196,16 @@ impl Links {
         }
     }
 
+    /// Detects migrations if `frames` ask for an introduction, which forwards a neighbor's current address.
+    /// Returns whether they do.
+    pub(super) fn refresh_addresses_for(&mut self, frames: &[ControlFrame]) -> bool {
+        let has_introduction = frames.iter().any(|frame| matches!(frame, ControlFrame::Introduce(_)));
+        if has_introduction {
+            self.detect_migrations();
+        }
+        has_introduction
+    }
+
     /// Removes the oldest input that the links have for the core.
     pub(super) fn pop_input(&mut self) -> Option<Input> {
         self.inputs.pop_front()

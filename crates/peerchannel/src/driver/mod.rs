@@ -73,7 +73,7 @@ use std::time::Duration;
 
 use peerchannel_mesh::{Input, LinkId, LinkLoss};
 use peerchannel_transport::CloseReason;
-use peerchannel_wire::{ControlFrame, NodeId};
+use peerchannel_wire::NodeId;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -287,9 +287,7 @@ impl Driver {
         self.cx.core.wake();
         match event {
             LinkEvent::Control { frames, permit } => {
-                // An introduction forwards a neighbor's address, which must be current.
-                if frames.iter().any(|frame| matches!(frame, ControlFrame::Introduce(_))) {
-                    self.links.detect_migrations();
+                if self.links.refresh_addresses_for(&frames) {
                     self.drain();
                 }
                 for frame in frames {

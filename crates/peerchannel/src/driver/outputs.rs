@@ -9,7 +9,7 @@ use super::queues::JOBS_PER_WAKE;
 use super::tasks::{Done, Purpose};
 use super::{Driver, access, delivery, links, rejoin};
 use crate::net::{self, DialError};
-use crate::types::{MeshEvent, Reached};
+use crate::types::Reached;
 
 /// The `tracing` target for the execution of outputs, including deliveries.
 pub(super) const LOG_TARGET: &str = module_path!();
@@ -100,11 +100,7 @@ impl Driver {
             Event::PublishReady => self.publishing.set_ready(),
             Event::DirectDone { token, result } => self.replies.direct_done(cx, token, result),
             Event::Reached { token, members, of } => self.replies.counted(token, Reached { members, of }),
-            Event::GrantRevoked(revocation) => {
-                if access::revoke_ticket(cx, &revocation) {
-                    cx.registry.event(MeshEvent::TicketRevoked);
-                }
-            }
+            Event::GrantRevoked(revocation) => access::revoke_ticket(cx, &revocation),
             Event::EpochStale { known } => rejoin::raise_epoch(cx, tasks, known),
             Event::Misbehaved { node, .. } => access::penalize(cx, node),
             // The application receives `Left` as its last event, once the driver has shut down.

@@ -40,7 +40,7 @@ impl PendingReplies {
     pub(super) fn find_route(&mut self, cx: &Context, member: NodeId, silent: bool, reply: RouteReply) {
         let token = cx.core.with(|core, now| match core.way_for_stream(now, member) {
             Ok(_) if !silent => Ok(None),
-            _ => core.connect_to_member(now, member),
+            _ => core.approach(now, member),
         });
         match token {
             Ok(None) => _ = reply.send(cx.route_to(member)),

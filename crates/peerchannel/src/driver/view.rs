@@ -2,7 +2,7 @@
 
 use peerchannel_mesh::{MemberView, NeighborView, Node, Time};
 use peerchannel_transport::Path;
-use peerchannel_wire::{Diagnostics, RelayAddress};
+use peerchannel_wire::{Channels, Diagnostics, RelayAddress, Sequence, StreamId};
 
 use super::certificates::Certificates;
 use super::context::Context;
@@ -14,7 +14,7 @@ use super::network::Network;
 use super::notifier::Notifier;
 use super::reachability::{NetworkProbe, first_addresses};
 use super::store_report;
-use crate::types::{InviteError, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status, StoreId};
+use crate::types::{Ban, InviteError, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status, StoreId};
 
 /// The parts of a driver that reports are built from.
 pub(super) struct View<'a> {
@@ -52,6 +52,17 @@ impl View<'_> {
             }
         };
         self.cx.core.with(|core, _| core.members().map(|member| info(core, member)).collect())
+    }
+
+    pub(super) fn bans(&self) -> Vec<Ban> {
+        self.cx.core.with(|core, now| core.bans(now).map(|(node, left)| Ban { node, left }).collect())
+    }
+
+    /// Returns the last contiguous message of each stream in `channels`.
+    pub(super) fn positions<C: FromIterator<(StreamId, Sequence)>>(&self, channels: &Channels) -> C {
+        self.cx.core.with(|core, _| {
+            core.positions(channels).map(|position| (position.stream, position.contiguous)).collect()
+        })
     }
 
     pub(super) fn size(&self) -> MeshSize {

@@ -39,7 +39,7 @@ impl Node {
 
     /// Has this node's values of a key stamped after a verified one that it may not retain, such as that of a
     /// banned member. The time is in ms since 1970.
-    pub fn note_value_publish_time(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
+    pub fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.store.note_value_publish_time(channel, key, published_ms);
     }
 

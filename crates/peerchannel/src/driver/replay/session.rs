@@ -11,8 +11,8 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout};
 
-use crate::driver::connect_to_member::connect_to_member;
 use crate::driver::host::Host;
+use crate::driver::member_link::connect_to_member;
 use crate::net::{Builtin, MemberStream, stream};
 use crate::types::{Left, Printable, StreamError};
 
