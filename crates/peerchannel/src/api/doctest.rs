@@ -28,8 +28,12 @@ macro_rules! doctest_setup {
             doctest_setup!(ann),
             "\n# let bob = join(\"bob\").role(peerchannel::Role::Custodian);",
             "\n# let bob = bob.resolver(format!(\"static:{}\", ann.local_address())).await?;",
-            "\n# ann.wait_members().await?;",
-            "\n# bob.wait_members().await?;",
+            "\n# for mesh in [&ann, &bob] {",
+            "\n#     for _ in 0..1000 {",
+            "\n#         if mesh.wait_members().await?.len() == 2 { break }",
+            "\n#         tokio::time::sleep(std::time::Duration::from_millis(10)).await;",
+            "\n#     }",
+            "\n# }",
         )
     };
     (ann, bob, responder) => {

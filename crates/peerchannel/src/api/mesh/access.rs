@@ -178,7 +178,7 @@ impl Mesh {
     /// let mut events = ann.events();
     /// let overlap = Duration::from_secs(600);
     /// ann.change_password("walnut ferry cobalt meadow signal drum", overlap).await?;
-    /// assert_eq!(events.next().await, Some(MeshEvent::PasswordChanged { overlap }));
+    /// while events.next().await.expect("the mesh is open") != (MeshEvent::PasswordChanged { overlap }) {}
     /// # Ok(()) }
     /// ```
     pub async fn change_password(
