@@ -50,20 +50,20 @@ macro_rules! best_effort_env {
 }
 pub(crate) use best_effort_env;
 
-/// Messages remembered so that they are not delivered again. At 1000 a second, for 16 s:
-/// longer than any of them travels.
+/// Capacity of the duplicate cache, in messages. At 1000 messages per second it covers 16 s, longer than any
+/// message is in transit.
 const SEEN_MAX: usize = 16_384;
 
-/// Keys of which the latest volatile value is remembered.
+/// Maximum number of keys whose latest volatile value is tracked.
 const LATEST_MAX: usize = 4096;
 
 type SeenKey = (AsideKind, StreamId, Sequence);
 type LatestKey = (NodeId, ChannelName, Bytes);
 
-/// What was seen lately.
+/// Caches of recently seen messages and of the latest volatile value per key.
 #[derive(Debug, Default)]
 pub(crate) struct SeenMessages {
-    // How many more links each may travel, as far as it was passed on.
+    // The highest remaining hop count with which each message was seen.
     seen: BTreeMap<SeenKey, u32>,
     order: VecDeque<SeenKey>,
     latest: BTreeMap<LatestKey, (Epoch, Sequence)>,
@@ -74,9 +74,9 @@ pub(crate) struct SeenMessages {
 enum News {
     /// Never seen.
     New,
-    /// Seen, but this copy may travel further.
+    /// Already seen, but this copy has more hops left.
     Further,
-    /// Nothing new.
+    /// A duplicate with no more hops left than before.
     Old,
 }
 
@@ -100,7 +100,7 @@ impl SeenMessages {
         }
     }
 
-    /// Whether a value is newer than any of its key; notes it if so.
+    /// Returns whether a value is the newest seen for its key, and records it if so.
     fn is_latest(&mut self, key: LatestKey, at: (Epoch, Sequence)) -> bool {
         if let Some(before) = self.latest.get_mut(&key) {
             let newer = at > *before;
@@ -125,7 +125,7 @@ fn seen_key(message: &Aside) -> SeenKey {
 impl BestEffort {
     // ---- hop-limited -------------------------------------------------------
 
-    /// Sends an own message to the neighbors. `hops` is at least 1.
+    /// Sends a locally published message to the neighbors. `hops` is at least 1.
     pub(crate) fn send_local(&mut self, cx: &mut Context, links: &Links, message: Aside, hops: u32) {
         let local = Local { hops_left: hops.saturating_sub(1), hops: 0, message };
         self.seen.note(seen_key(&local.message), hops);
@@ -255,7 +255,7 @@ impl BestEffort {
         if !self.judge_and_deliver(env, &volatile.message, DeliveryLane::Volatile, hops) {
             return;
         }
-        // Each hop takes what the link took, at least a millisecond: it cannot travel for ever.
+        // Each hop deducts the link's one-way delay, at least 1 ms, so the message always expires.
         let link_ms = env.links.get(from).map_or(0, |link| link.rtt.as_millis() / 2);
         let used = u32::try_from(link_ms).unwrap_or(u32::MAX).max(1);
         if volatile.remaining_ms > used {
@@ -316,7 +316,7 @@ impl BestEffort {
         cx.report_violation(from, "a message with a bad signature");
     }
 
-    /// Asks the filter once, delivers, and says whether to pass it on.
+    /// Evaluates the filter once, delivers the message if allowed, and returns whether to forward it.
     fn judge_and_deliver(
         &mut self,
         env: &mut Env<'_>,
@@ -351,7 +351,8 @@ impl BestEffort {
         verdict.propagates()
     }
 
-    /// Whether messages of this publisher are not accepted, or not yet. Asks for an unknown one's record.
+    /// Returns whether the publisher's certificate is rejected or not yet accepted. Requests the record of an
+    /// unknown publisher.
     fn lacks_certificate(&mut self, env: &Env<'_>, link: LinkId, origin: NodeId) -> bool {
         let certification = env.membership.certification(env.cx, origin);
         if certification == Certification::Unknown {
@@ -372,7 +373,7 @@ struct Verification {
     signature: peerchannel_wire::Signature,
 }
 
-/// What this component reports to `node`, which routes it to other components.
+/// Events that `node` routes from this component to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BestEffortEvent {
     /// A neighbor forwarded a message of a publisher whose certificate is not known.

@@ -187,11 +187,11 @@ struct Scan<'a> {
     findings: &'a mut Vec<Finding>,
 }
 
-/// What the identifiers directly inside a group can name.
+/// The kind of token group, which determines what its identifiers can refer to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Code,
-    /// The body of an enum, where they declare variants.
+    /// An enum body, whose identifiers declare variants.
     Variants,
 }
 

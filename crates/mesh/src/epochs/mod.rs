@@ -68,7 +68,7 @@ impl Epochs {
         }
     }
 
-    /// Stops a debug build if an invariant does not hold.
+    /// Panics in a debug build if an invariant is violated.
     pub(crate) fn check(&self, links: &Links) {
         self.notice_limits.check(links);
     }
@@ -82,14 +82,14 @@ impl Epochs {
     }
 }
 
-/// What this component reports to `node`, which routes it to other components.
+/// Events that `node` routes from this component to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochsEvent {
     /// This node will move above another join of its identity once its messages are acknowledged.
     Overtaking,
     /// Another process holds this identity from now on.
     Displaced,
-    /// It still does, although some neighbors have accepted this node.
+    /// Another process still holds this identity, although some neighbors have accepted this node.
     StillDisplaced,
 }
 

@@ -18,13 +18,14 @@ use crate::links::{Link, LinkState, Links};
 use crate::membership::{TOMBSTONE_LIFETIME, share_epoch};
 use crate::time::Time;
 
-/// A notice is forwarded once in this time: longer than a flood takes.
+/// Duplicate suppression window for forwarded notices. Longer than a flood takes.
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Notices forwarded per [`WINDOW`]; each holds at most one record of 4 KiB (a guess).
+/// Maximum number of notices forwarded per [`WINDOW`]. Each holds at most one record of 4 KiB (a guess).
 const FORWARDED_MAX: usize = 256;
 
-/// Notices that one link may send or cause per [`WINDOW`], so that it cannot use up the above.
+/// Maximum number of notices that one link may send or cause per [`WINDOW`], so that it cannot exhaust
+/// `FORWARDED_MAX`.
 const PER_LINK_MAX: usize = 32;
 
 /// The notices that were forwarded recently, oldest first.
@@ -32,7 +33,8 @@ const PER_LINK_MAX: usize = 32;
 pub(crate) struct NoticeFilter(VecDeque<(Time, EpochNotice)>);
 
 impl NoticeFilter {
-    /// Whether to forward a notice. Nothing is evicted early, so no flood can loop.
+    /// Returns whether to forward a notice, and records it if so. Nothing is evicted early, so no flood can
+    /// loop.
     fn admit(&mut self, now: Time, notice: &EpochNotice) -> bool {
         self.0.retain(|(at, _)| now.since(*at) < WINDOW);
         let admitted = self.0.len() < FORWARDED_MAX && self.0.iter().all(|(_, seen)| seen != notice);
@@ -44,8 +46,8 @@ impl NoticeFilter {
 }
 
 impl Epochs {
-    /// Checks the record of a handshake. If the link must not come up, tells the peer why and
-    /// returns `true`.
+    /// Checks the peer's handshake record for a stale epoch. If the link must be refused, sends the peer an
+    /// epoch notice and returns `true`.
     pub(crate) fn reject_stale_join(
         &mut self,
         env: &mut Env<'_>,
@@ -66,7 +68,7 @@ impl Epochs {
         let notice = if let Some(known) = known.filter(supersedes) {
             describe(known)
         } else {
-            // An established node is heard in its present epoch, unless that was retired.
+            // An established node is accepted in its current epoch, unless that epoch was retired.
             let retired = env.broadcast.streams().is_retired(peer, epoch);
             // A node that is still joining cannot have published in this epoch long ago.
             let long_ago = |at| now.since(at) >= TOMBSTONE_LIFETIME;
@@ -83,7 +85,8 @@ impl Epochs {
         recovers
     }
 
-    /// A link is accepted: a process that still holds an older link of the same identity is told.
+    /// Handles an accepted link by notifying any process that still holds an older link under the same
+    /// identity.
     pub(crate) fn announce_replacement(
         &mut self,
         env: &mut Env<'_>,
@@ -101,7 +104,7 @@ impl Epochs {
         }
     }
 
-    /// Gossip cannot order two processes in one epoch, so the one that was seen second is told.
+    /// Notifies the later seen of two processes that share an epoch, since gossip cannot order them.
     pub(crate) fn on_instance_conflict(
         &mut self,
         env: &mut Env<'_>,
@@ -114,7 +117,7 @@ impl Epochs {
         }
     }
 
-    /// Tells a node that uses `epoch` about a higher one whose record has expired here.
+    /// Notifies a node that uses `epoch` of a higher epoch whose member record has expired locally.
     pub(crate) fn report_remembered_epoch(
         &mut self,
         env: &mut Env<'_>,
@@ -157,14 +160,15 @@ impl Epochs {
         if notice.state() == JoinState::Listed && notice.epoch() > env.cx.me.epoch {
             self.recovery.note_listed(peer, from);
         }
-        // A flooded notice may be about this very join. One that precedes the baseline is not.
+        // A flooded notice may describe the current join, unless it arrives before the baseline.
         let refused = handshake || !env.broadcast.knows_baseline();
         if notice.record().is_some() || notice.epoch() > env.cx.me.epoch || refused {
             self.verify_notice(env, now, notice);
         }
     }
 
-    /// Gossip about this node may be about another join of it. Older releases tell it this way only.
+    /// Checks whether gossip about this node describes another join of its identity. Older releases send no
+    /// epoch notices, so gossip is the only signal from them.
     pub(crate) fn on_own_statement(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, member: &Member) {
         let shared = env.membership.record().is_some_and(|own| share_epoch(own, &member.record));
         if (shared || member.record.facts().epoch > env.cx.me.epoch)
@@ -174,7 +178,8 @@ impl Epochs {
         }
     }
 
-    /// The highest epoch of a node that streams or retention remember, and that it would believe.
+    /// Returns a node's highest epoch in the streams or retention, if it is low enough for an unsigned
+    /// notice.
     fn remembered_epoch(&self, env: &Env<'_>, node: NodeId) -> Option<Epoch> {
         let highest =
             env.broadcast.streams().highest_epoch(node, |_| true).max(env.store.highest_epoch(node));

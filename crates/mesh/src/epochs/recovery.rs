@@ -17,34 +17,36 @@ use crate::links::Links;
 use crate::output::{Event, Output};
 use crate::time::Time;
 
-/// How often a displaced node dials each candidate to learn whether its identity is free.
+/// Interval at which a displaced node redials each candidate to learn whether its identity is free.
 pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
 
-/// The highest epoch that is believed without a signature: the year 10889. A lie leaves 31/32 of
-/// all epochs unused.
+/// The highest epoch accepted without a signature: the year 10889. A forged notice leaves 31/32 of all epochs
+/// unused.
 pub(super) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
 
-/// Rejoins on unsigned notices per [`UNSIGNED_WINDOW`]. Members may remember different epochs.
+/// Maximum number of rejoins caused by unsigned notices per [`UNSIGNED_WINDOW`]. Members may remember
+/// different epochs.
 const UNSIGNED_BURST: usize = 4;
 const UNSIGNED_WINDOW: Duration = Duration::from_secs(240);
 
-/// How long after its first link a node counts as starting: member tables are compared by then.
+/// Length of the startup phase after the first link. Member tables have been compared by its end.
 const STARTUP: Duration = Duration::from_secs(30);
 
-/// How long messages in flight may take to be acknowledged, and how often that is checked.
+/// Timeout and poll interval for the acknowledgement of messages in flight.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
-/// The same among transient neighbors, which have yet to find a custodian: several rounds of discovery.
+/// Drain timeout when all neighbors are transient and must first find a custodian: several rounds of
+/// discovery.
 const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 
 /// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
 
-/// A displaced node that hears nothing of the other process for this long holds the identity again.
+/// Time without news of the other process after which a displaced node reclaims its identity.
 const DISPLACED_MAX: Duration = Duration::from_secs(30);
 
-/// How often a lasting conflict is reported.
+/// Interval between reports of an ongoing identity conflict.
 const CONFLICT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// ```text
@@ -64,7 +66,7 @@ enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reaction {
     Ignore,
-    /// It runs, but this node holds the identity.
+    /// The other process is running, but this node holds the identity.
     Report,
     Yield,
     Overtake,
@@ -94,13 +96,13 @@ impl Recovery {
         }
     }
 
-    /// A peer accepted this node.
+    /// Records that a peer accepted this node. Only the first link is stored.
     pub(super) fn note_link(&mut self, now: Time, peer: NodeId, link: LinkId) {
         self.first_link.get_or_insert((now, peer, link));
     }
 
-    /// A peer lists another join as alive. If it accepted this node on an earlier link, the other
-    /// process started later and keeps the identity.
+    /// Records that a peer lists another join as alive. If the peer accepted this node on an earlier link,
+    /// the other process started later and keeps the identity.
     pub(super) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
         self.may_take_over &= self.first_link.is_none_or(|(_, first, id)| first != peer || id == link);
     }
@@ -134,7 +136,7 @@ impl Recovery {
         }
     }
 
-    /// Whether new messages wait for the next epoch.
+    /// Returns whether new messages are held until the next epoch.
     pub(crate) const fn holds_messages(&self) -> bool {
         matches!(self.phase, Phase::Draining { .. } | Phase::Storing)
     }
@@ -197,8 +199,8 @@ impl Epochs {
         }
     }
 
-    /// Whether to refuse an incoming link. Older releases do not check the epoch of a node that they
-    /// dial, and would take the link as proof that the other process is still alive.
+    /// Returns whether a displaced node must refuse an incoming link. Older releases do not check the epoch
+    /// of a node that they dial, and would take the link as proof that the other process is still alive.
     pub(crate) fn declines_while_displaced(&self, links: &Links, id: LinkId) -> bool {
         self.recovery.phase == Phase::Displaced
             && !links.has_neighbors()
@@ -220,7 +222,7 @@ impl Epochs {
         true
     }
 
-    /// New messages wait until [`end_rejoin`](Self::end_rejoin).
+    /// Holds new messages until [`end_rejoin`](Self::end_rejoin).
     pub(crate) fn hold_for_epoch(&mut self) {
         self.recovery.phase = Phase::Storing;
     }

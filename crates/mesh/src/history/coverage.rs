@@ -1,10 +1,10 @@
-//! Whether the lists that neighbors sent for one history cover all there is.
+//! Tracks whether the neighbors' lists for one history request are complete.
 
 use std::collections::BTreeSet;
 
 use crate::input::LinkId;
 
-/// What is known of the answers to one history request.
+/// Completeness of the answers to one history request.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
     custodian_answered: bool,
@@ -16,7 +16,7 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
-    /// A member that stays answered, though it may have just joined.
+    /// Records an answer from a custodian, even one that has just joined.
     pub(super) const fn note_staying_answer(&mut self) {
         self.staying_answered = true;
     }
@@ -25,22 +25,23 @@ impl Coverage {
         self.staying_answered
     }
 
-    /// A custodian answered that was in the mesh before.
+    /// Records an answer from a custodian that was already in the mesh.
     pub(super) const fn note_custodian_answer(&mut self) {
         self.custodian_answered = true;
     }
 
-    /// The link to a custodian closed before it answered.
+    /// Records that the link to a custodian closed before it answered.
     pub(super) const fn note_custodian_lost(&mut self) {
         self.custodian_lost = true;
     }
 
-    /// A list omits its oldest entries.
+    /// Records that a list omits its oldest entries.
     pub(super) fn note_truncated_list(&mut self, of: Option<LinkId>) {
         self.truncated.insert(of);
     }
 
-    /// A listed stream was read to its end already, so the older entries of a list were too.
+    /// Clears a list's truncation: one of its streams was already read to the end, so the omitted older
+    /// entries were too.
     pub(super) fn note_read_stream(&mut self, of: Option<LinkId>) {
         self.truncated.remove(&of);
     }
@@ -49,7 +50,7 @@ impl Coverage {
         self.overflowed |= self.truncated.remove(&Some(link));
     }
 
-    /// This node had no room for something that was listed.
+    /// Records that a listed entry exceeded this node's limits.
     pub(super) const fn note_overflow(&mut self) {
         self.overflowed = true;
     }

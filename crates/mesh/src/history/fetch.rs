@@ -1,6 +1,6 @@
 //! The state of one history request: the wanted, received and refused ranges of each stream.
 //!
-//! This file only keeps state. `gather` decides whom to ask and when.
+//! This file only holds state. `gather` decides which neighbor to query and when.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,59 +21,59 @@ use crate::output::GapReason;
 use crate::store::Newest;
 use crate::time::Time;
 
-/// A stream of the channel.
+/// Identifies a stream within the requested channel.
 pub(crate) type Key = (NodeId, Epoch);
 
-/// Most streams of one history (a guess). Neighbors name them, and could name any number.
+/// Maximum number of streams per history (a guess). Neighbors could otherwise list any number.
 const PARTS_MAX: usize = 4096;
 
-/// Most latest values of one history: twice what a neighbor of this release names.
+/// Maximum number of latest values per history: twice what a neighbor of this release lists.
 const VALUES_MAX: u64 = 16_384;
 
-/// Most ranges asked for in one pull.
+/// Maximum number of ranges per pull.
 const PULL_RANGES_MAX: usize = 32;
 
-/// The same of latest values, a range each: as many as an answer has room to put off.
+/// Maximum number of latest values per pull, one range each. An answer can defer this many ranges.
 const PULL_VALUES_MAX: usize = 128;
 
-/// Most streams that a cursor goes on naming though no neighbor knows them. As a rule they are over, and
-/// must not crowd out the others.
+/// Maximum number of streams that stay in a cursor although no neighbor knows them. They have usually ended,
+/// and must not crowd out active streams.
 const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
 
-/// What of a channel was asked for.
+/// The requested part of a channel's history.
 #[derive(Debug)]
 pub(crate) enum Wanted {
     Last(u32),
-    /// By wall clocks, in ms since 1970.
+    /// Messages since a wall clock time, in ms since 1970.
     Since(u64),
     From(Cursor),
     /// The latest value of each key.
     Latest,
 }
 
-/// How far it got with asking neighbors what they retain.
+/// Progress of the query for the neighbors' retained ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Listing {
     Unasked,
     Asked,
-    /// By one of them at least.
+    /// At least one neighbor has answered.
     Answered,
 }
 
-/// Ranges pulled from a neighbor.
+/// An outstanding pull from one neighbor.
 #[derive(Debug)]
 pub(crate) struct Pulling {
     pub(super) link: LinkId,
     pub(super) until: Time,
-    /// It said what it does not send.
+    /// Whether the neighbor has sent its answer, which lists the refused and deferred ranges.
     pub(super) answered: bool,
-    /// Something of it came.
+    /// Whether any pulled batch has arrived.
     pub(super) brought: bool,
     awaited: Vec<(Key, Span)>,
 }
 
 impl Pulling {
-    /// These are not awaited any more.
+    /// Removes spans from the awaited ranges.
     fn came(&mut self, key: Key, spans: &[Span]) {
         let rest = |(other, awaited): (Key, Span)| {
             let rest = if other == key { without(&[awaited], spans) } else { vec![awaited] };
@@ -82,7 +82,7 @@ impl Pulling {
         self.awaited = std::mem::take(&mut self.awaited).into_iter().flat_map(rest).collect();
     }
 
-    /// Whether all that was pulled came or was refused.
+    /// Returns whether every pulled range has arrived or was refused.
     pub(super) fn is_over(&self) -> bool {
         self.answered && self.awaited.is_empty()
     }
@@ -93,37 +93,37 @@ impl Pulling {
 pub(crate) struct Fetch {
     pub(super) channel: ChannelName,
     pub(super) wanted: Wanted,
-    /// When it began: the baseline was known then. What its time is by the wall clock.
+    /// Start of the fetch, once the baseline is known, as monotonic time and wall clock ms.
     pub(super) began: Option<(Time, u64)>,
-    /// Where streams stood then: what lies behind is delivered as it comes.
+    /// Stream positions at the start of the fetch. Later messages are delivered live.
     cut: BTreeMap<Key, Sequence>,
     parts: BTreeMap<Key, Part>,
     bytes: usize,
     /// Bytes of the batches that neighbors sent.
     pub(super) pulled_bytes: usize,
-    /// Beyond, the oldest are let go.
+    /// Memory limit in bytes. Above it, the oldest batches are evicted.
     bytes_max: usize,
-    /// Everything published up to then was let go, in ms since 1970.
+    /// Publish time up to which batches were evicted, in ms since 1970.
     gone_ms: u64,
-    /// How many single messages are wanted.
+    /// Number of latest values wanted.
     values: u64,
-    /// Neighbors that were asked what they retain, and until when their answers are waited for.
+    /// Neighbors with an outstanding list request, and the deadline of each.
     pub(super) asked: BTreeMap<LinkId, Time>,
     pub(super) listing: Listing,
-    /// Somebody named as many messages as are wanted.
+    /// Whether a list already covers the request.
     pub(super) enough: bool,
     unnamed_wanted: bool,
     pub(super) coverage: Coverage,
-    /// Whose messages are not for the subscription: this node's, where they would not come
-    /// as they are published either.
+    /// The publisher to exclude: this node, when resuming from a cursor with echo disabled, as in live
+    /// delivery.
     silent: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
-    /// Neighbors that are not asked again, and how often others sent nothing.
+    /// Consecutive empty answers per neighbor. At `IDLE_MAX`, the neighbor is skipped.
     idle: BTreeMap<LinkId, u32>,
     pub(super) rests_until: Time,
 }
 
-/// A neighbor that answers so often in a row without sending anything is not asked again.
+/// Number of consecutive empty answers after which a neighbor is no longer pulled from.
 const IDLE_MAX: u32 = 10;
 
 impl Fetch {
@@ -162,7 +162,7 @@ impl Fetch {
         StreamId { origin: key.0, epoch: key.1, channel: self.channel.clone() }
     }
 
-    /// Begins where the streams of the channel stand now.
+    /// Starts the fetch, taking the current stream positions as the cut.
     pub(super) fn begin(&mut self, now: Time, wall_ms: u64, stand: impl Iterator<Item = (Key, Sequence)>) {
         self.began = Some((now, wall_ms));
         for (key, position) in stand {
@@ -181,18 +181,18 @@ impl Fetch {
         matches!(self.wanted, Wanted::Latest)
     }
 
-    /// Whether nothing may be missing without a gap. Such a history rather takes longer than do without a
-    /// neighbor; the others are as good when they begin a little later.
+    /// Returns whether every missing message must be reported as a gap. Such a fetch waits for slow
+    /// neighbors, while other kinds may simply start at a later message.
     pub(super) const fn is_exhaustive(&self) -> bool {
         matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
     }
 
-    /// Whether it cannot know yet what it lacks, as nobody of those who were asked has answered.
+    /// Returns whether an exhaustive fetch is still waiting for its first list.
     pub(super) fn needs_a_list(&self) -> bool {
         self.is_exhaustive() && self.listing == Listing::Asked
     }
 
-    /// Whether all answers came from nodes that keep nothing for others, and listed nothing.
+    /// Returns whether only transient nodes answered, all with empty lists.
     pub(super) fn is_answered_by_transients_only(&self) -> bool {
         self.listing == Listing::Answered
             && !self.enough
@@ -200,7 +200,7 @@ impl Fetch {
             && self.parts.is_empty()
     }
 
-    /// Whether the silence of neighbors may have cost messages that no gap names.
+    /// Returns whether unanswered requests may have lost messages that no gap reports.
     pub(super) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
         let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
@@ -210,7 +210,7 @@ impl Fetch {
         unlisted || unsent || self.is_answered_by_transients_only()
     }
 
-    /// Since when it is about, by wall clocks.
+    /// Returns the wall clock start of the requested period, in ms since 1970.
     pub(super) const fn since_ms(&self) -> Option<u64> {
         match &self.wanted {
             Wanted::Last(_) | Wanted::Latest => None,
@@ -219,7 +219,7 @@ impl Fetch {
         }
     }
 
-    /// Somebody retains these, this node itself or a neighbor.
+    /// Adds the ranges that a neighbor retains to the wanted ranges. `None` stands for this node's store.
     pub(super) fn take_list(&mut self, neighbor: Option<LinkId>, ranges: &[StreamRange], ends: &[Position]) {
         let mut listed = 0_u64;
         let mut values: BTreeMap<Key, Vec<Span>> = BTreeMap::new();
@@ -232,7 +232,8 @@ impl Fetch {
             let first = match &self.wanted {
                 Wanted::From(cursor) => match read_through(cursor, key) {
                     Some(read) => read.next(),
-                    // It goes on after the cursor, which would name it if it had begun before.
+                    // The stream has messages after the cursor, and the cursor would list it had it begun
+                    // earlier.
                     None if cursor.positions.len() < CURSOR_STREAMS_MAX => Sequence::ZERO.next(),
                     None => range.first(),
                 },
@@ -262,7 +263,7 @@ impl Fetch {
         self.enough |= matches!(self.wanted, Wanted::Last(count) if listed >= u64::from(count));
     }
 
-    /// Wants single messages of a stream, as far as they are not delivered as they come.
+    /// Marks individual messages of a stream as wanted, up to the cut.
     fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
         let cut = self.cut.get(&key).copied();
         named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
@@ -286,9 +287,9 @@ impl Fetch {
         (part.first, part.began, part.last, part.values) = (first, first, last, Some(values));
     }
 
-    /// Wants a range of a stream, as far as it is not delivered as it comes.
+    /// Marks a range of a stream as wanted, up to the cut.
     fn want(&mut self, key: Key, first: Sequence, last: Sequence) {
-        // Where it stood is known: a neighbor may be behind or ahead of that.
+        // Prefer the cut if it is known: a neighbor may be behind or ahead of it.
         let last = self.cut.get(&key).copied().unwrap_or(last);
         let none = matches!(self.wanted, Wanted::Last(0));
         let unwanted = none || first > last || Some(key.0) == self.silent;
@@ -300,15 +301,15 @@ impl Fetch {
         }
         let part = self.parts.entry(key).or_insert_with(|| Part { first, began: first, ..Part::default() });
         part.last = part.last.max(last);
-        // Not back to what was let go.
+        // Do not extend the range back over evicted messages.
         if part.began == part.first {
             part.first = part.first.min(first);
             part.began = part.first;
         }
     }
 
-    /// Asks, once, for the end of streams of which no neighbor named anything: each may have done
-    /// without them, and gets them from another. Tells whether there are any.
+    /// Marks the tails of streams that no neighbor listed as wanted, once per fetch. A neighbor may have
+    /// skipped such a stream and can fetch it on demand. Returns whether there are any.
     pub(super) fn want_unnamed(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unnamed_wanted, true) {
@@ -325,7 +326,7 @@ impl Fetch {
         !unnamed.is_empty()
     }
 
-    /// Every range that is not here.
+    /// Returns the wanted ranges that have not arrived.
     pub(super) fn missing(&self) -> Vec<(Key, Span)> {
         let of = |(key, part): (&Key, &Part)| {
             part.missing().into_iter().map(|span| (*key, span)).collect::<Vec<_>>()
@@ -333,7 +334,7 @@ impl Fetch {
         self.parts.iter().flat_map(of).collect()
     }
 
-    /// An authentic batch.
+    /// Adds a verified batch, and evicts old ones if the memory limit is exceeded.
     pub(super) fn insert(&mut self, key: Key, batch: &Arc<Batch>, hops: u32) {
         let with_body = batch.messages().filter(|(_, body)| matches!(body, Body::Payload(_)));
         let bodies = united(with_body.map(|(sequence, _)| (sequence, sequence)).collect());
@@ -345,7 +346,7 @@ impl Fetch {
         if batch.last() < part.first || batch.first() > part.last {
             return;
         }
-        // Values of one batch come each alone.
+        // Values from the same batch arrive separately.
         let alone = part.values.as_ref().and_then(|_| bodies.first());
         let place = alone.map_or(batch.first(), |(first, _)| *first);
         let old = part.got.get(&place);
@@ -359,14 +360,14 @@ impl Fetch {
         let got = Got { cost: part.cost_of(batch, &bodies), batch: batch.clone(), hops, bodies };
         self.bytes = self.bytes + got.cost - old.map_or(0, |old| old.cost);
         part.got.insert(place, got);
-        // Otherwise nothing was let go.
+        // Eviction applies only above the limit or after an earlier eviction.
         while (self.bytes > self.bytes_max || self.gone_ms > 0) && self.let_go() {}
     }
 
-    /// Lets go of the oldest batch if there is too much, or if a later one was let go: no hole is to be
-    /// in the middle.
+    /// Evicts the oldest batch if the memory limit is exceeded or a newer batch was evicted, so that the
+    /// history has no hole. Returns whether it evicted one.
     fn let_go(&mut self) -> bool {
-        // Whoever dates a message into the future makes no other old.
+        // Clamp publish times, so that a future-dated message cannot cause others to be evicted.
         let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
         let heads = self.parts.iter().filter_map(|(key, part)| {
             let (_, got) = part.got.first_key_value()?;
@@ -395,7 +396,8 @@ impl Fetch {
 
     // ---- pulling -----------------------------------------------------------
 
-    /// What to pull from a neighbor; nothing if it has refused all that is missing.
+    /// Starts a pull from a neighbor and returns its ranges. Returns none if the neighbor has refused all
+    /// missing ranges.
     pub(super) fn pull(&mut self, link: LinkId, until: Time) -> Vec<StreamRange> {
         if self.idle.get(&link).is_some_and(|times| *times >= IDLE_MAX) {
             return Vec::new();
@@ -413,7 +415,7 @@ impl Fetch {
         ranges
     }
 
-    /// Whether a neighbor was asked for something of this range.
+    /// Returns whether the outstanding pull from this neighbor overlaps the range.
     pub(super) fn awaits(&self, link: LinkId, key: Key, first: Sequence, last: Sequence) -> bool {
         let pulled = self.pulling.as_ref().filter(|pulling| pulling.link == link);
         pulled.is_some_and(|pulling| {
@@ -421,7 +423,7 @@ impl Fetch {
         })
     }
 
-    /// The neighbor that is asked does not send these: for a reason, or not yet.
+    /// Records ranges that the pulled neighbor refused, or deferred if `reason` is `None`.
     pub(super) fn refuse(&mut self, ranges: &[StreamRange], reason: Option<GapReason>) {
         let Some(pulling) = &mut self.pulling else { return };
         for range in ranges {
@@ -433,7 +435,7 @@ impl Fetch {
         }
     }
 
-    /// The neighbor that is asked sent nothing.
+    /// Ends a pull that returned nothing, and adds `weight` to the neighbor's idle count.
     pub(super) fn count_idle(&mut self, weight: u32) {
         if let Some(pulling) = self.pulling.take() {
             let times = self.idle.entry(pulling.link).or_default();
@@ -441,12 +443,13 @@ impl Fetch {
         }
     }
 
-    /// Gives those who were busy or silent another turn, where nothing may be missing. Whether there are any.
+    /// Resets the idle counts of an exhaustive fetch, to retry busy or silent neighbors. Returns whether
+    /// there were any.
     pub(super) fn forgive_idle(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
 
-    /// A neighbor is one no longer.
+    /// Removes the state of a closed link.
     pub(super) fn forget_link(&mut self, link: LinkId) {
         self.asked.remove(&link);
         self.coverage.forget_link(link);
@@ -457,7 +460,7 @@ impl Fetch {
 
     // ---- the end -----------------------------------------------------------
 
-    /// Leaves out a stream whose messages are delivered as they come, from the first on.
+    /// Excludes streams that are delivered live from their first message.
     pub(super) fn leave_out(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
         let keys: Vec<Key> = self.parts.keys().filter(|key| !self.cut.contains_key(key)).copied().collect();
         for key in keys {
@@ -468,15 +471,15 @@ impl Fetch {
         }
     }
 
-    /// What the subscription begins with, in order, and where it stands before that. Messages
-    /// that are not for this node are skipped.
+    /// Returns the history items in order, and the cursor just before them. Skips messages that `is_for`
+    /// rejects.
     pub(super) fn assemble(
         mut self,
         mut is_for: impl FnMut(Key, &Bytes, &Bytes, u32) -> bool,
     ) -> (Vec<(Key, Unit)>, Cursor) {
         let keys: Vec<Key> = self.parts.keys().copied().collect();
         if let (Wanted::From(cursor), Some(since_ms)) = (&self.wanted, self.since_ms()) {
-            // One that it does not name may turn out to have begun before it all the same.
+            // A stream that the cursor does not list may still have begun before the cursor's time.
             let unnamed = self.parts.iter_mut().filter(|(key, _)| !cursor.positions.contains_key(key));
             unnamed.filter(|(key, _)| key.1.get() < since_ms).for_each(|(_, part)| part.begin_at(since_ms));
         }
@@ -485,7 +488,7 @@ impl Fetch {
         let mut set_in: BTreeMap<(NodeId, Bytes), Epoch> = BTreeMap::new();
         let streams = self.parts.iter().rev().map(|(key, part)| {
             let mut units = if latest { values(part) } else { units(part, self.cut.contains_key(key)) };
-            // Where nothing may be missing, a gap too many is better than a loss without a word.
+            // An exhaustive history prefers a spurious gap to a silent loss.
             units.retain(|(_, unit)| after_cursor || latest || !unit.is_hearsay());
             units.retain(|(_, unit)| match unit {
                 Unit::Message { key: name, .. } if latest => {
@@ -506,7 +509,7 @@ impl Fetch {
                 break;
             }
             if let Unit::Message { key, payload, hops, .. } = &unit {
-                // The newest come first. One that is empty deletes what was before.
+                // Values are visited newest first. An empty value deletes the key.
                 let old = latest && (!found.insert(key.clone()) || payload.is_empty());
                 if old || !is_for(keys[stream], key, payload, *hops) {
                     continue;
@@ -517,7 +520,7 @@ impl Fetch {
         }
         items.reverse();
         if !after_cursor && !latest {
-            // What lies before is history, never a gap.
+            // Drop leading gaps: earlier messages are simply outside the history.
             let mut begun = BTreeSet::new();
             items.retain(|(key, unit)| {
                 if matches!(unit, Unit::Message { .. }) {
@@ -539,7 +542,7 @@ impl Fetch {
                 since_ms = cursor.since_ms; // the next run asks again for what was said since
             }
             let mut unknown = Vec::new();
-            // The neighbor that told the baseline may be behind what was read.
+            // The neighbor that sent the baseline may be behind the cursor.
             for (key, read) in cursor.positions {
                 match positions.get_mut(&key) {
                     Some(position) => *position = read.max(*position),
@@ -548,18 +551,18 @@ impl Fetch {
                     None => {}
                 }
             }
-            // Their authors may be met later, and what was read of them must not come again.
+            // Their publishers may appear later, and messages already read must not be redelivered.
             unknown.sort_unstable_by_key(|((_, epoch), _)| Reverse(*epoch));
             let room = (CURSOR_STREAMS_MAX / 2).saturating_sub(positions.len());
             positions.extend(unknown.into_iter().take(room.min(UNKNOWN_KEPT_MAX)));
         }
         for (key, part) in &self.parts {
-            // What came is proven; how far a neighbor says that a stream goes is not.
+            // Trust only received batches, not the stream end that a neighbor claims.
             if let Some((_, got)) = part.got.last_key_value() {
                 positions.entry(*key).or_insert(got.batch.last().min(part.last));
             }
         }
-        // What lies between the latest values of keys counts as read.
+        // Messages between the latest values count as read.
         let back = if latest { &[] } else { items };
         for (key, unit) in back.iter().rev().filter(|(_, unit)| !unit.is_hearsay()) {
             positions.insert(*key, unit.first().previous());
@@ -568,7 +571,7 @@ impl Fetch {
     }
 }
 
-/// How far a stream was read: not at all if its origin joined after the cursor was made.
+/// Returns a stream's read position in a cursor: zero if its origin joined after the cursor was made.
 fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
     let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
     cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))

@@ -32,42 +32,42 @@ use crate::publish::Publisher;
 use crate::store::Retained;
 use crate::time::Time;
 
-/// How long neighbors have to say what they retain (a guess: some round trips).
+/// Timeout for the neighbors' lists of retained ranges (a guess: a few round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
-/// The same where nothing may be missing: by then one that paused is back, or its link is lost.
+/// List timeout for an exhaustive history. By then a stalled neighbor has recovered or its link is lost.
 const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
-/// While a node finds more neighbors, it waits so long for some that know more (a guess).
+/// How long a fetch waits for better informed neighbors while the node is still connecting (a guess).
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// Resolvers have been asked three times by this long after the join.
+/// Time after the join by which resolvers have been queried three times.
 const DISCOVERY: Duration = Duration::from_secs(5);
 
-/// How often it looks whether it has to.
+/// Poll interval while a fetch waits for more neighbors or for a signature.
 const SETTLING_POLL: Duration = Duration::from_millis(50);
 
-/// How long a neighbor may send nothing of what was pulled (a guess: a message of 1 MiB at 2 Mbit/s).
+/// Timeout for a pull without progress (a guess: a message of 1 MiB at 2 Mbit/s).
 const PULL_WAIT: Duration = Duration::from_secs(5);
 
-/// How much longer than a repair a history may take that keeps coming at the least rate. What is published
-/// meanwhile waits for it (a guess: all that is retained by default, at 2 Mbit/s).
+/// Maximum time beyond `repair_limit` for a history that keeps arriving at `min_rate`. Live messages wait
+/// meanwhile (a guess: the default retention at 2 Mbit/s).
 const EARNED_MAX: Duration = Duration::from_secs(270);
 
-/// Pause after an answer that brought nothing but "later".
+/// Backoff after an answer that only deferred ranges.
 const REST: Duration = Duration::from_millis(100);
 
-/// What a subscription begins with.
+/// The past messages to deliver at the start of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum History {
-    /// The last so many messages of the channel, by publish time.
+    /// The given number of most recent messages in the channel, by publish time.
     Last(u32),
-    /// What was published within this time, by the clocks of the authors.
+    /// Messages no older than this duration, by their publishers' clocks.
     Since(Duration),
-    /// What came after a subscription was read up to this cursor.
+    /// Messages after this cursor.
     From(Cursor),
-    /// The latest value of each key ([`Node::publish_keyed`](crate::Node::publish_keyed)), without those
-    /// that were deleted.
+    /// The latest value of each key ([`Node::publish_keyed`](crate::Node::publish_keyed)), excluding deleted
+    /// keys.
     Latest,
 }
 
@@ -111,7 +111,7 @@ impl Histories {
         env.cx.timers.cancel(&Timer::History(token));
     }
 
-    /// The baseline is known, and nothing was delivered yet.
+    /// Starts all pending requests. Called once the baseline is known, before anything is delivered.
     pub(crate) fn begin_histories(&mut self, env: &mut Env<'_>, now: Time) {
         self.complete_since_ms = env.cx.wall_ms(now);
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
@@ -146,7 +146,7 @@ impl Histories {
         self.pursue_history(env, now, token);
     }
 
-    /// Asks a neighbor what it retains, for every history that is still being looked for.
+    /// Requests a neighbor's retained ranges for every open history request.
     pub(crate) fn ask_for_history(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
@@ -160,7 +160,7 @@ impl Histories {
         let Some(fetch) = self.fetches.get_mut(&token) else { return };
         let Some((began, _)) = fetch.began else { return };
         let looks = now.since(began) < SETTLING && !fetch.enough;
-        // Values are pulled only from those who list them, and the first may not stay.
+        // Values are pulled only from neighbors that list them, and the first such neighbor may leave.
         let wanted = if fetch.is_latest() {
             interest
         } else {
@@ -182,7 +182,7 @@ impl Histories {
         if list.last {
             fetch.asked.remove(&from);
             fetch.listing = Listing::Answered;
-            // A node that is transient or joins along with this node knows no more than it.
+            // A transient node, or one that is joining at the same time, knows no more than this node.
             let informed = |link: &Link| {
                 link.status.is_custodian() && !(link.status.is_joining() && now < link.since + DISCOVERY)
             };
@@ -204,9 +204,9 @@ impl Histories {
         }
     }
 
-    /// Takes the next step of a history, or sets the time for it.
+    /// Advances a history request, then either sets its timer or completes it.
     pub(crate) fn pursue_history(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
-        // Taken out meanwhile: a step looks at all the rest of the node.
+        // Remove the fetch temporarily, because a step borrows the rest of the state.
         let Some(mut fetch) = self.fetches.remove(&token) else { return };
         match self.next_step(env, now, token, &mut fetch) {
             Some(until) => {
@@ -220,7 +220,7 @@ impl Histories {
         }
     }
 
-    /// Until when to wait; nothing if the history is as complete as it gets.
+    /// Advances a fetch and returns its next deadline, or `None` if it has finished or timed out.
     fn next_step(&mut self, env: &mut Env<'_>, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
         let Some((began, _)) = fetch.began else { return Some(now + SETTLING) };
         let earned = env.cx.config.transfer_time_at_min_rate(fetch.pulled_bytes).min(EARNED_MAX);
@@ -231,7 +231,7 @@ impl Histories {
         self.step_in_time(env, now, began, token, fetch).map(|until| until.min(limit))
     }
 
-    /// The same while there is time left.
+    /// Advances a fetch that has not timed out. Returns its next deadline, or `None` if it has finished.
     fn step_in_time(
         &mut self,
         env: &mut Env<'_>,
@@ -241,7 +241,7 @@ impl Histories {
         fetch: &mut Fetch,
     ) -> Option<Time> {
         let lists_until = fetch.asked.values().copied().filter(|until| now < *until).min();
-        // Those that take longer are waited for while what the others listed is pulled.
+        // After `LIST_WAIT`, pulling starts while slower lists are still awaited.
         if lists_until.is_some() && now < began + LIST_WAIT {
             return Some(began + LIST_WAIT);
         }
@@ -278,22 +278,22 @@ impl Histories {
         if (lists_until.is_none() && fetch.want_unnamed()) || fetch.forgive_idle() {
             return Some(now);
         }
-        // Who was read up to a cursor misses what nobody can be asked for now.
+        // A cursor fetch with missing messages waits until there is a neighbor to pull from.
         let alone =
             neighbors.is_empty() && matches!(fetch.wanted, Wanted::From(_)) && !fetch.missing().is_empty();
-        // A one-shot publisher may be found before the members that know the past.
+        // A one-shot publisher may be discovered before the members that retain history.
         if fetch.is_answered_by_transients_only() && now < env.cx.started + DISCOVERY {
             return Some(now + SETTLING_POLL);
         }
         (alone || fetch.needs_a_list()).then(|| now + SETTLING).or(lists_until)
     }
 
-    /// Whether neighbors are still to come that may retain more than the present ones.
+    /// Returns whether further neighbors, which may retain more, are likely to connect.
     fn may_meet_more(&self, env: &Env<'_>) -> bool {
         !env.membership.is_synced() || env.links.flooding().count() < env.membership.members().alive()
     }
 
-    /// Takes what this node retains itself. Whether some of its own is not signed yet.
+    /// Fills missing ranges from the local store. Returns whether a wanted local message is still unsigned.
     fn take_own_history(&self, env: &Env<'_>, fetch: &mut Fetch) -> bool {
         let mut unsigned = false;
         for (key, (first, last)) in fetch.missing() {
@@ -333,7 +333,7 @@ impl Histories {
         self.pursue_history(env, now, answer.nonce);
     }
 
-    /// Whether a message was pulled as history from this neighbor.
+    /// Returns whether a history or backfill pull from this neighbor awaits the message.
     pub(crate) fn awaits_history(&self, publish: &Publisher, from: LinkId, key: &MessageId) -> bool {
         let (stream, sequence) = key;
         let of = (stream.origin, stream.epoch);
@@ -342,7 +342,7 @@ impl Histories {
         self.fetches.values().any(awaits) || publish.backfills().awaits(from, stream, (*sequence, *sequence))
     }
 
-    /// A part of a message came that was pulled: there is more time for the rest.
+    /// Extends the channel's pull deadlines after a chunk of a pulled message arrived.
     pub(crate) fn history_comes(&mut self, now: Time, stream: &StreamId) {
         for fetch in self.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
             if let Some(pulling) = &mut fetch.pulling {
@@ -351,13 +351,13 @@ impl Histories {
         }
     }
 
-    /// A batch that a neighbor says was pulled as history.
+    /// Handles a batch that a neighbor sent in reply to a history pull.
     pub(crate) fn on_history_flood(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, flood: Flood) {
         let key = (flood.stream.origin, flood.stream.epoch);
         let (first, last) = (flood.batch.first(), flood.batch.last());
         let awaits =
             |fetch: &Fetch| fetch.channel == flood.stream.channel && fetch.awaits(from, key, first, last);
-        // Nothing else is worth a look: it may come late, after another neighbor sent it.
+        // Ignore batches that are not awaited: another neighbor may have sent them first.
         let pulled = self.fetches.values().any(awaits)
             || env.publish.backfills().awaits(from, &flood.stream, (first, last));
         if !pulled || env.membership.certificates().has_expelled(key.0) {
@@ -390,11 +390,11 @@ impl Histories {
             return self.keep_history(env, now, flood);
         }
         env.cx.stats.bad_signatures += 1;
-        // It verified what it retains, or did not.
+        // The neighbor should have verified the batch before retaining it.
         env.cx.report_violation(from, "a batch with a bad signature");
     }
 
-    /// An authentic batch of the past: for who wants it, and for those who come later still.
+    /// Adds a verified history batch to the open fetches, and retains it for later requests.
     fn keep_history(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood) {
         let Flood { stream, hops, batch, .. } = flood;
         let hops = hops.saturating_add(1);
@@ -429,7 +429,7 @@ impl Histories {
         if let Some(batch) = kept {
             let retained = Retained { batch, hops, route: peerchannel_wire::Route::AllLinks };
             if values_only {
-                // Nobody shall take the messages around them for barred.
+                // Store only the values, so that the messages around them do not appear filtered.
                 env.store.keep_values(stream, &retained);
             } else {
                 env.store.keep(stream, retained);
@@ -456,7 +456,7 @@ impl Histories {
         env.policy.judge(&view)
     }
 
-    /// A neighbor is gone: others are asked for what it was to send.
+    /// Removes a closed link, and reschedules the fetches so that they pull from other neighbors.
     pub(crate) fn forget_link(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.request_limits.remove(id);
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
@@ -476,12 +476,12 @@ impl Histories {
 
     fn tell_history(&mut self, env: &mut Env<'_>, token: u64, mut fetch: Fetch) {
         let channel = fetch.channel.clone();
-        // The last member of a mesh has nobody to ask: what it retains is all there is.
+        // The last member of a mesh has no peer to query, so its own retention is complete.
         let others = env.links.has_neighbors()
             || env.membership.members().iter().any(|member| member.status != MemberStatus::Left);
         fetch.asked.retain(|id, _| env.links.get(*id).is_some_and(|link| link.status.is_custodian()));
         if fetch.is_latest() && !fetch.coverage.has_custodian_answer() {
-            // The members that keep the values may still turn up.
+            // Members that retain the values may still connect.
             env.broadcast.want_since(Channels::One(channel.clone()), Moment::EARLIEST);
         }
         if fetch.coverage.is_truncated() {
@@ -528,7 +528,7 @@ impl Histories {
     }
 }
 
-/// What to ask for.
+/// Returns the `HistoryPart` to request for a fetch.
 fn part_of(fetch: &Fetch) -> HistoryPart {
     match &fetch.wanted {
         Wanted::Last(count) => HistoryPart::Last((*count).max(1)),

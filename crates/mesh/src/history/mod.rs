@@ -38,7 +38,7 @@ pub(crate) struct Histories {
     next: u64,
     /// Open requests. Only the application adds to them.
     fetches: BTreeMap<u64, Fetch>,
-    /// Since when this node has everything that is published, by its wall clock.
+    /// Wall clock time since which this node has received every message, in ms since 1970.
     complete_since_ms: u64,
     /// Limits the history requests that each neighbor may send.
     request_limits: PerLink<TokenBucket>,
@@ -73,7 +73,7 @@ macro_rules! history_env {
 pub(crate) use history_env;
 
 impl Histories {
-    /// Stops a debug build if an invariant does not hold.
+    /// Panics in a debug build if an invariant is violated.
     pub(crate) fn check(&self, links: &Links) {
         self.request_limits.check(links);
     }
@@ -83,7 +83,7 @@ impl Histories {
     }
 }
 
-/// What this component reports to `node`, which routes it to other components.
+/// Events that `node` routes from this component to others.
 #[derive(Debug)]
 pub(crate) enum HistoryEvent {
     /// Pulled messages of a stream are in retention.

@@ -11,37 +11,37 @@ use crate::context::{Span, united, without};
 use crate::input::LinkId;
 use crate::output::GapReason;
 
-/// What a batch costs beyond its bytes.
+/// Memory charged per batch in addition to its encoded size, in bytes.
 const BATCH_OVERHEAD: usize = 128;
 
-/// What each message costs beyond its bytes, as an item of a history and in the queue of a subscription.
+/// Extra bytes charged per message, for its history item and its slot in the subscription's queue.
 const MESSAGE_OVERHEAD: usize = 256;
 
-/// A batch that is here.
+/// A received batch.
 #[derive(Debug)]
 pub(crate) struct Got {
     pub(super) batch: Arc<Batch>,
     pub(super) hops: u32,
-    /// Which of its messages have their bodies.
+    /// The ranges of messages whose payloads are present.
     pub(super) bodies: Vec<Span>,
-    /// Bytes that it takes of what a history may take.
+    /// Bytes charged against the history's memory limit.
     pub(super) cost: usize,
 }
 
-/// What is wanted of one stream.
+/// The wanted, received and refused ranges of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
     pub(super) first: Sequence,
     pub(super) last: Sequence,
-    /// Of the latest values: which messages these are. Nothing between them is wanted.
+    /// For a latest-values request, the sequences of the wanted values. Messages between them are not wanted.
     pub(super) values: Option<Vec<Span>>,
-    /// Those of them that were let go for want of room.
+    /// Values evicted at the memory limit.
     pub(super) values_let_go: Vec<Span>,
-    /// Those of them that each neighbor listed, and has not refused since.
+    /// The values that each neighbor has listed and not refused since.
     pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
     /// The union of what lost links had offered: a subset of the wanted values, however many links were lost.
     pub(super) orphaned: Vec<Span>,
-    /// Where it began before the oldest were let go for want of room.
+    /// The value of `first` before any batch was evicted.
     pub(super) began: Sequence,
     // By first sequence.
     pub(super) got: BTreeMap<Sequence, Got>,
@@ -52,15 +52,15 @@ impl Part {
     pub(super) fn missing(&self) -> Vec<Span> {
         let here: Vec<Span> = self.got.values().flat_map(|got| got.bodies.iter().copied()).collect();
         match &self.values {
-            // Each alone: only a range of one message is looked for among values, which outlive their
-            // batches.
+            // Request each value separately: only single-message ranges are looked up in the value store,
+            // which outlives the batches.
             Some(values) => singly(&without(values, &united(here))),
             None if self.first > self.last => Vec::new(),
             None => without(&[(self.first, self.last)], &united(here)),
         }
     }
 
-    /// What a batch takes of a history: its bytes, and more for each of these messages that is wanted.
+    /// Returns a batch's memory cost: its encoded size plus an overhead for each wanted message in `bodies`.
     pub(super) fn cost_of(&self, batch: &Batch, bodies: &[Span]) -> usize {
         let wanted = |(first, last): &Span| {
             (self.last.min(*last).get() + 1).saturating_sub(self.first.max(*first).get()) as usize
@@ -68,7 +68,7 @@ impl Part {
         batch.encoded().len() + BATCH_OVERHEAD + bodies.iter().map(wanted).sum::<usize>() * MESSAGE_OVERHEAD
     }
 
-    /// What a neighbor may still have.
+    /// Returns the missing ranges that a neighbor may still have.
     pub(super) fn missing_for(&self, link: LinkId) -> Vec<Span> {
         if self.values.is_some() {
             return self.missing_of(self.offered.get(&link).map_or(&[], Vec::as_slice));
@@ -77,7 +77,7 @@ impl Part {
         without(&self.missing(), &united(of_link.collect()))
     }
 
-    /// Those of some values that are missing, each alone.
+    /// Returns the missing values within `values`, one span each.
     fn missing_of(&self, values: &[Span]) -> Vec<Span> {
         let missing = self.missing();
         without(&missing, &united(without(&missing, values)))
@@ -91,19 +91,19 @@ impl Part {
         }
     }
 
-    /// A neighbor does not send these.
+    /// Records that a neighbor refused a span.
     pub(super) fn refuse(&mut self, link: LinkId, span: Span, reason: GapReason) {
         if let Some(offered) = self.offered.get_mut(&link) {
             *offered = without(offered, &[span]);
             return;
         }
-        // One that refuses bit by bit is as good as one that refuses all.
+        // After too many separate refusals, treat the whole range as refused.
         let all = self.refused.len() >= POSITIONS_MAX;
         self.refused.push((link, if all { (self.first, self.last) } else { span }, reason));
         self.refused.truncate(2 * POSITIONS_MAX);
     }
 
-    /// Wants nothing up to the last message that was published before this time, in ms since 1970.
+    /// Skips the received messages published before `since_ms`, in ms since 1970.
     pub(super) fn begin_at(&mut self, since_ms: u64) {
         if let Some(old) = self.got.values().take_while(|got| got.batch.published_ms() < since_ms).last() {
             self.first = self.first.max(old.batch.last().next());
@@ -116,7 +116,7 @@ impl Part {
         self.missing().iter().any(|(first, _)| self.reason(*first) == GapReason::TimedOut)
     }
 
-    /// Why a message of a range that starts here is not there.
+    /// Returns the gap reason for a missing range that starts at `first`.
     pub(super) fn reason(&self, first: Sequence) -> GapReason {
         let said = |wanted: GapReason| {
             let about = |(_, (from, to), why): &(LinkId, Span, GapReason)| {
@@ -132,7 +132,7 @@ impl Part {
     }
 }
 
-/// An item of a history that is complete.
+/// A message or gap of an assembled history.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unit {
     Message { sequence: Sequence, published_ms: u64, hops: u32, key: Bytes, payload: Bytes },
@@ -161,14 +161,14 @@ fn singly(spans: &[Span]) -> Vec<Span> {
     numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
 }
 
-/// The latest values that came of a stream, in order, each with its publish time; before them, those
-/// that did not. One that all refuse who listed it is no gap: its key has another value by now.
+/// Returns a stream's received latest values in order, with publish times, preceded by gaps for the missing
+/// ones. A value refused by every neighbor that listed it was superseded, and is not a gap.
 pub(super) fn values(part: &Part) -> Vec<(u64, Unit)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
         let sequence = Sequence::new(number)?;
         let holds = |got: &&Got| got.batch.payload_of(sequence).is_some();
-        // As a rule it came alone, under its own number.
+        // A value usually arrives alone, stored under its own sequence.
         let got = part.got.get(&sequence).filter(holds).or_else(|| part.got.values().find(holds))?;
         let (published_ms, key) = (got.batch.published_ms(), got.batch.key(sequence)?.clone());
         let payload = got.batch.payload_of(sequence)?.clone();
@@ -183,8 +183,8 @@ pub(super) fn values(part: &Part) -> Vec<(u64, Unit)> {
     let_go.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
 }
 
-/// Messages and gaps of a stream in order, each with its publish time. `stood`: it is known how far the
-/// stream goes, and not just listed by a neighbor.
+/// Returns a stream's messages and gaps in order, with publish times. `end_known` is whether the stream's end
+/// is known locally, not just listed by a neighbor.
 pub(super) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
     let mut units = Vec::new();
     let mut next = part.first;

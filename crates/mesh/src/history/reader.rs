@@ -5,30 +5,31 @@ use std::collections::BTreeMap;
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{Coverage, Cursor, Epoch, NodeId, Sequence};
 
-/// How far wall clocks of members may differ, in ms, without harm to cursors (a guess, as for baselines).
+/// Maximum clock skew between members that cursors tolerate, in ms (a guess, as for baselines).
 pub const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// A stream without a message for a day may leave a large cursor (a guess: partitions heal sooner).
+/// Idle time after which a stream may be dropped from a large cursor: one day (a guess: partitions heal
+/// sooner).
 const IDLE_MS: u64 = 24 * 3600 * 1000;
 
-/// How far a subscription to one channel was read.
+/// The read position of a subscription to one channel.
 ///
-/// It begins where its history begins ([`Past::read`](crate::Past::read)) and is told of every
-/// reliable message and gap that the application takes.
+/// It starts at the beginning of the subscription's history ([`Past::read`](crate::Past::read)), and must be
+/// updated with every reliable message and gap that the application consumes.
 #[derive(Debug, Clone)]
 pub struct Reader {
     cursor: Cursor,
-    // When the last message of each stream was published. Invariant: the streams of the cursor.
+    // Publish time of each stream's last message. Invariant: has exactly the cursor's streams.
     published: BTreeMap<(NodeId, Epoch), u64>,
-    // Where a stream stood before the gap that it ended in, of which a neighbor may have been wrong.
+    // Each stream's position before its trailing gap, which a neighbor may have reported wrongly.
     before_gap: BTreeMap<(NodeId, Epoch), Sequence>,
     streams_max: usize,
-    // How many streams the cursor must name before it is compacted again.
+    // Number of streams above which the cursor is compacted again.
     compact_above: usize,
 }
 
 impl Reader {
-    /// A reader that stands at a cursor.
+    /// Creates a reader positioned at a cursor.
     #[must_use]
     pub fn new(cursor: Cursor) -> Self {
         let published = cursor
@@ -40,8 +41,8 @@ impl Reader {
         Self::with_limit(cursor, published, CURSOR_STREAMS_MAX)
     }
 
-    /// A reader whose cursor may name [`WIDE_CURSOR_STREAMS_MAX`] streams. `last_ms` tells when the last
-    /// message of a stream was published, where that is known.
+    /// Creates a reader whose cursor may hold [`WIDE_CURSOR_STREAMS_MAX`] streams. `last_ms` gives the
+    /// publish time of each stream's last message, where known.
     #[must_use]
     pub fn wide(cursor: Cursor, last_ms: &BTreeMap<(NodeId, Epoch), u64>) -> Self {
         let time = |key: &(NodeId, Epoch)| (*key, last_ms.get(key).copied().unwrap_or(cursor.since_ms));
@@ -57,16 +58,16 @@ impl Reader {
         reader
     }
 
-    /// Notes that only another member's word supports the position of a stream: should one of its earlier
-    /// messages come all the same, it is news.
+    /// Marks a stream's position as unverified, because only another member reported it. If an earlier
+    /// message still arrives, it is treated as unread.
     pub fn doubt(&mut self, origin: NodeId, epoch: Epoch) {
         if self.cursor.positions.contains_key(&(origin, epoch)) {
             self.before_gap.insert((origin, epoch), Sequence::ZERO);
         }
     }
 
-    /// Keeps a wide cursor small: streams that were idle for a day count as read by their time instead.
-    /// Call it only when all history was read. `now_ms` gives the time in ms since 1970.
+    /// Compacts a wide cursor by dropping streams that were idle for a day. The cursor's time then marks them
+    /// as read. Call it only after all history was read. `now_ms` gives the time in ms since 1970.
     #[deprecated(
         since = "0.3.0",
         note = "it skips messages that arrive late: use `forget` and `set_coverage`"
@@ -89,7 +90,7 @@ impl Reader {
         }
     }
 
-    /// Replaces how far the archives were read, and the cursor's [time](Cursor::since_ms).
+    /// Replaces the cursor's archive watermarks and its [time](Cursor::since_ms).
     pub fn set_coverage(&mut self, coverage: &Coverage, since_ms: u64) {
         self.cursor.set_coverage(coverage);
         self.cursor.since_ms = since_ms;
@@ -106,8 +107,8 @@ impl Reader {
         }
     }
 
-    /// Notes that the messages of a stream were read up to this one. `false`: they were before,
-    /// so the application must not get it again.
+    /// Marks a stream as read through a message. Returns `false` for a duplicate, which must not be delivered
+    /// to the application.
     pub fn read(&mut self, origin: NodeId, epoch: Epoch, through: Sequence, published_ms: u64) -> bool {
         let key = (origin, epoch);
         let position = self.cursor.positions.entry(key).or_default();
@@ -121,9 +122,10 @@ impl Reader {
         true
     }
 
-    /// Notes that the application is told of a gap in a stream. `false`: it was before.
+    /// Advances a stream past a gap that is reported to the application. Returns `false` if the position is
+    /// already past the gap.
     ///
-    /// Should a message of it come all the same, it is news.
+    /// If a message in the gap still arrives, it is treated as unread.
     pub fn skip(&mut self, origin: NodeId, epoch: Epoch, through: Sequence) -> bool {
         let key = (origin, epoch);
         let position = self.cursor.positions.entry(key).or_default();
@@ -137,17 +139,17 @@ impl Reader {
         true
     }
 
-    /// Where it stands: what to store to go on from here.
+    /// Returns the current cursor, which can be stored to resume from here.
     #[must_use]
     pub const fn cursor(&self) -> &Cursor {
         &self.cursor
     }
 
-    /// Streams that nobody published in for longest are left out of a cursor that names too many:
-    /// by their time they count as read.
+    /// Evicts the longest idle streams from an oversized cursor, and advances its time so that they count as
+    /// read.
     fn shrink(&mut self) {
         if self.cursor.positions.len() > WIDE_CURSOR_STREAMS_MAX && !self.published.is_empty() {
-            // An eighth at once: finding the oldest takes a pass over all.
+            // Evict an eighth at a time, because finding the oldest takes a full scan.
             let mut times: Vec<u64> = self.published.values().copied().collect();
             let eighth = times.len() / 8;
             self.forget_before(times.select_nth_unstable(eighth).1.saturating_add(1));

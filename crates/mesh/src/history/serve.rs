@@ -22,19 +22,19 @@ use crate::publish::BACKFILL_NONCE;
 use crate::store::LISTED_MAX;
 use crate::time::Time;
 
-/// Bytes sent for one pull, and the rest of the last batch (a guess: a round trip's worth of a
-/// good link, a tenth of a second of a slow one).
+/// Byte budget per pull, which the last batch may exceed (a guess: one round trip of a fast link, a tenth of
+/// a second of a slow one).
 const PORTION: usize = 256 * 1024;
 
-/// Questions of a neighbor that are answered: so many in [`ASKS_WINDOW`]. Each costs a look at
-/// all streams that are retained; a program may subscribe to a few hundred channels at once.
+/// Maximum number of list requests answered per neighbor in [`ASKS_WINDOW`]. Each scans all retained streams,
+/// but a program may subscribe to a few hundred channels at once.
 const ASKS_MAX: usize = 512;
 
 /// See [`ASKS_MAX`].
 const ASKS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Refused ranges that an answer names before it puts off the rest, and at most for one batch: a
-/// frame takes 256 of all kinds.
+/// Maximum number of refused ranges in an answer before the rest is deferred, and also per batch. A frame
+/// holds 256 ranges in total.
 const NAMED_MAX: usize = 64;
 
 impl Histories {
@@ -62,8 +62,8 @@ impl Histories {
         }
     }
 
-    /// What is retained of a channel. For a cursor, also the streams that advanced since and of which
-    /// nothing is retained: pulling them ends in a gap.
+    /// Lists the retained ranges of a channel. For a cursor request, also lists streams that have advanced
+    /// but are fully evicted, so that pulling them yields a gap.
     pub(super) fn list_history(
         &self,
         env: &Env<'_>,
@@ -73,7 +73,7 @@ impl Histories {
     ) -> (Vec<StreamRange>, Vec<Position>) {
         let (mut ranges, ends) = env.broadcast.streams().retained_history(env.store, channel, part);
         if let HistoryPart::Since { ms, ends: true } = part {
-            // The request allows for clock skew. Half of that margin goes to timelines, which date late.
+            // The request allows for clock skew. Half of that margin is for timelines, whose times lag.
             let since = env.cx.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
             let evicted = env
                 .broadcast
@@ -96,7 +96,7 @@ impl Histories {
     pub(crate) fn on_history_pull(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, pull: &HistoryPull) {
         let Some(link) = env.links.get(from) else { return };
         let mut answer = HistoryAnswer { nonce: pull.nonce, ..HistoryAnswer::default() };
-        // What is said now goes first.
+        // Live traffic has priority.
         let mut budget = if link.level.max(link.bulk) == Level::Low { PORTION } else { 0 };
         for range in &pull.ranges {
             self.serve_history(env, now, from, range, &mut budget, &mut answer);
@@ -128,10 +128,10 @@ impl Histories {
             if *budget == 0 || answer.gone.len() + answer.barred.len() >= NAMED_MAX {
                 return answer.later.extend(named(first, last));
             }
-            // One message is perhaps the latest value of a key, and alone where it is.
+            // A single message may be the latest value of a key, which is stored separately.
             let value = if first == last { env.store.value(&stream, first) } else { None };
             let Some(retained) = value.or_else(|| env.store.find(&stream, first)) else {
-                // The application would wait for the past before it gets what comes.
+                // Do not fetch for a subscribed channel: live delivery would stall behind the old messages.
                 let reads = env.broadcast.is_subscribed(&stream.channel);
                 let skipped = |inbound: &Inbound| inbound.was_skipped(first);
                 if !reads && env.broadcast.streams().get(&stream).is_some_and(skipped) {
@@ -148,7 +148,7 @@ impl Histories {
                         answer.barred.extend(named(first, end));
                         end
                     }
-                    // It is on its way here too.
+                    // This node has yet to receive the message itself.
                     None if first > had && env.broadcast.streams().follows(env.cx, &stream) => {
                         return answer.later.extend(named(first, last));
                     }
@@ -157,7 +157,7 @@ impl Histories {
                         end
                     }
                 };
-                // The last number there is has no next one.
+                // The maximum sequence has no successor.
                 if end >= last {
                     return;
                 }
@@ -171,7 +171,7 @@ impl Histories {
             let withheld = withheld.map(|(sequence, _)| (sequence, sequence)).collect();
             let mut withheld = united(withheld);
             if let (true, Some(end)) = (withheld.len() > NAMED_MAX, withheld.last().copied()) {
-                // Bodies between these come all the same.
+                // Merge the excess ranges. The payloads between them are still sent.
                 withheld.truncate(NAMED_MAX);
                 withheld[NAMED_MAX - 1].1 = end.1;
             }

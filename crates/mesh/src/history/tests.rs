@@ -8,7 +8,7 @@ use super::*;
 use crate::output::Output;
 use crate::time::Time;
 
-/// The components that the one under test works with.
+/// The dependencies of the component under test.
 struct Lower {
     cx: Context,
     links: Links,

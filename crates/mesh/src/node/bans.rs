@@ -1,4 +1,4 @@
-//! Routes bans and expulsions to every component that holds something about the node.
+//! Routes bans and expulsions to every component that has state for the affected node.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::policy::BanError;
 use crate::time::Time;
 
 impl Node {
-    /// Bans a node for so long, in place of an earlier ban. Its links end at once.
+    /// Bans a node for a duration, replacing any earlier ban. Its links close immediately.
     ///
     /// # Errors
-    /// [`BanError`], and nothing changes.
+    /// Returns [`BanError`] if the ban is rejected. No state changes.
     pub fn ban(&mut self, now: Time, node: NodeId, lasts: Duration) -> Result<(), BanError> {
-        // First, so that nothing that follows takes it for a candidate.
+        // Add the ban first, so that the later steps do not select the node as a candidate.
         self.policy.add_ban(&mut self.cx, node, now + lasts)?;
         self.end_links(now, node, None, DisconnectReason::Banned);
         self.overlay.forget_candidate(node);
@@ -26,7 +26,7 @@ impl Node {
         Ok(())
     }
 
-    /// Ends a ban. Says whether there was one.
+    /// Lifts a ban. Returns whether the node was banned.
     pub fn unban(&mut self, now: Time, node: NodeId) -> bool {
         let was = self.policy.remove_ban(&mut self.cx, node);
         if was {
@@ -42,7 +42,7 @@ impl Node {
         }
     }
 
-    /// A node whose ban is over may be dialed again, where its record says.
+    /// Makes an unbanned node a dial candidate again, at the address in its record.
     fn welcome_back(&mut self, now: Time, node: NodeId) {
         let address = self.membership.members().get(node).and_then(|member| member.record.address());
         if let Some(address) = address {
@@ -51,8 +51,8 @@ impl Node {
         self.overlay.maintain_if_below_target(&mut overlay_env!(self), now);
     }
 
-    /// Ends everything with a node whose certificate is no longer accepted. `epoch` limits this to the
-    /// links of one join.
+    /// Closes the links and removes the state of a node whose certificate is no longer accepted. `epoch`
+    /// limits this to the links of one join.
     pub(super) fn expel(&mut self, now: Time, node: NodeId, epoch: Option<Epoch>) {
         self.broadcast.discard_uncertified(node);
         self.end_links(now, node, epoch, DisconnectReason::Expelled);

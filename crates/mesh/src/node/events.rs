@@ -17,7 +17,7 @@ use crate::overlay::{OverlayEvent, overlay_env};
 use crate::publish::{PublishEvent, publish_env};
 use crate::time::Time;
 
-/// Pause between two bursts of paced control frames: the driver reports a congested lane meanwhile.
+/// Interval between bursts of paced control frames, in which the driver can report a congested lane.
 const PACING_PAUSE: Duration = Duration::from_millis(1);
 
 impl Node {
@@ -142,7 +142,7 @@ impl Node {
     fn on_epochs_event(&mut self, now: Time, event: EpochsEvent) {
         match event {
             EpochsEvent::Overtaking => self.on_rejoin_deadline(now),
-            // The refusal of the next handshake is what tells the other process about this one.
+            // The other process learns of this one when the next handshake is refused.
             EpochsEvent::Displaced => self.reopen_links(now),
             EpochsEvent::StillDisplaced => {
                 for link in self.links.flooding_ids() {

@@ -35,7 +35,7 @@ impl Node {
                 self.on_extension(now, id, payload);
             }
             (LinkState::Up, frame) => self.on_up_frame(now, id, frame),
-            // The peer said goodbye already: what it still asks for is void.
+            // The peer has already disconnected, so its remaining requests are ignored.
             (LinkState::Draining(_), _) => {}
             _ => self.violation(now, id, "a control frame that this state does not allow"),
         }
@@ -158,7 +158,7 @@ impl Node {
             ControlFrame::Shuffle(shuffle) => {
                 self.overlay.on_shuffle(&mut overlay_env!(self), now, id, &shuffle);
             }
-            // Its opener left the mesh while our Welcome was on the way.
+            // The initiator left the mesh while our Welcome was in flight.
             ControlFrame::Refuse(refuse)
                 if refuse.reason == RefuseReason::LeavingMesh && !self.opened(id) =>
             {
@@ -175,8 +175,8 @@ impl Node {
         self.links.get(id).is_some_and(Link::opened_by_us)
     }
 
-    /// A frame that a link for direct messages does not carry. Earlier releases pass a report on
-    /// to the member it is about by whatever link they have; messages they never send there.
+    /// Handles a neighbor-only frame that arrived on a direct link. Earlier releases forward a report to the
+    /// member concerned over any link, but never send messages on a direct link.
     fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {
@@ -255,22 +255,22 @@ impl Node {
         }
     }
 
-    /// A lane takes messages again.
+    /// Resumes sending after a lane's queue has drained.
     fn on_drained(&mut self, now: Time, id: LinkId, lane: Lane) {
         self.broadcast.flush_ihave(&mut broadcast_env!(self), id);
         self.broadcast.serve(&mut broadcast_env!(self), now, id);
         if lane == Lane::Bulk {
             self.broadcast.serve_chunks(&mut broadcast_env!(self), now, id);
         }
-        // What a full queue refused was never announced.
+        // Messages that a full queue rejected were never announced.
         self.broadcast.send_digest(&mut broadcast_env!(self), now, id);
         self.publish.send_waiting(&mut publish_env!(self), now);
         self.publish.tell_ready(&mut publish_env!(self));
     }
 }
 
-/// Whether a link for direct messages carries it (docs/protocol.md section 3.1). Frames of the
-/// handshake are judged by the state of the link.
+/// Returns whether a frame is allowed on a direct link (docs/protocol.md section 3.1). Handshake frames are
+/// checked against the link state instead.
 const fn is_direct(frame: &ControlFrame) -> bool {
     matches!(
         frame,

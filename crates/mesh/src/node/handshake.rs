@@ -1,4 +1,4 @@
-//! Routes a link handshake (Connect, Welcome, Refuse) through the components that have a say in it.
+//! Routes a link handshake (Connect, Welcome, Refuse) through the components involved.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ use crate::overlay::{BACKOFF_AFTER_DISCONNECT, Room, overlay_env};
 use crate::publish::publish_env;
 use crate::time::Time;
 
-/// Most links for direct messages that others may open.
+/// Maximum number of direct links that peers may open.
 const DIRECT_LINKS_MAX: usize = 32;
 
 impl Node {
@@ -30,7 +30,7 @@ impl Node {
         if dial.as_ref().is_some_and(|dial| dial.purpose == DialPurpose::Liveness)
             && !self.overlay.lacks(&overlay_env!(self), opened.peer)
         {
-            // The liveness probe has its answer.
+            // The liveness probe succeeded, so the link is no longer needed.
             return self.cx.push_output(Output::Close { link: opened.link, cause: CloseCause::Done });
         }
         self.overlay.note_opened(now, opened, dial.as_ref());
@@ -78,7 +78,8 @@ impl Node {
         }
     }
 
-    /// Our record is signed: handshakes that waited for it go on, or a suspension does.
+    /// Adopts this node's newly signed record, and resumes the handshakes or the suspension that waited for
+    /// it.
     pub(super) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
         let suspended = record.facts().suspended;
         if !self.membership.adopt_record(&mut membership_env!(self), now, record) {
@@ -160,15 +161,15 @@ impl Node {
         }
     }
 
-    /// The older link of a test did not answer in time: the newer one takes its place, unless
-    /// a third has come up meanwhile that stays.
+    /// Replaces an older duplicate link whose liveness test timed out with the newer link, unless a third
+    /// link has come up meanwhile and takes precedence.
     pub(super) fn older_is_silent(&mut self, now: Time, id: LinkId, old: LinkId, connect: &Connect) {
         let drop = match self.compare_with_duplicate(now, id, Some(old)) {
             DuplicateVerdict::KeepNew { drop } => {
                 self.welcome(now, id, connect);
                 drop
             }
-            // Younger than the test: it needs none.
+            // The third link came up after the test began, so it needs no test.
             DuplicateVerdict::KeepOld | DuplicateVerdict::Test(_) => {
                 self.refuse(now, id, RefuseReason::DuplicateNeighbor);
                 None
@@ -183,7 +184,7 @@ impl Node {
         }
     }
 
-    /// The older link of a test answered: it stays.
+    /// Refuses the newer duplicates of a link that passed its liveness test.
     pub(super) fn older_answers(&mut self, now: Time, old: LinkId) {
         for id in self.links.waiting_for(old) {
             self.refuse(now, id, RefuseReason::DuplicateNeighbor);
@@ -203,7 +204,7 @@ impl Node {
             referrals,
             coordinate: self.links.coordinate_for(id),
         };
-        // First: the peer may answer with messages and a goodbye at once.
+        // Establish first: the peer may reply with messages and a Disconnect immediately.
         self.cx.push_output(Output::Establish { link: id, number: link.number });
         self.cx.send_control(id, ControlFrame::Welcome(welcome));
 
@@ -218,7 +219,7 @@ impl Node {
         }
         let (purpose, number) = (link.purpose, link.number);
         self.links.note_welcome(id, &welcome);
-        // Of a goodbye too: the other side takes it when the lanes for messages have ended.
+        // Needed even for a disconnect, which the peer processes only after the message lanes have ended.
         self.cx.push_output(Output::Establish { link: id, number });
         if self.cx.is_closing() {
             return self.drop_link(now, id, DisconnectReason::LeavingMesh);
@@ -237,8 +238,8 @@ impl Node {
             .filter(|l| self.links.get(id).is_some_and(|new| new.peer == l.peer && new.id != l.id))
             .map(|l| l.id)
             .collect();
-        // The responder has decided already; we come to the same result. A link that it dialed
-        // itself is up here for longer than there, so what is not fresh there is not here.
+        // The responder has already decided, and this reaches the same result. A link that the responder
+        // dialed has been up longer here than there, so a link that is not fresh there is not fresh here.
         let keep_new = match self.compare_with_duplicate(now, id, None) {
             DuplicateVerdict::KeepNew { .. } | DuplicateVerdict::Test(_) => true,
             DuplicateVerdict::KeepOld | DuplicateVerdict::Stale => older.is_empty(),
@@ -253,7 +254,7 @@ impl Node {
         }
     }
 
-    /// Both ends have accepted each other.
+    /// Completes a handshake that both ends have accepted.
     fn accepted(&mut self, now: Time, id: LinkId, member: MemberRecord, joining: bool) {
         self.epochs.announce_replacement(&mut epochs_env!(self), now, id, &member);
         let apart = self.broadcast.is_returning(&broadcast_env!(self), now, id, member.facts().node, joining);
@@ -267,7 +268,7 @@ impl Node {
         }
     }
 
-    /// The link may carry everything from here on.
+    /// Marks a link as up, and lets each component start using it.
     fn link_up(&mut self, now: Time, id: LinkId, status: NeighborStatus) {
         let Some(&Link { peer, address, purpose, .. }) = self.links.get(id) else { return };
         let (online, known, joining) =
@@ -311,8 +312,7 @@ impl Node {
         self.overlay.learn_referrals(&mut overlay_env!(self), now, &refuse.referrals);
         let Some(link) = self.links.get(id) else { return };
         let (peer, address, purpose) = (link.peer, link.address, link.purpose);
-        // Who has enough links and refuses one that has enough does as it should: nobody needs to
-        // know.
+        // A busy refusal is normal when this node has enough neighbors, so it is not reported.
         let enough = self.links.flooding().count() >= self.cx.config.neighbors_low;
         let busy = refuse.reason == RefuseReason::NodeBusy;
         let matters = refuse.reason != RefuseReason::DuplicateNeighbor && !(busy && enough);

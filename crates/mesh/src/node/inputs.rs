@@ -15,7 +15,7 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    /// Takes in one fact. Afterwards drain [`poll_output`](Self::poll_output).
+    /// Processes one input. Drain [`poll_output`](Self::poll_output) afterwards.
     pub fn handle(&mut self, now: Time, input: Input) {
         self.mind_lateness(now);
         match input {
@@ -95,7 +95,7 @@ impl Node {
             Input::AddressesChanged(addresses) => self.membership.set_addresses(&mut self.cx, now, addresses),
             Input::Resumed { paused } => self.on_resumed(now, paused),
             Input::NetworkChanged => self.on_network_changed(now),
-            // What a burst needed once is not kept for ever.
+            // Release the queue capacity left over from a burst.
             Input::Timeout => self.cx.outputs.shrink(),
         }
         self.dispatch(now);

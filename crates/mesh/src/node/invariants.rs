@@ -10,11 +10,11 @@ use crate::broadcast::broadcast_env;
 use crate::context::{Depth, Leaving, Timer, check_bound};
 use crate::membership::membership_env;
 
-/// What is expensive is looked at once in so many calls, or more rarely with hundreds of streams.
+/// Number of calls between expensive checks. The period is longer with hundreds of streams.
 const RARELY: u32 = 64;
 
 impl Node {
-    /// Stops a debug build in which something does not hold.
+    /// Panics in a debug build if an invariant is violated.
     pub(super) fn check_invariants(&mut self) {
         if !cfg!(debug_assertions) {
             return;
@@ -40,7 +40,7 @@ impl Node {
         }
     }
 
-    /// Every deadline has something it is for.
+    /// Checks that each link timer has a link, and that each link that is not up has a timer.
     fn check_timers(&self) {
         if self.cx.leaving == Leaving::Done {
             return;
@@ -58,7 +58,7 @@ impl Node {
             debug_assert!(stands, "a deadline for nothing: {timer:?}");
         }
         for link in self.links.iter().filter(|link| !link.is_up()) {
-            // Whatever is not up yet, or no longer, ends by itself (section 3.1).
+            // A link that is not up must time out (section 3.1).
             debug_assert!(self.cx.timers.is_set(&Timer::Link(link.id)), "{:?} without an end", link.state);
         }
     }

@@ -13,12 +13,12 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    /// Leaves the mesh gracefully: waits up to `leave_timeout` for a custodian to take its own
-    /// messages and those in its custody, then says goodbye and closes the links. For the latter
-    /// messages it does not wait if it knows of no member that stays.
+    /// Leaves the mesh gracefully. Waits up to `leave_timeout` for a custodian to take this node's own
+    /// messages and those in its custody, then disconnects. It does not wait to hand off messages in custody
+    /// if no known member is staying.
     ///
     /// [`Event::Left`] follows within twice `leave_timeout`, after [`Event::Uncommitted`] and
-    /// [`Event::HandoffFailed`] for whatever no custodian took.
+    /// [`Event::HandoffFailed`] for any messages that no custodian took.
     pub fn leave(&mut self, now: Time) {
         self.begin_leaving(now, self.cx.config.leave_timeout, Handoff::WhileOthersStay);
     }
@@ -36,7 +36,7 @@ impl Node {
         self.direct.fail_all_directs(&mut self.cx, DirectError::Leaving);
         if self.cx.is_suspended() {
             self.resume(now);
-            // Somebody must hear of it: where nobody does, the first link that comes up is told.
+            // The leave must be announced. Without a neighbor, wait for the first link.
             self.goodbye_wants_link = self.links.flooding().next().is_none();
         }
         if self.all_said() {
@@ -50,8 +50,8 @@ impl Node {
         self.check_invariants();
     }
 
-    /// Whether what this node published is committed, or at least on its way where nobody
-    /// acknowledges it.
+    /// Returns whether the node may disconnect: reliable messages are committed or handed off, best-effort
+    /// messages are sent, and no link is awaited.
     fn all_said(&self) -> bool {
         self.publish.all_committed()
             && !self.cx.jobs.is_signing_aside()
@@ -66,14 +66,14 @@ impl Node {
         (others_stay || patient) && self.publish.unplaced(&self.cx, &self.store).next().is_some()
     }
 
-    /// Goes on leaving once nothing keeps it any more.
+    /// Disconnects a leaving node once nothing is pending.
     pub(super) fn goodbye_when_all_said(&mut self, now: Time) {
         if matches!(self.cx.leaving, Leaving::Committing(_)) && self.all_said() {
             self.say_goodbye(now);
         }
     }
 
-    /// A neighbor is there to hear the goodbye of a node that was suspended.
+    /// Continues the leave of a formerly suspended node once it has a neighbor to notify.
     pub(super) fn goodbye_has_link(&mut self, now: Time) {
         if std::mem::take(&mut self.goodbye_wants_link) {
             self.goodbye_when_all_said(now);
@@ -84,8 +84,8 @@ impl Node {
         self.cx.leaving = Leaving::Closing;
         self.publish.report_left_behind(&mut publish_env!(self));
         self.cx.timers.set(Timer::Leave, now + self.cx.config.leave_timeout);
-        // Who was asked to be a neighbor may have accepted already, and would take this node for dead:
-        // its Welcome is answered with the goodbye.
+        // A peer that was sent Connect may already have accepted, and would consider this node failed. Keep
+        // that link, and answer its Welcome with Disconnect.
         let is_asked =
             |link: &&Link| link.state == LinkState::Connecting && link.purpose == LinkPurpose::Neighbor;
         let links: Vec<(LinkId, bool, bool)> = self
@@ -98,7 +98,7 @@ impl Node {
             if up {
                 self.drop_link(now, id, DisconnectReason::LeavingMesh);
             } else if ours {
-                // Only who was asked may refuse.
+                // Only the responder may send Refuse.
                 self.cx.push_output(Output::Close { link: id, cause: CloseCause::Unwanted });
                 self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::LeavingMesh));
             } else {

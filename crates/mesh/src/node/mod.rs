@@ -63,21 +63,21 @@ pub struct Node {
     publish: Publisher,
     history: Histories,
     direct: Direct,
-    /// A node that left while suspended still needs a link for its goodbye.
+    /// Whether a node that left while suspended still needs a link to announce its leave.
     goodbye_wants_link: bool,
     /// Counts calls in debug builds, to pace the expensive invariant checks.
     calls: u32,
 }
 
 impl Node {
-    /// A node that has no neighbor yet. Its first orders are to sign its own member record
-    /// and to resolve.
+    /// Creates a node without neighbors. Its first outputs request a signature for its member record and a
+    /// resolver query.
     ///
-    /// All randomness comes from `seed`; `now` is the moment of the join. Many nodes of one
-    /// process can share their configuration.
+    /// All randomness derives from `seed`, and `now` is the time of the join. Nodes in one process can share
+    /// their configuration.
     ///
     /// # Errors
-    /// [`ConfigError`] if the configuration cannot work.
+    /// Returns [`ConfigError`] if the configuration is invalid.
     pub fn new(
         config: impl Into<Arc<Config>>,
         me: Me,
@@ -112,15 +112,14 @@ impl Node {
         Ok(node)
     }
 
-    /// The earliest deadline: call [`handle`](Self::handle) with `Input::Timeout` then. Poll
+    /// Returns the earliest deadline, at which to call [`handle`](Self::handle) with `Input::Timeout`. Poll
     /// again after every other call.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Time> {
         self.cx.timers.next()
     }
 
-    /// The next order, in the sequence in which they arose. Call until `None` after every
-    /// other call.
+    /// Returns the next output, in FIFO order. After any other call, poll until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.cx.outputs.next();
         if self.cx.outputs.is_empty() {
@@ -129,8 +128,7 @@ impl Node {
         output
     }
 
-    /// Every order there is at once, appended to `orders`: for a driver that shares the node
-    /// behind a lock.
+    /// Appends all pending outputs to `outputs`. Suits a driver that shares the node behind a lock.
     pub fn take_outputs(&mut self, orders: &mut VecDeque<Output>) {
         self.on_outputs_taken();
         orders.extend(&mut self.cx.outputs);

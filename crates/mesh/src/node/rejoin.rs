@@ -12,11 +12,11 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    /// Continues in a higher epoch, in answer to [`Event::EpochStale`](crate::Event::EpochStale). A mesh
-    /// with certificates needs one that is delegated for this epoch. Carry out all earlier outputs first.
+    /// Moves to a higher epoch, in response to [`Event::EpochStale`](crate::Event::EpochStale). A mesh with
+    /// certificates needs a certificate delegated for the new epoch. Execute all earlier outputs first.
     ///
-    /// Links are reopened. Uncommitted messages move to the new epoch and are numbered from 1: the
-    /// sequences of a channel go down by that of its last [`Event::Committed`](crate::Event::Committed).
+    /// Links are reopened. Uncommitted messages move to the new epoch and are renumbered from 1: a channel's
+    /// sequences decrease by the sequence of its last [`Event::Committed`](crate::Event::Committed).
     ///
     /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
     pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {
@@ -45,7 +45,7 @@ impl Node {
         self.publish.sign_all(&mut publish_env!(self), now);
     }
 
-    /// Ends all links, and makes their peers eligible for the next dials.
+    /// Closes all links, and makes their peers eligible for redialing.
     pub(super) fn reopen_links(&mut self, now: Time) {
         for id in self.links.flooding_ids() {
             self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);

@@ -22,9 +22,9 @@ use crate::output::{CloseCause, DirectError, NeighborLoss, Output};
 use crate::time::Time;
 
 impl Node {
-    /// Takes a break: tells the others so, says goodbye to every neighbor, and stops looking
-    /// for new ones until [`resume`](Self::resume). What is published meanwhile is held as it
-    /// is without neighbors. Without effect while leaving or suspended.
+    /// Suspends the node: announces the suspension, disconnects from all neighbors, and stops dialing until
+    /// [`resume`](Self::resume). Messages published meanwhile are held, as on any node without neighbors. Has
+    /// no effect while leaving or suspended.
     pub fn suspend(&mut self, now: Time) {
         if self.cx.leaving == Leaving::No && self.cx.suspension == Suspension::Active {
             self.cx.suspension = Suspension::Pausing;
@@ -33,9 +33,8 @@ impl Node {
         }
     }
 
-    /// Ends a break: looks for neighbors again. What was published meanwhile is recovered as
-    /// far as others still retain it, and the rest is reported as gaps. Without effect if the
-    /// node is not suspended.
+    /// Ends a suspension and reconnects. Missed messages are recovered if other members still retain them,
+    /// and are otherwise reported as gaps. Has no effect if the node is not suspended.
     pub fn resume(&mut self, now: Time) {
         if self.cx.suspension == Suspension::Active {
             return;
@@ -50,13 +49,13 @@ impl Node {
         }
     }
 
-    /// The record that says so is signed and owed to the neighbors: goodbye.
+    /// Disconnects from all neighbors once the record that announces the suspension is signed.
     pub(super) fn finish_suspending(&mut self, now: Time) {
         let signed = self.membership.record().is_some_and(|record| record.facts().suspended);
         if !signed || self.cx.suspension != Suspension::Pausing || self.is_half_back() {
             return;
         }
-        // From here on it asks nobody, though its last links end below.
+        // Set the state first, so that closing the links below triggers no dial or query.
         self.cx.suspension = Suspension::Suspended;
         let links: Vec<(LinkId, bool, bool, Features)> = self
             .links
@@ -65,8 +64,8 @@ impl Node {
             .collect();
         for (id, up, ours, features) in links {
             if up {
-                // A link that came up since it was signed is not owed it, and others would wait
-                // behind what else they are owed.
+                // Flush the record: it is not queued on links that came up after signing, and on other links
+                // it would wait behind queued gossip.
                 self.membership.flush_own_record(&mut membership_env!(self), now, id);
                 let reason = if features.contains(Features::MEMBERSHIP) {
                     DisconnectReason::Suspended
@@ -75,7 +74,7 @@ impl Node {
                 };
                 self.drop_link(now, id, reason);
             } else if ours {
-                // Only who was asked may refuse.
+                // Only the responder may send Refuse.
                 self.cx.push_output(Output::Close { link: id, cause: CloseCause::Unwanted });
                 self.on_link_closed(now, id, NeighborLoss::Dropped(DisconnectReason::Suspended));
             } else {
@@ -83,8 +82,8 @@ impl Node {
             }
         }
     }
-    /// Whether all that know that this node had resumed were just asked for a link: they hear on
-    /// it that it takes a break again, or the link comes to nothing.
+    /// Returns whether a Connect is outstanding and every neighbor is the target of one. Suspending then
+    /// waits until those links either fail or come up and can carry the announcement.
     fn is_half_back(&self) -> bool {
         let asked = |link: &Link| link.counts() && link.state == LinkState::Connecting;
         let asks = |peer: NodeId| self.links.iter().any(|link| link.peer == peer && asked(link));

@@ -21,13 +21,13 @@ impl Node {
         self.farewell(now, id, Farewell::Refuse(Refuse { reason, referrals }));
     }
 
-    /// Ends a link that is up, in good order.
+    /// Gracefully disconnects an established link.
     pub(super) fn drop_link(&mut self, now: Time, id: LinkId, reason: DisconnectReason) {
         let Some(&Link { peer, .. }) = self.links.get(id) else { return };
         self.links.note_loss(id, NeighborLoss::Dropped(reason));
         if reason != DisconnectReason::DuplicateNeighbor {
             self.overlay.keep_as_candidate(&mut overlay_env!(self), now, id);
-            // Who takes a break comes back to its neighbors at once.
+            // No backoff when suspending, so that a resume can redial the neighbors immediately.
             if !self.cx.is_suspended() {
                 self.overlay.pause_after(&overlay_env!(self), now, peer, reason);
             }
@@ -36,7 +36,7 @@ impl Node {
         self.farewell(now, id, Farewell::Disconnect(Disconnect { reason, referrals }));
     }
 
-    /// Ends every link with a node, whatever its state; `epoch` limits it to links of one join.
+    /// Closes every link to a node, in any state. `epoch` limits this to the links of one join.
     pub(super) fn end_links(
         &mut self,
         now: Time,
@@ -90,10 +90,10 @@ impl Node {
         }
     }
 
-    /// A neighbor does not have the mesh's new password.
+    /// Disconnects and suspects a neighbor that lacks the mesh's new password.
     pub(super) fn on_password_outdated(&mut self, now: Time, node: NodeId) {
         self.end_links(now, node, None, DisconnectReason::OldPassword);
-        // Once nobody has a link to it any more, it is no member.
+        // The node stops being a member once no peer has a link to it.
         self.membership.suspect(&mut membership_env!(self), now, node);
     }
 
@@ -183,14 +183,15 @@ impl Node {
         }
     }
 
-    /// Ends duplicates whose replacement is up, or will never be.
+    /// Closes a duplicate link once its replacement is up or has failed.
     pub(super) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
         if let Some(id) = self.links.replaced_link(peer) {
             self.on_link_closed(now, id, NeighborLoss::Disconnected(DisconnectReason::DuplicateNeighbor));
         }
     }
 
-    /// Tells what the loss of a neighbor changes; the link itself may live on for its farewell.
+    /// Notifies the application and the components of a lost neighbor. The link may stay open for its
+    /// farewell.
     fn after_link_down(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let peer = link.peer;

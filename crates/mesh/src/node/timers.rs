@@ -14,7 +14,7 @@ use crate::overlay::overlay_env;
 use crate::publish::publish_env;
 use crate::time::Time;
 
-/// How often what ended long ago is looked for.
+/// Interval between sweeps for expired state.
 pub(super) const FORGET_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Node {

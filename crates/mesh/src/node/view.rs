@@ -17,24 +17,24 @@ pub struct NeighborView {
     pub node: NodeId,
     /// Its remote address.
     pub address: SocketAddr,
-    /// The round-trip time: the least of the recent pings, or the connection's until one was
+    /// The round-trip time: the minimum of recent pings, or the connection's estimate until a ping is
     /// answered.
     pub rtt: Duration,
     /// Whether this node dialed it.
     pub opened_by_us: bool,
-    /// Whether the link is far: the node that dialed it drew it uniformly from all it heard of,
-    /// or of the past, to mend a split.
+    /// Whether this is a far link: the dialing node chose the peer uniformly from all known nodes, or from
+    /// past members to repair a partition.
     pub far: bool,
-    /// What both ends understand beyond the first release of the protocol.
+    /// The protocol features beyond the first release that both ends support.
     pub features: Features,
-    /// First copies of messages that came from it.
+    /// Number of messages first received from this neighbor.
     pub useful: u64,
-    /// Further copies that came from it.
+    /// Number of duplicate messages received from this neighbor.
     pub duplicates: u64,
 }
 
 impl Node {
-    /// Counters and sizes.
+    /// Returns a snapshot of the node's counters and table sizes.
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats {
@@ -47,8 +47,8 @@ impl Node {
         }
     }
 
-    /// The members known to take part and those that recently left or failed; this node first.
-    /// Above `members_max` a uniform sample of them: see [`members_complete`](Self::members_complete).
+    /// Returns the known live members and those that recently left or failed, starting with this node. Above
+    /// `members_max`, this is a uniform sample: see [`members_complete`](Self::members_complete).
     pub fn members(&self) -> impl Iterator<Item = MemberView> {
         let me = MemberView {
             node: self.cx.me.node,
@@ -62,19 +62,19 @@ impl Node {
         std::iter::once(me).chain(self.membership.members().iter().map(MemberView::of))
     }
 
-    /// One member other than this node, if it is known.
+    /// Returns a member other than this node, if it is known.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<MemberView> {
         self.membership.members().get(node).map(MemberView::of)
     }
 
-    /// Whether [`members`](Self::members) tells of every member, rather than of a sample.
+    /// Returns whether [`members`](Self::members) lists every member rather than a sample.
     #[must_use]
     pub fn members_complete(&self) -> bool {
         self.membership.members().is_complete()
     }
 
-    /// The present neighbors.
+    /// Returns the current neighbors.
     pub fn neighbors(&self) -> impl Iterator<Item = NeighborView> {
         self.links.flooding().map(|link| NeighborView {
             node: link.peer,
@@ -88,7 +88,7 @@ impl Node {
         })
     }
 
-    /// The name a member shows, if it is known.
+    /// Returns a member's display name, if the member is known.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> Option<&MemberName> {
         if node == self.cx.me.node {
@@ -97,37 +97,37 @@ impl Node {
         self.membership.members().get(node).map(|member| &member.record.facts().name)
     }
 
-    /// The records of other members, for those who judge them again. Also of those that are said to
-    /// be gone: messages of them may still come, and a neighbor could say it of itself.
+    /// Returns the records of all other members, for re-verification. This includes departed members: their
+    /// messages may still arrive, and a neighbor could falsely report itself as departed.
     pub fn records(&self) -> impl Iterator<Item = &MemberRecord> {
         self.membership.members().iter().map(|member| &member.record)
     }
 
-    /// The record of one other member, gone or not.
+    /// Returns the record of another member, even one that has left or failed.
     #[must_use]
     pub fn record_of(&self, node: NodeId) -> Option<&MemberRecord> {
         self.membership.members().get(node).map(|member| &member.record)
     }
 
-    /// This node's present join.
+    /// Returns the epoch of this node's current join.
     #[must_use]
     pub const fn epoch(&self) -> Epoch {
         self.cx.me.epoch
     }
 
-    /// This node's own record, once it is signed.
+    /// Returns this node's record, once it is signed.
     #[must_use]
     pub const fn own_record(&self) -> Option<&MemberRecord> {
         self.membership.record()
     }
 
-    /// The other members that say they are archives, with their status.
+    /// Returns the other members that advertise themselves as archives, with their status.
     pub fn archives(&self) -> impl Iterator<Item = (NodeId, MemberStatus)> {
         let archives = self.membership.members().iter().filter(|member| member.record.is_archive());
         archives.map(|member| (member.record.facts().node, member.status))
     }
 
-    /// Whether a node takes part, or has a link whatever is said of it.
+    /// Returns whether a node is listed as alive or has an established link to this node.
     #[must_use]
     pub fn is_there(&self, node: NodeId) -> bool {
         self.membership.members().is_alive(node) || self.links.up_to(node).is_some()

@@ -13,21 +13,22 @@ use crate::membership::membership_env;
 use crate::output::{CloseCause, NeighborLoss, Output};
 use crate::time::Time;
 
-/// Shortest time neighbors have to answer.
+/// Minimum timeout for neighbors to answer a confirmation ping.
 const CONFIRM_MIN: Duration = Duration::from_secs(1);
 
-/// Longest: a stopped node must be back within 5 s.
+/// Maximum timeout for a confirmation ping: a paused node must recover within 5 s.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// After a shorter pause the connections still hold at both ends (idle time-out 6.3 s), and
-/// their own timers judge them better than a ping that meets another pausing node.
+/// Minimum pause after which links are confirmed. After a shorter one, connections are still open at both
+/// ends (idle timeout 6.3 s), and their own timers are more reliable than a ping to a peer that may also be
+/// paused.
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
-/// How long after the links are confirmed nobody is suspected yet: time for the first news.
+/// Delay between confirming the links and suspecting members again, so that gossip can arrive first.
 const WITHHELD_AFTER: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// Watches itself: called with every input.
+    /// Detects a local pause from overdue timers. Called for every input.
     pub(super) fn mind_lateness(&mut self, now: Time) {
         let Some(due) = self.cx.timers.next() else { return };
         let late = now.since(due);
@@ -38,19 +39,19 @@ impl Node {
             self.cx.stats.health_raised += 1;
         }
         if late >= STOPPED {
-            // Whether or not the driver noticed and says so.
+            // Recover even if the driver does not report the pause.
             self.wake(now, late);
         }
     }
 
-    /// The clock behind [`Time`] stood still for this long, as it does on most systems while the machine
-    /// sleeps. Call before `Input::Resumed`, and not for a step of the wall clock.
+    /// Reports that the clock behind [`Time`] was stopped for `lasted`, as happens on most systems during
+    /// sleep. Call it before `Input::Resumed`, and not for a wall clock step.
     pub fn clock_stood_still(&mut self, lasted: Duration) {
         self.cx.slept = self.cx.slept.saturating_add(lasted);
         self.broadcast.age_timelines(lasted);
     }
 
-    /// The driver says that the node did not run for a while.
+    /// Handles the driver's report that the process was paused.
     pub(super) fn on_resumed(&mut self, now: Time, paused: Duration) {
         self.broadcast.note_resumed(now, paused);
         if self.cx.health.late(now, paused) {
@@ -60,7 +61,7 @@ impl Node {
         self.refresh(now);
     }
 
-    /// The driver says that addresses or routes changed.
+    /// Handles the driver's report that addresses or routes changed.
     pub(super) fn on_network_changed(&mut self, now: Time) {
         self.confirm_links(now);
         self.refresh(now);
@@ -68,8 +69,8 @@ impl Node {
 
     fn wake(&mut self, now: Time, paused: Duration) {
         self.cx.woke = now;
-        // A clock that stood still meanwhile makes a long pause look like a short one until the
-        // driver tells: then the links are still to be confirmed.
+        // A stopped clock makes a long pause look short until the driver reports it. The links must still be
+        // confirmed then.
         let confirm = paused >= CONFIRM_AFTER && !self.cx.timers.is_set(&Timer::ConfirmLinks);
         if now < self.cx.suspicion_paused_until && !confirm {
             return; // awake already
@@ -85,16 +86,16 @@ impl Node {
         self.overlay.maintain_soon(&mut self.cx, now);
     }
 
-    /// Every neighbor must answer soon, or its link is given up.
+    /// Pings every neighbor, and sets a deadline after which silent links are closed.
     fn confirm_links(&mut self, now: Time) {
         let slowest = self.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
-        // Not stretched: this node runs again, and the answers are only as old as its question.
+        // The timeout is not scaled by local health: this node is running again and the pings are fresh.
         let wait = (slowest * 4).clamp(CONFIRM_MIN, CONFIRM_MAX);
         self.cx.suspicion_paused_until = now + wait + WITHHELD_AFTER;
         self.cx.blames_self = true;
         for id in self.links.flooding_ids() {
             self.links.confirm_link(&mut self.cx, id);
-            // What was said of this node meanwhile shows here.
+            // The comparison reveals any reports about this node during the pause.
             self.membership.compare_members(&mut membership_env!(self), now, id);
         }
         self.cx.timers.set(Timer::ConfirmLinks, now + wait);
@@ -113,7 +114,7 @@ impl Node {
         }
     }
 
-    /// Asks the resolvers and looks for one more neighbor, now.
+    /// Queries the resolvers and looks for another neighbor immediately.
     pub fn refresh(&mut self, now: Time) {
         self.overlay.retry_soon(&mut self.cx, now);
         self.maintain(now);

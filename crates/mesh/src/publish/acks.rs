@@ -14,28 +14,30 @@ use crate::links::{Level, Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// How often neighbors that fall behind are looked for while something is unconfirmed.
+/// Interval between checks for slow neighbors while messages are unconfirmed.
 const SLOW_CHECK: Duration = Duration::from_secs(1);
 
 /// Custody requests accepted from one neighbor per second: a handoff of 32,768 streams.
 const REQUESTS_PER_SECOND: usize = 512;
 
-/// Least pause between two probes of a neighbor without the feature: it lists every stream.
+/// Minimum interval between position probes of a neighbor without `Features::CUSTODY`. Each reply lists every
+/// stream.
 const PROBE_PAUSE: Duration = Duration::from_millis(250);
 
-/// How one neighbor keeps up with own messages, and its rate limits.
+/// Flow control state and rate limits for one neighbor.
 #[derive(Debug)]
 pub(crate) struct Receiver {
-    /// A neighbor that does not keep up no longer slows `publish` down.
+    /// Whether the neighbor has stalled, and so no longer applies backpressure to `publish`.
     slow: bool,
-    /// Of messages of any origin it took what came, or the least rate of it: origins wait for it.
+    /// Whether the neighbor is current on all origins' messages, or receives them at `min_rate` or faster.
+    /// Publishers wait for it only then.
     pub(super) keeps_up: bool,
     /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
     pub(super) progress: Time,
     pub(super) lag: Lag,
-    /// Roll calls the neighbor may still pass on.
+    /// Rate limit for roll calls from the neighbor.
     pub(super) calls: TokenBucket,
-    /// Limits its custody requests, or our probes if it lacks the feature.
+    /// Rate limit for the neighbor's custody requests, or for probes to it if it lacks `Features::CUSTODY`.
     requests: TokenBucket,
 }
 
@@ -62,14 +64,14 @@ impl Receiver {
         self.requests.take(now, REQUESTS_PER_SECOND, Duration::from_secs(1))
     }
 
-    /// Whether a neighbor without the feature, which sends no requests, may be asked for its positions.
+    /// Returns whether the rate limit allows a position probe to a neighbor without `Features::CUSTODY`.
     pub(super) fn admit_probe(&mut self, now: Time) -> bool {
         self.requests.take(now, 1, PROBE_PAUSE)
     }
 }
 
 impl Publisher {
-    /// A stream advanced here: its publisher is told if it is a neighbor, and so are open roll calls.
+    /// Acknowledges a stream's progress to its publisher if that is a neighbor, and updates open roll calls.
     pub(crate) fn on_advanced(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let publisher =
             env.links.flooding().find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch));
@@ -83,7 +85,7 @@ impl Publisher {
         self.answer_calls(env, now, stream);
     }
 
-    /// A new neighbor has its full time to acknowledge from here on.
+    /// Starts a new neighbor's acknowledgement timeout.
     pub(crate) fn start_pacing(&mut self, links: &Links, now: Time, id: LinkId) {
         if let Some(link) = links.get(id) {
             self.peers.of_mut(link).progress = now;
@@ -94,7 +96,7 @@ impl Publisher {
         self.peers.remove(id);
     }
 
-    /// Tells a neighbor that is up again how far its own streams have come here.
+    /// Acknowledges to a neighbor this node's positions in all of that neighbor's streams.
     pub(crate) fn send_acks(&mut self, env: &mut Env<'_>, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         let positions: Vec<Position> = env
@@ -123,7 +125,7 @@ impl Publisher {
         }
     }
 
-    /// Begins to look for neighbors that fall behind: each has its full time from here on.
+    /// Starts the periodic check for slow neighbors, and resets each neighbor's timeout.
     pub(super) fn watch_slow(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.timers.is_set(&Timer::SlowNeighbors) {
             return;
@@ -140,7 +142,7 @@ impl Publisher {
         env.broadcast.offer(&mut broadcast_env!(env), now, id, ranges);
     }
 
-    /// Own messages that were sent and that no custodian is known to have.
+    /// Returns the local messages that were sent but that no custodian has acknowledged.
     pub(super) fn uncommitted(&self, cx: &Context) -> impl Iterator<Item = StreamRange> {
         self.publishing.uncommitted().filter_map(|(channel, outgoing)| {
             StreamRange::new(cx.own_stream(channel), outgoing.committed.next(), outgoing.flooded)
@@ -157,7 +159,7 @@ impl Publisher {
             }
             let channel = &position.stream.channel;
             let Some(flooded) = self.publishing.position(channel, |own| own.flooded) else { continue };
-            // Nobody can have what was not sent.
+            // Clamp the acknowledgement to the messages that were sent.
             let through = position.contiguous.min(flooded);
             if !self.publishing.channels.contains_key(channel) {
                 if !link.features.contains(Features::CUSTODY) {
@@ -170,7 +172,7 @@ impl Publisher {
                 && let Some(link) = env.links.get(id)
             {
                 self.peers.of_mut(link).progress = now;
-                // One that does not read still stands in the way.
+                // A neighbor whose queue is still high stays marked as slow.
                 self.peers.of_mut(link).slow &= link.level != Level::Low;
             }
             self.publishing.acknowledged.push(channel.clone());
@@ -185,7 +187,8 @@ impl Publisher {
         self.after_acknowledgement(env, now);
     }
 
-    /// A custodian has own messages up to this one. Returns whether that is news.
+    /// Commits local messages up to `through`, which a custodian has. Returns whether the committed position
+    /// advanced.
     pub(super) fn commit(
         &mut self,
         env: &mut Env<'_>,
@@ -202,14 +205,14 @@ impl Publisher {
         self.publishing.acknowledged.push(channel.clone());
         self.measure_delivery(env, now, channel);
         env.broadcast.note_committed(now, channel, through);
-        // What gathered meanwhile may go.
+        // Messages that were coalesced meanwhile can now be signed.
         self.sign_next(env, now, channel);
         env.cx.emit(Event::Committed { channel: channel.clone(), through });
         self.tend_counts(env, now);
         true
     }
 
-    /// Goes on with everything that waits for a custodian.
+    /// Updates the publish window, custody and any handoff after an acknowledgement.
     pub(crate) fn after_acknowledgement(&mut self, env: &mut Env<'_>, now: Time) {
         self.recompute_confirmed(env);
         self.update_custody(env, now);
@@ -218,11 +221,11 @@ impl Publisher {
         }
     }
 
-    /// What every neighbor that keeps up has acknowledged leaves the window.
+    /// Releases from the publish window the messages that every non-slow neighbor has acknowledged.
     pub(crate) fn recompute_confirmed(&mut self, env: &mut Env<'_>) {
         let waited_for = || env.links.flooding().filter(|link| self.peers.of(link).is_waited_for());
         let mut channels = std::mem::take(&mut self.publishing.acknowledged);
-        // Other channels can only advance if the window waits for other neighbors than before.
+        // Other channels can advance only if the set of awaited neighbors has changed.
         if !waited_for().map(|link| link.id).eq(self.publishing.waited_for.iter().copied()) {
             self.publishing.waited_for = waited_for().map(|link| link.id).collect();
             channels = self.publishing.busy().map(|(channel, _)| channel.clone()).collect();
@@ -237,7 +240,7 @@ impl Publisher {
         self.tell_ready(env);
     }
 
-    /// Neighbors without progress no longer hold up `publish`.
+    /// Marks neighbors without progress as slow, so that they no longer block `publish`.
     pub(crate) fn check_slow(&mut self, env: &mut Env<'_>, now: Time) {
         let behind = || self.publishing.busy().filter(|(_, outgoing)| outgoing.unconfirmed_bytes > 0);
         let unconfirmed: Vec<(ChannelName, Sequence)> =
@@ -270,7 +273,8 @@ impl Publisher {
     }
 }
 
-/// What a neighbor has acknowledged in an own channel. `None` if it may never do so.
+/// Returns a neighbor's acknowledged position in a local channel, or `None` if it may never acknowledge that
+/// channel.
 fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
     let acked = env.broadcast.acked_by(link.id, channel);
     let refused = acked == Sequence::ZERO

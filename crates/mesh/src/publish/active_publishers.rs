@@ -10,13 +10,13 @@ use peerchannel_wire::NodeId;
 use super::{Env, Publisher};
 use crate::time::Time;
 
-/// Whoever published within this time, and fills more than a 64th of what is retained, has a share.
+/// An origin counts as active if it published within this time and occupies more than 1/64 of retention.
 const BUSY_FOR: Duration = Duration::from_secs(10);
 
-/// How often they are counted, at most.
+/// Minimum interval between recounts of the active publishers.
 const COUNTED_AGAIN: Duration = Duration::from_millis(100);
 
-/// How many origins publish much, this one included.
+/// The cached number of high-volume publishers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ActivePublishers {
     others: usize,
@@ -24,14 +24,14 @@ pub(crate) struct ActivePublishers {
 }
 
 impl ActivePublishers {
-    /// At least one.
+    /// Returns the number of active publishers, always including this node.
     pub(super) const fn count(self) -> usize {
         self.others + 1
     }
 }
 
 impl Publisher {
-    /// Looks who else publishes much, before something is published.
+    /// Recounts the other active publishers before a publish, if the count is stale.
     pub(super) fn count_active_publishers(&mut self, env: &Env<'_>, now: Time) {
         let counted = self.publishing.active_publishers.counted;
         if counted.is_some_and(|counted| now.since(counted) < COUNTED_AGAIN) {

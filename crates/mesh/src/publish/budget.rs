@@ -21,15 +21,16 @@ use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Bytes of own messages that are ordered before the driver takes them. It may take these while
-/// as many are ordered anew: both fit into a queue of 1 MiB that is half full.
+/// Maximum bytes of local messages in outputs that the driver has not taken. The driver may be executing one
+/// budget while the next is emitted: both fit into a half-full 1 MiB queue.
 const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 
-/// So long a burst waits for a neighbor whose queue is more than half full. Then it goes on to the
-/// others, and this one is told of what does not fit (a guess: what a link of 20 Mbit/s needs).
+/// Maximum time that a burst waits for a neighbor whose queue is more than half full. The burst then
+/// continues, and messages that do not fit are only announced to that neighbor (a guess: what a 20 Mbit/s
+/// link needs).
 const HIGH_MAX: Duration = Duration::from_millis(250);
 
-/// When what waits is looked at again, should nobody ask for it before.
+/// Retry interval for waiting channels, in case the driver does not call `send_waiting` sooner.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// The bytes of own messages on their way to the driver, and the channels that wait for budget.
@@ -41,17 +42,17 @@ pub(crate) struct SendBudget {
 
 #[derive(Debug, Default)]
 struct LaneBudget {
-    /// Bytes ordered since the driver last took its orders.
+    /// Bytes emitted since the driver last took the outputs.
     ordered: usize,
     /// Bytes that are being signed.
     signing: usize,
-    /// Channels with more to send, in their turn. Bounded by the channels of this node.
+    /// Round-robin queue of channels with more to send. Bounded by this node's channel count.
     waiting: VecDeque<ChannelName>,
-    // Invariant: the same channels.
+    // Invariant: the set of channels in `waiting`.
     in_line: BTreeSet<ChannelName>,
 }
 
-/// What one batch takes of the budget.
+/// The send budget that one batch consumes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Cost {
     pub(super) lane: DataLane,
@@ -59,8 +60,8 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// A batch that is being signed. The minimum bounds the pending signatures of many small batches, which
-    /// would otherwise leave no room for verifications.
+    /// Returns the cost of a batch that is being signed. The minimum cost bounds the pending signatures of
+    /// small batches, which would otherwise leave no capacity for verifications.
     pub(super) fn of_signing(lane: DataLane, bytes: usize) -> Self {
         Self { lane, bytes: bytes.max(BATCH_COST_MIN) }
     }
@@ -113,7 +114,7 @@ impl Publisher {
         for lane in [DataLane::Interactive, DataLane::Bulk] {
             for _ in 0..self.publishing.budget.of(lane).waiting.len() {
                 let Some(channel) = self.publishing.budget.of(lane).waiting.front().cloned() else { break };
-                // A channel's priority may have changed since it got in line.
+                // A channel's priority may have changed since it was queued.
                 let cost = self.next_cost(&channel).filter(|cost| cost.lane == lane);
                 if cost.is_some_and(|cost| self.must_wait(env, now, cost)) {
                     env.cx.timers.set_by(Timer::SendQueued, now + LOOK_AGAIN);
@@ -134,8 +135,8 @@ impl Publisher {
         }
     }
 
-    /// Whether the next batch of a channel has to wait: for the driver, for the queues of links, or
-    /// for other channels that do. It is sent in its turn then.
+    /// Queues a channel and returns `true` if its next batch must wait for the driver, for link queues, or
+    /// behind other waiting channels.
     pub(super) fn waits_in_line(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(cost) = self.next_cost(channel) else { return false };
         if self.publishing.budget.of(cost.lane).waiting.is_empty() && !self.must_wait(env, now, cost) {
@@ -145,7 +146,7 @@ impl Publisher {
         true
     }
 
-    /// Leaves the next batch of a channel to `send_waiting`.
+    /// Queues a channel so that `send_waiting` sends its next batch.
     pub(super) fn get_in_line(&mut self, cx: &mut Context, now: Time, lane: DataLane, channel: &ChannelName) {
         let budget = self.publishing.budget.of_mut(lane);
         if !budget.in_line.contains(channel) {
@@ -155,7 +156,7 @@ impl Publisher {
         cx.timers.set_by(Timer::SendQueued, now + LOOK_AGAIN);
     }
 
-    /// What the next batch of a channel takes at most. `None` if there is none, or it is chunked.
+    /// Returns the maximum cost of a channel's next batch, or `None` if there is no batch or it is chunked.
     pub(super) fn next_cost(&self, channel: &ChannelName) -> Option<Cost> {
         let outgoing = self.publishing.channels.get(channel)?;
         let size = outgoing.next_size().filter(|size| !is_sent_in_chunks(*size))?;
@@ -176,7 +177,7 @@ impl Publisher {
         (on_way > 0 && on_way + bytes > BUDGET_MAX) || env.links.flooding().any(became_high)
     }
 
-    /// The driver has taken all outputs, so the budget is free again.
+    /// Resets the budget after the driver has taken all outputs.
     pub(crate) const fn on_outputs_taken(&mut self) {
         self.publishing.budget.interactive.ordered = 0;
         self.publishing.budget.bulk.ordered = 0;

@@ -21,8 +21,8 @@ use crate::config::Config;
 use crate::input::LinkId;
 use crate::publish_error::PublishError;
 
-/// Channels that each get roll calls of their own. Beyond, one call stands for several channels: a
-/// neighbor passes on 1024 calls a second.
+/// Maximum number of channels with separate roll calls. Above it, one call covers several channels, because a
+/// neighbor forwards only 1024 calls per second.
 pub(super) const CALLED_APART: usize = 64;
 
 /// Sweeps that an idle channel survives. They are 30 s apart.
@@ -41,24 +41,25 @@ pub(crate) struct Publishing {
     uncalled: BTreeSet<ChannelName>,
     // Invariant: the sums of all loads, by priority.
     totals: [(usize, u64); 2],
-    /// Unreached bytes of channels that were released for room, by priority. The next batch takes them over.
+    /// Unreached bytes of channels that were released to free a slot, by priority. The next batch adopts
+    /// them.
     orphaned: [u64; 2],
     /// Channels with a reliable message in this epoch, released ones included.
     pub(super) streams: usize,
-    /// Uncalled channels that the last merge had to leave.
+    /// Number of channels without a roll call that the last merge could not merge.
     unmerged: usize,
     /// The neighbors that the window waited for when all busy channels were last confirmed.
     pub(super) waited_for: Vec<LinkId>,
-    /// Channels that were acknowledged or committed since then.
+    /// Channels acknowledged or committed since confirmed positions were last recomputed.
     pub(super) acknowledged: Vec<ChannelName>,
     pub(super) turned_away: TurnedAway,
-    /// A publisher was turned away because every channel was busy.
+    /// Whether a publish was rejected because every channel was busy.
     pub(super) wants_channel: bool,
     pub(super) active_publishers: ActivePublishers,
     pub(super) budget: SendBudget,
 }
 
-/// What is needed to continue a channel.
+/// The state needed to reopen a released channel.
 #[derive(Debug, Default, Clone, Copy)]
 struct Released {
     last: Sequence,
@@ -129,7 +130,8 @@ impl Publishing {
         }
     }
 
-    /// Whether a channel is open or can be opened. If all are busy, `Event::PublishReady` follows.
+    /// Checks that a channel is open or can be opened. If all channels are busy, `Event::PublishReady`
+    /// follows later.
     pub(super) fn check_room(&mut self, config: &Config, channel: &ChannelName) -> Result<(), PublishError> {
         if self.channels.contains_key(channel) {
             return Ok(());
@@ -148,7 +150,7 @@ impl Publishing {
         self.busy.len() < config.active_channels()
     }
 
-    /// Makes a new or released channel an idle one.
+    /// Opens a new or released channel in the idle state.
     fn open(&mut self, channel: &ChannelName) {
         let Released { last, local, volatile, priority } = self.released.remove(channel).unwrap_or_default();
         let mut outgoing = Outgoing::after(last);
@@ -167,7 +169,7 @@ impl Publishing {
         load
     }
 
-    /// Nothing happens to a new channel if the join has used all that it may.
+    /// Sets a channel's priority. Has no effect on a new channel once the join has reached its channel limit.
     pub(super) fn set_priority(&mut self, config: &Config, channel: &ChannelName, priority: Priority) {
         if self.update(channel, |outgoing| outgoing.priority = priority).is_none()
             && (self.used() < config.channels_per_join() || self.released.contains_key(channel))
@@ -176,11 +178,11 @@ impl Publishing {
         }
     }
 
-    /// Counts a sent batch in the window of all members.
+    /// Charges a sent batch to the mesh-wide window.
     ///
-    /// With many channels, it also takes over the bytes of others that no roll call has asked about. They
-    /// were sent before it along the same route, so a call about this batch stands for them. A channel
-    /// with an open call keeps its bytes, because a slow consumer may be holding up that call.
+    /// With many channels, the batch also adopts other channels' bytes that no roll call covers yet. They
+    /// were sent earlier along the same route, so a call about this batch covers them too. A channel with an
+    /// open call keeps its bytes, because a slow consumer may be delaying that call.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
@@ -203,7 +205,7 @@ impl Publishing {
         });
     }
 
-    /// Forgets the sequence numbers of released channels, for a new epoch.
+    /// Resets the sequence numbers of released channels for a new epoch.
     pub(super) fn restart_released(&mut self) {
         self.released.retain(|_, released| {
             *released = Released { priority: released.priority, ..Released::default() };
@@ -212,12 +214,12 @@ impl Publishing {
         self.streams = self.channels.values().filter(|outgoing| outgoing.accepted > Sequence::ZERO).count();
     }
 
-    /// Channels of this join, released ones included.
+    /// Returns the number of channels used in this join, including released ones.
     pub(super) fn used(&self) -> usize {
         self.channels.len() + self.released.len()
     }
 
-    /// One of the positions of a channel. In a released channel they are all equal.
+    /// Returns the channel position selected by `of`. In a released channel, all positions are equal.
     pub(super) fn position(
         &self,
         channel: &ChannelName,
@@ -258,12 +260,12 @@ impl Publishing {
         self.totals[0].0 + self.totals[1].0
     }
 
-    /// Bytes that were sent and that some member lacks which keeps up, as far as is known.
+    /// Returns the sent bytes that are not yet known to have reached every member that keeps up.
     pub(super) const fn unreached_bytes(&self) -> u64 {
         self.totals[0].1 + self.totals[1].1
     }
 
-    /// Bytes of the background that neighbors lack, and that members lack.
+    /// Returns the unconfirmed and the unreached bytes of background channels.
     pub(super) const fn in_background(&self) -> (usize, u64) {
         self.totals[Priority::Background as usize]
     }
@@ -272,7 +274,7 @@ impl Publishing {
         self.uncommitted.is_empty()
     }
 
-    /// Stops a debug build if a total or an index is wrong.
+    /// Panics in a debug build if a total or an index is wrong.
     pub(super) fn check(&self) {
         let (mut totals, mut sizes) = ([(0, 0); 2], [0; 4]);
         for load in self.channels.values().map(Load::of) {
@@ -291,7 +293,8 @@ impl Publishing {
 }
 
 impl Publisher {
-    /// Changes a channel that [`Publishing::check_room`] allows. An idle one is released if it needs room.
+    /// Opens and updates a channel that passed [`Publishing::check_room`]. Releases an idle channel if a slot
+    /// is needed.
     pub(super) fn use_channel(
         &mut self,
         env: &mut Env<'_>,

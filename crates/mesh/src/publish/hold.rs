@@ -1,4 +1,4 @@
-//! Own batches that are signed, and wait until the driver lets them go.
+//! Signed local batches that are held until the driver releases them.
 //!
 //! A driver with an outbox writes a batch to disk before any other member can have it. Later batches are
 //! signed meanwhile, so they share a sync. A held batch keeps its part of the send budget, which bounds the
@@ -17,7 +17,7 @@ use crate::time::Time;
 pub(super) struct Held {
     pub(super) batch: Arc<Batch>,
     pub(super) cost: Option<Cost>,
-    /// It only waits for earlier batches of its channel.
+    /// Whether the driver has released the batch, so that it waits only for earlier batches of its channel.
     pub(super) is_cleared: bool,
 }
 

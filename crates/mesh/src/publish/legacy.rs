@@ -32,8 +32,8 @@ impl Publisher {
         Err(PublishError::TooManyChannels(streams))
     }
 
-    /// The unconfirmed bytes that count against the publish window. Up to one window of them is left out
-    /// for channels that no custodian follows.
+    /// Returns the unconfirmed bytes that count against the publish window. Excludes up to one window of
+    /// bytes in channels that no custodian follows.
     pub(super) fn window_bytes(&self, env: &Env<'_>) -> usize {
         let (all, window) = (self.publishing.unconfirmed_bytes(), env.cx.config.publish_window_bytes);
         let may_block = all > window / 8 && self.publishing.streams > env.cx.config.legacy_channels();

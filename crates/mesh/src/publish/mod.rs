@@ -89,7 +89,7 @@ macro_rules! publish_env {
 pub(crate) use publish_env;
 
 impl Publisher {
-    /// Stops a debug build if an invariant does not hold.
+    /// Panics in a debug build if an invariant is violated.
     pub(crate) fn check(&self, links: &Links, depth: Depth) {
         check_bound("roll calls", self.roll_calls.len(), CALLS_MAX);
         if depth == Depth::Full {
@@ -103,7 +103,7 @@ impl Publisher {
     }
 }
 
-/// What this component reports to `node`, which routes it to other components.
+/// Events that `node` routes from this component to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PublishEvent {
     /// No neighbor takes custody of messages, so other members have to be found.

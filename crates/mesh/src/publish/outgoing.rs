@@ -14,22 +14,22 @@ use super::striping::Striping;
 use super::window::Priority;
 use crate::time::Time;
 
-/// Batches of one stream that are signed at once; after that many, one in [`PACE`], or when a
-/// neighbor has acknowledged all before. Each batch costs every receiver a signature check, about
-/// 50 µs (measured), so an unpaced loop of small messages would be bound by that alone.
+/// Number of batches per stream that are signed without delay. Further batches are limited to one per
+/// [`PACE`], unless all earlier ones are acknowledged. Each batch costs every receiver a signature check,
+/// about 50 µs (measured), which would otherwise limit a loop of small messages.
 const BURST: u32 = 4;
 
-/// See [`BURST`]. A message that stands alone is never delayed.
+/// Interval between batches after a [`BURST`]. An isolated message is never delayed.
 const PACE: Duration = Duration::from_millis(1);
 
-/// What a message costs of the window at least, so that empty ones are bounded too.
+/// Minimum bytes that a message counts against the window, so that empty messages are bounded too.
 const MESSAGE_COST_MIN: usize = 64;
 
-/// What a batch costs of the window at least. A batch of one small message takes about 550 bytes
+/// Minimum bytes that a batch counts against the window. A batch of one small message takes about 550 bytes
 /// of retention, and a full window of them must still fit there.
 pub(super) const BATCH_COST_MIN: usize = 192;
 
-/// Bytes that are signed however soon: no more fit into a batch.
+/// Pending bytes at which a batch is full and is signed without pacing.
 const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
 
 /// How far a value's stamp may be from the clock for messages without a key to share its batch, in ms.
@@ -38,7 +38,7 @@ const STAMP_SHARED_MS: u64 = 1000;
 /// A reliable message that is in no batch yet.
 #[derive(Debug)]
 pub(crate) struct Unsent {
-    /// Empty if there is none.
+    /// The key, or empty for an unkeyed message.
     pub(crate) key: Bytes,
     pub(crate) payload: Bytes,
     /// The publish time of a value. Other messages are dated when their batch is signed.
@@ -61,19 +61,19 @@ pub(crate) struct Outgoing {
     /// The last message that a custodian has.
     pub(super) committed: Sequence,
 
-    /// The last message every neighbor that keeps up acknowledged.
+    /// The last message that every non-slow neighbor has acknowledged.
     confirmed: Sequence,
     // Accepted, not yet in a batch.
     gathering: VecDeque<Unsent>,
     gathered_bytes: usize,
     // The last value of each key that is not retained yet, with its stamp.
     pending_values: BTreeMap<Bytes, (Sequence, u64)>,
-    // When a batch would be due if each had waited for its turn.
+    // The pacer's virtual time: when the next batch would be due without the burst allowance.
     turn: Time,
-    /// What the stream's first batch names as its predecessor.
+    /// The predecessor that the stream's first batch declares.
     pub(super) follows: Option<Box<Position>>,
     signing: Option<UnsignedBatch>,
-    /// What it takes of the send budget.
+    /// The send budget held by the batch that is being signed.
     pub(super) signing_cost: Option<Cost>,
     /// Signed and not yet sent, in order.
     pub(super) held: VecDeque<Held>,
@@ -81,33 +81,33 @@ pub(crate) struct Outgoing {
     unconfirmed: VecDeque<(Sequence, usize)>,
     /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].
     pub(super) unconfirmed_bytes: usize,
-    /// What all members make of it.
+    /// Mesh-wide delivery progress.
     pub(super) spread: Spread,
     pub(super) striping: Striping,
-    /// How its messages stand to those of other channels.
+    /// The priority relative to this node's other channels.
     pub(super) priority: Priority,
     /// The last local and volatile message.
     pub(super) local: Sequence,
     pub(super) volatile: Sequence,
-    /// Sweeps that have found it idle since it was last used.
+    /// Number of sweeps that found the channel idle since its last use.
     pub(super) idle_sweeps: u8,
 }
 
-/// How far all members are with a stream, in bytes from its beginning; small messages count as in
-/// the window.
+/// Mesh-wide delivery progress of a stream, as byte offsets. Small messages count at their minimum window
+/// cost.
 #[derive(Debug, Default)]
 pub(crate) struct Spread {
-    /// What was sent, plus what it took over from other channels, minus what they took over.
+    /// Bytes sent, plus those adopted from other channels, minus those that other channels adopted.
     pub(super) flooded: u64,
-    /// Up to where was asked.
+    /// Offset covered by the latest roll call.
     pub(super) called: u64,
-    /// Up to where all have it that keep up.
+    /// Offset received by every member that keeps up.
     pub(super) reached: u64,
-    /// Bytes of its own batches since the last call, whichever channel took them over.
+    /// Bytes of this channel's batches since its last roll call, including those adopted by other channels.
     pub(super) own_uncalled: u64,
 }
 
-/// What a sent batch counts in the publish windows. Never zero.
+/// Returns the bytes that a sent batch counts against the publish windows. Never zero.
 pub(super) fn window_cost(batch: &Batch) -> u64 {
     let cost = |body: &Body| match body {
         Body::Payload(payload) => payload.len().max(MESSAGE_COST_MIN) as u64,
@@ -122,7 +122,7 @@ impl Outgoing {
         Self { accepted: last, flooded: last, committed: last, confirmed: last, ..Self::default() }
     }
 
-    /// Numbers a message.
+    /// Queues a message and returns its sequence.
     pub(super) fn accept(&mut self, message: Unsent) -> Sequence {
         self.accepted = self.accepted.next();
         let cost = message.payload.len().max(MESSAGE_COST_MIN);
@@ -136,7 +136,7 @@ impl Outgoing {
         self.accepted
     }
 
-    /// The stamp of the last value of a key, until that is retained.
+    /// Returns the stamp of a key's last value, if that value is not yet retained.
     pub(super) fn pending_stamp(&self, key: &[u8]) -> Option<u64> {
         self.pending_values.get(key).map(|(_, stamp_ms)| *stamp_ms)
     }
@@ -149,7 +149,7 @@ impl Outgoing {
         }
     }
 
-    /// When the next batch may be signed, if it is worth waiting for more messages.
+    /// Returns when the next batch may be signed, or `None` if it need not wait for more messages.
     pub(super) fn gather_until(&self, now: Time) -> Option<Time> {
         if (self.committed == self.flooded && self.held.is_empty()) || self.gathering.is_empty() {
             return None;
@@ -163,13 +163,13 @@ impl Outgoing {
         (!early.is_zero() && self.gathered_bytes < WORTH_SIGNING).then(|| now + early)
     }
 
-    /// Bytes of the message that the next batch begins with, if none is being signed.
+    /// Returns the payload size of the next batch's first message, unless a batch is being signed.
     pub(super) fn next_size(&self) -> Option<usize> {
         let first = self.gathering.front().filter(|_| self.signing.is_none());
         first.map(|message| message.payload.len())
     }
 
-    /// Bytes of all that waits to be in a batch.
+    /// Returns the payload bytes of all messages not yet in a batch.
     pub(super) const fn gathered_bytes(&self) -> usize {
         self.gathered_bytes
     }
@@ -193,7 +193,7 @@ impl Outgoing {
             let keyed = !key.is_empty() || !keys.is_empty();
             let most = if keyed { KEYED_BATCH_MAX } else { BATCH_MESSAGES_MAX };
             let full = bytes + payload.len() > BATCH_BYTES_MAX || payloads.len() >= most;
-            // A large message stands alone: it travels in chunks.
+            // A large message gets its own batch, because it is sent in chunks.
             let large = payload.len() > INTERACTIVE_BODY_MAX;
             if (full || large || after_large || !shares_time) && !payloads.is_empty() {
                 break;
@@ -213,7 +213,7 @@ impl Outgoing {
             *cost += extra;
             self.unconfirmed_bytes += extra;
         }
-        // Full batches do not wait for their turn, and must not use up that of later ones.
+        // Full batches bypass pacing, and must not delay later ones.
         self.turn = (self.turn.max(now) + PACE).min(now + BURST * PACE);
         let batch = UnsignedBatch::new(Sequence::new(first)?, stamp.unwrap_or(published_ms), payloads)?
             .with_keys(keys)
@@ -247,7 +247,7 @@ impl Outgoing {
         self.accepted = Sequence::new(evicted).unwrap_or_default();
         self.flooded = self.accepted;
         (self.priority, self.follows) = (old.priority, old.follows);
-        // The byte count goes on, because open roll calls refer to it.
+        // The byte count continues, because open roll calls refer to it.
         let sent = old.spread.flooded;
         self.spread = Spread { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
         for message in messages {
@@ -255,7 +255,7 @@ impl Outgoing {
         }
     }
 
-    /// The batch that was being signed.
+    /// Takes the batch that was being signed.
     pub(super) fn take_signing(&mut self) -> Option<UnsignedBatch> {
         self.signing.take()
     }

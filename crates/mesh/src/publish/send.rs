@@ -21,8 +21,8 @@ use crate::policy::{FilterView, Origination, Verdict};
 use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
 
-/// Largest payload of a volatile message: what surely fits a QUIC datagram of 1200 bytes with
-/// channel name, key and signature beside it.
+/// Maximum payload of a volatile message, in bytes. With channel name, key and signature, it always fits a
+/// QUIC datagram of 1200 bytes.
 const VOLATILE_PAYLOAD_MAX: usize = 768;
 
 impl Publisher {
@@ -247,7 +247,7 @@ impl Publisher {
         }
     }
 
-    /// Orders the signature of the next batch of a channel, if one is waiting.
+    /// Requests the signature of a channel's next batch, unless the batch must wait.
     pub(crate) fn sign_next(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
         if !self.coalesces(env, now, channel) && !self.waits_in_line(env, now, channel) {
             self.sign_batch(env, now, channel);
@@ -263,7 +263,7 @@ impl Publisher {
         true
     }
 
-    /// Orders the signature of the next batch, whatever else waits.
+    /// Requests the signature of a channel's next batch, bypassing coalescing and the send budget.
     pub(super) fn sign_batch(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
         if env.epochs.recovery().holds_messages() {
             return;
@@ -365,12 +365,12 @@ impl Publisher {
         self.publishing.position(channel, |own| own.accepted).unwrap_or_default()
     }
 
-    /// The same of every channel.
+    /// Returns the last accepted sequence of every channel.
     pub(crate) fn accepted(&self) -> impl Iterator<Item = (&ChannelName, Sequence)> {
         self.publishing.accepted()
     }
 
-    /// Whether a message up to this one is still to be signed.
+    /// Returns whether any message up to `through` has yet to be signed and sent.
     pub(crate) fn is_unsigned(&self, channel: &ChannelName, through: Sequence) -> bool {
         self.publishing.channels.get(channel).is_some_and(|own| own.flooded < through)
     }
@@ -385,7 +385,7 @@ impl Publisher {
         self.publishing.uncommitted().any(|(_, own)| own.committed < own.flooded)
     }
 
-    /// Channels that are not released.
+    /// Returns the number of channels that are not released.
     pub(crate) fn channel_count(&self) -> usize {
         self.publishing.channels.len()
     }

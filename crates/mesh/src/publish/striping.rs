@@ -32,13 +32,14 @@ const ROUND_MIN: Duration = Duration::from_millis(200);
 /// The smallest window. It is far above QUIC's initial one, so slow start is not delayed.
 const WINDOW_MIN: u64 = 4 * BATCH_BYTES_MAX as u64;
 
-/// Striping is judged by this many rounds: one lost packet can stall all stripes for most of one.
+/// Number of rounds over which striping is evaluated: one lost packet can stall all stripes for most of a
+/// round.
 const JUDGED_ROUNDS: u32 = 5;
 
 /// Striping ends after this long under full load, so that the direct rate is measured again (a guess).
 const STRIPED_MAX: Duration = Duration::from_secs(60);
 
-/// The first and the longest pause after striping did not help (a guess).
+/// Initial and maximum backoff after striping did not help (a guess).
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(256));
 
 /// The delivery rate of one own channel, and how its batches are sent.
@@ -63,7 +64,7 @@ pub(crate) struct Striping {
 /// Rates are in bytes per second.
 #[derive(Debug, Clone, Copy)]
 enum Mode {
-    /// With the rate of the last round, if the window limited it.
+    /// Not striped. Holds the rate of the last round, if the window limited it.
     Direct(Option<u64>),
     Striped(Striped),
 }
@@ -73,7 +74,7 @@ struct Striped {
     since: Time,
     direct_rate: u64,
     batches: usize,
-    /// The rounds since the last judgement, as one.
+    /// The sum of the rounds since the last evaluation.
     period: Round,
 }
 
@@ -81,7 +82,7 @@ struct Striped {
 struct Round {
     since: Time,
     bytes: u64,
-    /// A batch waited for the window.
+    /// Whether a batch waited for the window.
     limited: bool,
 }
 
@@ -96,7 +97,7 @@ impl Round {
         Self { since: now, bytes: 0, limited: false }
     }
 
-    /// The bytes of a span, at the rate that this round has had so far.
+    /// Returns the bytes delivered in `span` at this round's rate so far.
     fn bytes_in(self, span: Duration, now: Time) -> u64 {
         let bytes = u128::from(self.bytes) * span.as_micros() / now.since(self.since).as_micros().max(1);
         u64::try_from(bytes).unwrap_or(u64::MAX)
@@ -113,7 +114,7 @@ impl Striping {
         self.in_flight_bytes >= window && now < self.stalled_at(round)
     }
 
-    /// Notes that a batch waits for the window, and returns until when at most.
+    /// Records that a batch waits for the window, and returns the deadline of that wait.
     fn wait(&mut self, round: Duration) -> Time {
         self.round.limited = true;
         self.stalled_at(round)
@@ -127,7 +128,7 @@ impl Striping {
         self.progress + STRIPE_TIMEOUT + round
     }
 
-    /// Notes a batch that is being sent. Returns its number among the striped ones, if it is one.
+    /// Records a sent batch. Returns its stripe index if it is striped.
     fn note_sent(&mut self, now: Time, round: Duration, last: Sequence, bytes: u64) -> Option<usize> {
         self.end_if_stalled(now, round);
         if self.in_flight.is_empty() {
@@ -143,7 +144,8 @@ impl Striping {
         Some(striped.batches)
     }
 
-    /// The messages up to this one have arrived. `busy`: the application waits to publish.
+    /// Records the delivery of messages up to `through`. `busy` is whether the application is blocked on
+    /// publishing.
     fn note_arrived(&mut self, now: Time, round: Duration, through: Sequence, busy: bool) {
         self.round.limited |= busy && self.is_striped();
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= through) {
@@ -203,7 +205,7 @@ impl Striping {
     fn end_if_stalled(&mut self, now: Time, round: Duration) {
         if self.is_striped() && !self.in_flight.is_empty() && now >= self.stalled_at(round) {
             self.back_off(now);
-            // The receivers are pulling what a forwarder owes them.
+            // The receivers are pulling the stripes that a forwarder has not sent.
             self.progress = now;
         }
     }
@@ -225,13 +227,13 @@ impl Striping {
     }
 }
 
-/// How long the rate is measured for.
+/// Returns the duration of one rate measurement round.
 fn round_time(links: &Links) -> Duration {
     ROUND_MIN + 2 * links.flooding().map(|link| link.rtt).max().unwrap_or_default()
 }
 
 impl Publisher {
-    /// If the next batch of a channel waits for the striping window: until when at most.
+    /// Returns the deadline of the wait if a channel's next batch is blocked by the striping window.
     pub(super) fn waits_for_window(
         &mut self,
         env: &Env<'_>,
@@ -251,7 +253,8 @@ impl Publisher {
         Some(self.publishing.channels.get_mut(channel)?.striping.wait(round))
     }
 
-    /// Measures the rate of a channel after an acknowledgement. Returns whether the window has more room.
+    /// Updates a channel's delivery rate after an acknowledgement. Returns whether the striping window
+    /// advanced.
     pub(super) fn measure_delivery(&mut self, env: &Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let busy = self.publishing.turned_away.any();
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };

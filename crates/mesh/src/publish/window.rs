@@ -14,17 +14,17 @@ use crate::output::Event;
 use crate::publish_error::PublishError;
 use crate::time::Time;
 
-/// How a channel's messages stand to those of others, of all that this node publishes.
+/// The priority of a channel relative to the other channels that this node publishes in.
 ///
-/// Within a channel messages stay in order, whatever its priority.
+/// Messages within a channel stay in order, whatever its priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[non_exhaustive]
 pub enum Priority {
-    /// At once. The default.
+    /// Sent without yielding to other channels. The default.
     #[default]
     Normal,
-    /// When there is room beside those of other channels: logs, backups, what nobody waits for.
-    /// While others fill the links it may wait for ever.
+    /// Sent with the capacity that other channels leave, for traffic such as logs and backups. It can starve
+    /// while other channels saturate the links.
     Background,
 }
 
@@ -32,7 +32,8 @@ impl Priority {
     const ALL: [Self; 2] = [Self::Normal, Self::Background];
 }
 
-/// The smallest message of each priority that was turned away: tell when it is worth trying again.
+/// The size of the smallest rejected message per priority, which determines when to emit
+/// `Event::PublishReady`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct TurnedAway([Option<usize>; 2]);
 
@@ -58,7 +59,8 @@ impl Publisher {
         self.publishing.priority(channel)
     }
 
-    /// Whether a channel can be used now. While all are busy, a reliable message waits as for the window.
+    /// Checks that a channel can be used now. If all channels are busy, a reliable message gets the same
+    /// backpressure as for a full window.
     pub(super) fn check_channel(
         &mut self,
         env: &mut Env<'_>,
@@ -73,7 +75,8 @@ impl Publisher {
         room
     }
 
-    /// Whether a message of this size may be published now; if not, [`Event::PublishReady`] follows.
+    /// Checks that a message of `size` bytes fits the publish windows. If not, [`Event::PublishReady`]
+    /// follows later.
     pub(super) fn check_window(
         &mut self,
         env: &mut Env<'_>,
@@ -84,7 +87,7 @@ impl Publisher {
         let priority = self.priority(channel);
         if !env.links.has_neighbors() {
             let (held, limit) = (self.publishing.unconfirmed_bytes(), env.cx.config.held_alone_bytes);
-            // As below: half of it, or one message that is larger than that.
+            // Background channels get half of the limit, or one message that exceeds that half.
             let (share, most) = (self.publishing.in_background().0, limit / 2);
             let (held, limit) = match priority {
                 Priority::Background if held + size <= limit && share > 0 => (share, most),
@@ -110,7 +113,7 @@ impl Publisher {
         let (window, far) = (env.cx.config.publish_window_bytes, self.far_window(env.cx));
         let (unconfirmed, unreached) = (self.window_bytes(env), self.publishing.unreached_bytes());
         let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
-        // Half of it is left to the others. One that is larger than that goes alone.
+        // Background channels get half of each window. A larger message may be in flight alone.
         let (near, spread) = self.publishing.in_background();
         let near = near.min(unconfirmed);
         let in_share = priority == Priority::Normal
@@ -118,13 +121,13 @@ impl Publisher {
         fits && in_share && !self.queues_are_high(env, priority, size)
     }
 
-    /// A neighbor that keeps up has a full queue on the lane that such a message takes: own messages
-    /// wait rather than overflow it.
+    /// Returns whether an awaited neighbor's queue is high on the lane that this message would use. Local
+    /// messages then wait rather than overflow it.
     fn queues_are_high(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let takes_bulk = size > INTERACTIVE_BODY_MAX || priority == Priority::Background;
         let is_high = |link: &Link| {
             let in_chunks = link.features.contains(Features::LARGE_MESSAGES) && is_sent_in_chunks(size);
-            // Chunks fill what room there is: beside them a message waits for a full queue only.
+            // Chunks use all spare capacity, so during an upload only a full queue blocks a message.
             let limit = if env.broadcast.uploads_to(link.id) { Level::Full } else { Level::High };
             let bulk = takes_bulk && !in_chunks && link.bulk >= limit;
             bulk || link.level != Level::Low
@@ -132,7 +135,7 @@ impl Publisher {
         env.links.flooding().any(|link| self.peers.of(link).is_waited_for() && is_high(link))
     }
 
-    /// Tells publishers that were turned away once there is room again.
+    /// Emits `Event::PublishReady` once a rejected publish can succeed.
     pub(crate) fn tell_ready(&mut self, env: &mut Env<'_>) {
         let mut ready = self.publishing.wants_channel && self.publishing.has_free_channel(&env.cx.config);
         self.publishing.wants_channel &= !ready;
@@ -148,7 +151,8 @@ impl Publisher {
         }
     }
 
-    /// Whether half is free, so that publishers are not woken for one message each.
+    /// Returns whether half of the window is free, so that publishers are not woken for one message at a
+    /// time.
     fn has_much_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let unconfirmed = self.window_bytes(env);
         if !env.links.has_neighbors() {

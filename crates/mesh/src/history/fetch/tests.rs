@@ -26,7 +26,7 @@ fn started(wanted: Wanted) -> Fetch {
     fetch
 }
 
-/// A neighbor lists the first message of an epoch.
+/// Makes a neighbor list the first message of an epoch.
 fn offer(fetch: &mut Fetch, link: u64, epoch: u64) -> Key {
     let (key, first) = ((NodeId::from_bytes([1; 32]), Epoch::new(epoch).unwrap()), Sequence::ZERO.next());
     let range = StreamRange::new(fetch.stream(key), first, first).unwrap();

@@ -37,13 +37,13 @@ impl Node {
         self.store.keep_values(&logged.stream, &replayed(logged));
     }
 
-    /// Has this node's values of a key stamped after a verified one that it may not retain, such as that of a
-    /// banned member. The time is in ms since 1970.
+    /// Ensures that this node's future values of a key are stamped later than a verified value that it may
+    /// not retain, such as a banned member's. `published_ms` is in ms since 1970.
     pub fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.store.note_value_publish_time(channel, key, published_ms);
     }
 
-    /// Whether a live member is of release 0.1.0, which serves no replay.
+    /// Returns whether a live member runs release 0.1.0, which does not serve replays.
     #[must_use]
     pub fn has_legacy_member(&self) -> bool {
         let is_legacy =
@@ -51,25 +51,27 @@ impl Node {
         self.has_legacy_neighbor() || self.membership.members().iter().any(is_legacy)
     }
 
-    /// The verified batches that entered retention since the last call. An archive must take them
-    /// whenever it takes outputs.
+    /// Returns the verified batches that entered retention since the last call. An archive must call this
+    /// whenever it polls outputs.
     pub fn take_retained(&mut self) -> Vec<LoggedBatch> {
         self.store.take_journal()
     }
 
-    /// What this node holds in memory.
+    /// Returns a view of the messages retained in memory.
     #[must_use]
     pub const fn retention(&self) -> Retention<'_> {
         Retention::new(&self.store)
     }
 
-    /// Whether a neighbor has told where the streams stand. Nothing is delivered before.
+    /// Returns whether the baseline, the stream positions at the join, has been received. Nothing is
+    /// delivered before then.
     #[must_use]
     pub fn knows_baseline(&self) -> bool {
         self.broadcast.knows_baseline()
     }
 
-    /// Where the known streams of some channels stand. Later messages are still to be delivered.
+    /// Returns the current positions of the known streams in `channels`. Later messages are yet to be
+    /// delivered.
     pub fn positions(&self, channels: &Channels) -> impl Iterator<Item = Position> {
         let own = self.publish.accepted().map(|(channel, at)| (self.cx.own_stream(channel), at));
         let others = self.broadcast.streams().known_positions().map(|(stream, at)| (stream.clone(), at));
@@ -78,25 +80,27 @@ impl Node {
             .map(|(stream, contiguous)| Position { stream, contiguous })
     }
 
-    /// The last message of a stream that is known to predate this node's join, whatever the wall clocks say.
+    /// Returns the last sequence of a stream that is known to predate this node's join, independent of wall
+    /// clocks.
     #[must_use]
     pub fn last_before_join(&self, stream: &StreamId) -> Sequence {
         self.broadcast.published_before(stream, None)
     }
 
-    /// The last message of a stream that is known to exceed an age, whatever the wall clocks say.
+    /// Returns the last sequence of a stream that is known to be older than `age`, independent of wall
+    /// clocks.
     #[must_use]
     pub fn last_older_than(&self, now: Time, stream: &StreamId, age: Duration) -> Sequence {
         self.broadcast.published_before(stream, Some(Moment::at(now).minus(age)))
     }
 
-    /// Whether a node is a neighbor that keeps messages for others.
+    /// Returns whether a node is a neighbor and a custodian, which retains messages for other members.
     #[must_use]
     pub fn is_custodian_neighbor(&self, node: NodeId) -> bool {
         self.links.flooding().any(|link| link.peer == node && link.status.is_custodian())
     }
 
-    /// Whether a neighbor is of release 0.1.0, which serves no replay.
+    /// Returns whether a neighbor runs release 0.1.0, which does not serve replays.
     #[must_use]
     pub fn has_legacy_neighbor(&self) -> bool {
         self.links.flooding().any(|link| !link.features.contains(peerchannel_wire::Features::CUSTODY))
@@ -108,18 +112,20 @@ impl Node {
         !self.policy.passes_all(stream)
     }
 
-    /// The last own message of a channel in this epoch.
+    /// Returns the sequence of this node's last accepted message in a channel, in the current epoch.
     #[must_use]
     pub fn last_accepted(&self, channel: &ChannelName) -> Sequence {
         self.publish.last_accepted(channel)
     }
 
-    /// Has streams that turn up later delivered, if they have messages since a time in ms since 1970.
+    /// Requests delivery of streams that are discovered later, if they have messages since `since_ms`, in ms
+    /// since 1970.
     pub fn want_since(&mut self, now: Time, channels: Channels, since_ms: u64) {
         self.broadcast.want_since(channels, self.cx.moment_of(now, since_ms));
     }
 
-    /// What filters and bans say of each message of a replayed batch; `None` if all of it passes.
+    /// Applies filters and bans to a replayed batch. Returns one verdict per message, or `None` if none apply
+    /// to the stream.
     pub fn judge_replayed(&mut self, stream: &StreamId, batch: &Batch) -> Option<Vec<Verdict>> {
         if self.membership.certificates().has_expelled(stream.origin) {
             return Some(vec![Verdict::None; batch.count()]);

@@ -10,35 +10,34 @@ use crate::output::DirectError;
 use crate::time::Time;
 
 impl Node {
-    /// Sends a message to one member. [`Event::DirectDone`](crate::Event::DirectDone) with the returned
-    /// token tells whether the member's node acknowledged it.
+    /// Sends a message to one member. [`Event::DirectDone`](crate::Event::DirectDone) with the returned token
+    /// reports whether the member's node acknowledged it.
     ///
     /// # Errors
-    /// [`DirectError`]; nothing was sent then.
+    /// Returns [`DirectError`] if the message is rejected. Nothing is sent.
     pub fn send_direct(&mut self, now: Time, to: NodeId, payload: Bytes) -> Result<u64, DirectError> {
         let result = self.direct.send_direct(&mut direct_env!(self), now, to, payload);
         self.dispatch(now);
         result
     }
 
-    /// Has a member that does not answer where [`way_for_stream`](Self::way_for_stream) leads, or leads
-    /// nowhere, brought together with this node by others.
-    /// [`Event::DirectDone`](crate::Event::DirectDone) with the returned token tells when there is a
-    /// link; `None`: there is one.
+    /// Asks other members to broker a link to a member that is unreachable at the addresses from
+    /// [`way_for_stream`](Self::way_for_stream), or has none. [`Event::DirectDone`](crate::Event::DirectDone)
+    /// with the returned token reports when the link is up. Returns `None` if a link already exists.
     ///
     /// # Errors
-    /// [`DirectError`]: nobody can.
+    /// Returns [`DirectError`] if no introduction is possible.
     pub fn approach(&mut self, now: Time, member: NodeId) -> Result<Option<u64>, DirectError> {
         let result = self.direct.approach(&mut direct_env!(self), now, member);
         self.dispatch(now);
         result
     }
 
-    /// Where one member can be reached, for a stream of the application's own. A link that was made for
-    /// direct messages lives on for it.
+    /// Returns the dial candidate for opening an application stream to a member. Keeps an existing direct
+    /// link to the member alive.
     ///
     /// # Errors
-    /// [`DirectError`]: nobody needs to be asked.
+    /// Returns [`DirectError`] if the member is not a valid destination.
     pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
         let result = self.direct.way_for_stream(&mut direct_env!(self), now, member);
         self.dispatch(now);

@@ -10,40 +10,40 @@ use crate::node::Node;
 use crate::time::Time;
 
 impl Node {
-    /// Whether the node takes a break.
+    /// Returns whether the node is suspended.
     #[must_use]
     pub fn is_suspended(&self) -> bool {
         self.cx.is_suspended()
     }
 
-    /// Makes this a mesh with certificates: from here on this node's record has this one, and
-    /// records of others are judged by [`Output::VerifyMember`](crate::Output::VerifyMember). Call it
-    /// right after [`new`](Self::new), and again with a renewed certificate.
+    /// Sets the certificate in this node's record and enables certificate checks: other members' records are
+    /// then verified through [`Output::VerifyMember`](crate::Output::VerifyMember). Call it right after
+    /// [`new`](Self::new), and again with each renewed certificate.
     pub fn set_certificate(&mut self, now: Time, certificate: Arc<MemberCertificate>) {
         self.membership.set_certificate(&mut self.cx, now, certificate);
         self.dispatch(now);
     }
 
-    /// Shows another name from now on. Changes within a tenth of a second are one.
+    /// Changes this node's display name. Changes within 100 ms are coalesced.
     pub fn set_name(&mut self, now: Time, name: MemberName) {
         self.membership.set_name(&mut self.cx, now, name);
         self.dispatch(now);
     }
 
-    /// Says something of this node to all members, in place of what was said before: at most
-    /// 512 bytes, which every member keeps. Changes within a tenth of a second are one; more
-    /// than one a second, after the first five, may take seconds to spread.
+    /// Replaces this node's metadata, at most 512 bytes, which every member stores. Changes within 100 ms are
+    /// coalesced. After a burst of five, more than one change per second may take seconds to propagate.
     ///
     /// # Errors
-    /// [`MetadataTooLong`], and nothing changes.
+    /// Returns [`MetadataTooLong`] and leaves the metadata unchanged.
     pub fn set_metadata(&mut self, now: Time, metadata: Bytes) -> Result<(), MetadataTooLong> {
         let result = self.membership.set_metadata(&mut self.cx, now, metadata);
         self.dispatch(now);
         result
     }
 
-    /// How many members take part, this node included unless it is suspended: counted while the
-    /// table is complete, else estimated from the sample, within 15 % in nineteen of twenty cases.
+    /// Returns the number of active members, including this node unless it is suspended. The count is exact
+    /// while the member table is complete. Otherwise it is estimated from a sample, to within 15 % in 95 % of
+    /// cases.
     #[must_use]
     pub fn size_estimate(&self) -> usize {
         self.membership.size_estimate(&self.cx)

@@ -1,50 +1,49 @@
-//! The public methods that shape the choice of neighbors.
+//! The public methods that control neighbor selection.
 
 use crate::input::Candidate;
 use crate::node::Node;
 use crate::time::Time;
 
 impl Node {
-    /// The most neighbors this node has at the moment: `neighbors_high`, or `dialable_high`
-    /// once it knows that it can be dialed and the mesh is larger than nine.
+    /// Returns the current neighbor limit: `neighbors_high`, or `dialable_high` once the node knows that it
+    /// is dialable and the mesh has more than nine members.
     ///
-    /// More never last, but for those of [`neighbors_at_most`](Self::neighbors_at_most): a link
-    /// beyond is dropped in the same call that brought it up.
+    /// An excess link is dropped in the call that established it, except as allowed by
+    /// [`neighbors_at_most`](Self::neighbors_at_most).
     #[must_use]
     pub fn neighbors_max_now(&self) -> usize {
         self.overlay.neighbors_max_now(&self.cx, &self.membership)
     }
 
-    /// The same with the links on top that were made to mend a split: up to four, each for half a
-    /// minute.
+    /// Returns the current neighbor limit including the extra links that repair a partition: up to four, each
+    /// for 30 s.
     #[must_use]
     pub fn neighbors_at_most(&self) -> usize {
         self.overlay.neighbors_at_most(&self.cx, &self.links, &self.membership)
     }
 
-    /// The two far neighbors this node has had for longest, with the addresses they can be
-    /// dialed at. Kept over a restart and given to [`add_anchors`](Self::add_anchors), they
-    /// lead back into the same mesh, whatever resolvers say.
+    /// Returns this node's two longest-lived far neighbors, with their dialable addresses. Persist them and
+    /// pass them to [`add_anchors`](Self::add_anchors) after a restart to rejoin the same mesh independently
+    /// of resolvers.
     #[must_use]
     pub fn anchors(&self) -> Vec<Candidate> {
         self.overlay.anchors(&self.links, &self.membership)
     }
 
-    /// Gives back what [`anchors`](Self::anchors) told in an earlier run. A node without
-    /// neighbors tries them first.
+    /// Restores the [`anchors`](Self::anchors) of an earlier run. A node without neighbors dials them first.
     pub fn add_anchors(&mut self, now: Time, anchors: Vec<Candidate>) {
         self.overlay.add_anchors(&mut self.cx, now, anchors);
         self.dispatch(now);
     }
 
-    /// Whether the resolvers let members tell each other of third ones. One that does not shapes the
-    /// mesh itself, and [`Config::referrals`](crate::Config::referrals) is off whatever it says.
+    /// Sets whether the resolvers allow members to refer each other to further peers. If not, the resolver
+    /// controls the topology and [`Config::referrals`](crate::Config::referrals) is treated as off.
     pub fn allow_referrals(&mut self, allowed: bool) {
         self.overlay.allow_referrals(&self.cx, allowed);
     }
 
-    /// Whether the first answer of the resolvers may lack nodes that the second one names, as on a LAN.
-    /// A node that joins then asks again soon, before it takes others that join for the whole mesh.
+    /// Sets whether the resolvers' first answer may be incomplete, as on a LAN. If so, a joining node soon
+    /// queries again before it concludes that the other joining nodes are the whole mesh.
     pub const fn resolve_in_parts(&mut self, in_parts: bool) {
         self.overlay.resolve_in_parts(in_parts);
     }

@@ -11,9 +11,8 @@ use crate::publish_error::{PublishError, Published};
 use crate::time::Time;
 
 impl Node {
-    /// Sends more of what was published in a burst. Call it when all orders are carried out and
-    /// the core knows of the queues that became high by that; without, it takes 10 ms. Tells whether
-    /// there are new orders.
+    /// Sends more of the queued messages of a burst, and returns whether there are new outputs. Call it after
+    /// executing all outputs and reporting the resulting queue levels. Otherwise sending resumes after 10 ms.
     pub fn send_waiting(&mut self, now: Time) -> bool {
         let before = self.cx.outputs.len();
         self.publish.send_waiting(&mut publish_env!(self), now);
@@ -21,12 +20,14 @@ impl Node {
         self.cx.outputs.len() > before || self.publish.has_signed()
     }
 
-    /// From now on, an own batch waits after it is signed, until [`send_signed`](Self::send_signed).
+    /// Holds each local batch after signing, from now on, until [`send_signed`](Self::send_signed) releases
+    /// it.
     pub fn hold_signed(&mut self) {
         self.publish.hold_signed();
     }
 
-    /// The batches that began to [wait](Self::hold_signed) since the last call. Take them with the outputs.
+    /// Returns the batches that were [held](Self::hold_signed) since the last call. Call it whenever outputs
+    /// are polled.
     pub fn take_signed(&mut self) -> Vec<LoggedBatch> {
         self.publish.take_signed()
     }
@@ -50,15 +51,15 @@ impl Node {
         self.publish.add_custody_channel(&self.cx, channel);
     }
 
-    /// Counts the members that have a reliable message of this node.
-    /// [`Event::Reached`](crate::Event::Reached) with the returned token tells when all of them do, or
-    /// what is known after `within`.
+    /// Starts counting the members that have received one of this node's reliable messages.
+    /// [`Event::Reached`](crate::Event::Reached) with the returned token reports when all have it, or the
+    /// count so far after `within`.
     ///
-    /// Each call costs every member some 90 bytes, and more if some lack the message; calls for
-    /// several messages at a time are one.
+    /// Each call costs every member about 90 bytes, and more if some lack the message. Concurrent calls for
+    /// several messages are coalesced.
     ///
     /// # Errors
-    /// [`TooManyCounts`] if 4096 wait already.
+    /// Returns [`TooManyCounts`] if 4096 counts are already pending.
     pub fn count_members_with(
         &mut self,
         now: Time,
@@ -72,13 +73,13 @@ impl Node {
         result
     }
 
-    /// Accepts a reliable message: it is numbered, kept, and sent as soon as its batch is
-    /// signed. [`Event::Committed`](crate::Event::Committed) tells when a custodian has it.
+    /// Accepts a reliable message, which is numbered, retained, and sent as soon as its batch is signed.
+    /// [`Event::Committed`](crate::Event::Committed) reports when a custodian has it.
     ///
-    /// Without a neighbor the message is held for the first one.
+    /// Without a neighbor, the message is held until one connects.
     ///
     /// # Errors
-    /// [`PublishError`]; nothing was changed then.
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
     pub fn publish(
         &mut self,
         now: Time,
@@ -90,12 +91,12 @@ impl Node {
         published
     }
 
-    /// Accepts a reliable message that is the value of a key from now on: members retain the last
-    /// one of each, for those who come later and ask for [`History::Latest`](crate::History::Latest).
-    /// An empty payload deletes it; an empty key is none.
+    /// Accepts a reliable message as the new value of a key. Members retain the latest value of each key for
+    /// later [`History::Latest`](crate::History::Latest) requests. An empty payload deletes the key. An empty
+    /// key publishes an ordinary message.
     ///
     /// # Errors
-    /// [`PublishError`]; nothing was changed then.
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
     pub fn publish_keyed(
         &mut self,
         now: Time,
@@ -109,10 +110,11 @@ impl Node {
     }
 
     /// Like [`publish_keyed`](Self::publish_keyed), but leaves the batch open until the next call of
-    /// [`send_waiting`](Self::send_waiting). A burst then shares one signature from its first message on.
+    /// [`send_waiting`](Self::send_waiting). A whole burst, including its first message, then shares one
+    /// signature.
     ///
     /// # Errors
-    /// [`PublishError`]; nothing was changed then.
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
     pub fn enqueue(
         &mut self,
         now: Time,
@@ -123,11 +125,11 @@ impl Node {
         self.enqueue_stamped(now, channel, key, payload, None)
     }
 
-    /// Like [`enqueue`](Self::enqueue), for a value that got its [stamp](Self::value_stamp) earlier.
-    /// The stamp is raised to that of this node's previous value of the key. A message without a key ignores it.
+    /// Like [`enqueue`](Self::enqueue), for a value that was [stamped](Self::value_stamp) earlier. The stamp
+    /// is raised to that of this node's previous value of the key. It is ignored for a message without a key.
     ///
     /// # Errors
-    /// [`PublishError`]; nothing was changed then.
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
     pub fn enqueue_stamped(
         &mut self,
         now: Time,
@@ -142,25 +144,25 @@ impl Node {
         published
     }
 
-    /// Has this node's stream in a channel [follow](peerchannel_wire::Batch::follows) a message of an earlier run.
-    /// Call it right after the stream's first message was [enqueued](Self::enqueue).
+    /// Declares that this node's stream in a channel [follows](peerchannel_wire::Batch::follows) a message of
+    /// an earlier run. Call it right after the stream's first message was [enqueued](Self::enqueue).
     pub fn follow(&mut self, predecessor: Position) {
         self.publish.follow(predecessor);
     }
 
-    /// The publish time of a value written now, in ms since 1970: this node's wall clock, or later if that is
-    /// needed to supersede the value of the key that it knows.
+    /// Returns the publish time for a value written now, in ms since 1970: the wall clock time, or later if
+    /// needed to supersede the key's latest known value.
     #[must_use]
     pub fn value_stamp(&self, now: Time, channel: &ChannelName, key: &[u8]) -> u64 {
         self.store.value_stamp(&self.cx.own_stream(channel), key, self.cx.wall_ms(now))
     }
 
-    /// Sends a message to the nodes at most `hops` links away; 0 reaches only this node.
+    /// Sends a message to the nodes at most `hops` links away. With 0, it reaches only this node.
     ///
-    /// It is delivered at most once and takes no number of the reliable sequence.
+    /// The message is delivered at most once and does not consume a reliable sequence number.
     ///
     /// # Errors
-    /// [`PublishError`]; nothing was changed then.
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
     pub fn publish_local(
         &mut self,
         now: Time,
@@ -173,11 +175,11 @@ impl Node {
         published
     }
 
-    /// Sends a message in datagrams: best effort, forwarded only while it is younger than
-    /// `lifetime`; of one non-empty key only the latest is delivered.
+    /// Sends a best-effort message in datagrams. It is forwarded only while it is younger than `lifetime`.
+    /// For a non-empty key, only the latest value is delivered.
     ///
     /// # Errors
-    /// [`PublishError`]; nothing was changed then.
+    /// Returns [`PublishError`] if the message is rejected. No state changes.
     pub fn publish_volatile(
         &mut self,
         now: Time,
@@ -192,14 +194,14 @@ impl Node {
         published
     }
 
-    /// Sets how the messages of one of this node's channels stand to those of its others, from the
-    /// next one on. If this join has used all the channels that it may, nothing happens to a new one: it
-    /// could not publish there anyway.
+    /// Sets a channel's priority relative to this node's other channels, from the next message on. Has no
+    /// effect on a new channel once this join has reached its channel limit, since publishing there would
+    /// fail.
     pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
         self.publish.set_priority(&self.cx, channel, priority);
     }
 
-    /// How the messages of a channel stand to those of this node's other channels.
+    /// Returns a channel's priority relative to this node's other channels.
     pub fn priority(&self, channel: &ChannelName) -> Priority {
         self.publish.priority(channel)
     }

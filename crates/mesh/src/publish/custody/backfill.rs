@@ -1,7 +1,7 @@
-//! Messages that this node skipped and now fetches from a leaving custodian.
+//! Backfill of messages that this node skipped and now fetches from a leaving custodian.
 //!
-//! They come as history does: straight into retention, neither delivered nor forwarded, and without
-//! holding up the live end of their stream.
+//! Like history, they go straight into retention. They are neither delivered nor forwarded, and do not delay
+//! the stream's live messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// The nonce of these history pulls. Those of subscriptions count up from zero.
+/// The nonce of backfill pulls. The nonces of subscription history pulls count up from zero.
 pub(crate) const BACKFILL_NONCE: u64 = u64::MAX;
 
 /// A pull is repeated after this long without progress, as a repair is.
 const STALLED: Duration = Duration::from_millis(250);
 
-/// Retained batches looked at in one step, which bounds the work that a frame causes.
+/// Maximum number of retained batches scanned per step, which bounds the work per frame.
 const STEP_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -26,9 +26,9 @@ struct Backfill {
     link: LinkId,
     first: Sequence,
     last: Sequence,
-    /// Everything from `first` up to here was retained.
+    /// End of the contiguous retained range that starts at `first`.
     through: Sequence,
-    /// Where the latest pull began.
+    /// First sequence of the latest pull.
     pulled_from: Sequence,
     retry_at: Time,
 }
@@ -38,14 +38,14 @@ struct Backfill {
 pub(crate) struct Backfills(BTreeMap<StreamId, Backfill>);
 
 impl Backfills {
-    /// Up to which message a range has been in retention without a hole.
+    /// Returns the last sequence up to which a range has been retained contiguously.
     pub(super) fn through(&self, range: &StreamRange, retention: &Store) -> Sequence {
         let known = self.0.get(range.stream()).filter(|fill| fill.first <= range.first());
         let known = known.map_or(Sequence::ZERO, |fill| fill.through).max(range.first().previous());
         retained_through(retention, range.stream(), known)
     }
 
-    /// Wants a range from a neighbor. Returns what to pull now, unless a pull is under way.
+    /// Starts a backfill from a neighbor. Returns the range to pull, or `None` if a pull is in progress.
     pub(super) fn want(
         &mut self,
         now: Time,
@@ -64,7 +64,8 @@ impl Backfills {
         StreamRange::new(range.stream().clone(), pulled_from, last)
     }
 
-    /// The neighbor put off the rest of a pull. Returns whether it sent some, so that it is worth asking on.
+    /// Records that the neighbor deferred the rest of a pull. Returns whether the pull made progress and
+    /// should continue.
     pub(super) fn continues(&mut self, link: LinkId, rest: &StreamRange) -> bool {
         let fill = self.0.get_mut(rest.stream());
         let Some(fill) = fill
@@ -90,7 +91,7 @@ impl Backfills {
         self.0.get(stream).is_some_and(|fill| fill.through < fill.last)
     }
 
-    /// More of a stream is in retention.
+    /// Advances a stream's backfill over newly retained messages.
     pub(crate) fn advance(&mut self, now: Time, stream: &StreamId, retention: &Store) {
         let Some(fill) = self.0.get_mut(stream) else { return };
         let through = retained_through(retention, stream, fill.through);

@@ -1,8 +1,8 @@
-//! Custody: which members answer for a message once its publisher is gone.
+//! Custody: which members are responsible for a message once its publisher is gone.
 //!
-//! A message is committed when a *custodian* other than its publisher has it. A custodian that leaves
-//! first finds another one for the messages it took, or reports that it could not. Transient nodes
-//! forward messages like any other, but their acknowledgements only open the publish window.
+//! A message is committed when a *custodian* other than its publisher has it. A custodian that leaves first
+//! finds another one for the messages it took, or reports that it could not. Transient nodes forward messages
+//! like any other, but their acknowledgements only open the publish window.
 //!
 //! ```text
 //!  publisher ◄── Ack ─────────────────────────────────────── custodian    (the usual case)
@@ -10,8 +10,8 @@
 //!                      ◄─ CustodyReply ─────           ◄──
 //! ```
 //!
-//! Replies are never cached, since the custodian behind one may be the next to leave. The idea is the
-//! custody transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
+//! Replies are never cached, since the custodian behind one may be the next to leave. The idea is the custody
+//! transfer of delay-tolerant networks; docs/protocol.md section 4.15 has the rules.
 
 pub(super) mod backfill;
 pub(super) mod role;
@@ -26,11 +26,11 @@ use self::backfill::Backfills;
 use self::role::RoleState;
 use self::search::{ReplyRoutes, Retry};
 
-/// This node's part in custody.
+/// This node's custody state.
 #[derive(Debug, Default)]
 pub(crate) struct Custody {
     role: RoleState,
-    /// The last message of each stream that this node answers for. Pruned with the stream table.
+    /// The last sequence of each stream in this node's custody. Pruned with the stream table.
     held: BTreeMap<StreamId, Sequence>,
     /// Set while this node looks for a custodian.
     retry: Option<Retry>,
@@ -56,7 +56,8 @@ impl Custody {
         }
     }
 
-    /// Another custodian took these messages. Returns whether that ends custody of their stream.
+    /// Records that another custodian has a stream up to a position. Returns whether that ends local custody
+    /// of the stream.
     fn release(&mut self, position: &Position) -> bool {
         let covered = self.held.get(&position.stream).is_some_and(|held| *held <= position.contiguous);
         covered && self.held.remove(&position.stream).is_some()

@@ -11,19 +11,19 @@ use crate::time::Time;
 /// its last commit (a guess). Half of the default `leave_timeout`, so an idle node commits in time.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// A node that has run this long is not a one-shot: twice the command line's publish timeout.
+/// Uptime after which a node no longer counts as a one-shot publisher: twice the CLI's publish timeout.
 const ESTABLISHED: Duration = Duration::from_secs(60);
 
 /// Whether other members may rely on a node to keep their messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
-    /// The node stays. Its acknowledgement commits a message, which it hands off when it leaves.
+    /// The node is long-lived. Its acknowledgement commits a message, which it hands off when it leaves.
     Custodian,
     /// The node is short-lived. It forwards messages, but its acknowledgement commits nothing.
     Transient,
-    /// Transient while it behaves like a one-shot publisher: in its first minute, until it has had a
-    /// neighbor and no uncommitted message for 500 ms. A custodian otherwise.
+    /// Starts as transient, in case the node is a one-shot publisher. Becomes a custodian after one minute,
+    /// or after 500 ms with a neighbor and no uncommitted messages.
     Auto,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct RoleState {
     /// Since when the node has been linked and without uncommitted messages.
     idle_since: Option<Time>,
     custodian: bool,
-    /// Channels that it keeps even while it is transient.
+    /// Channels for which the node is a custodian even while it is transient.
     channels: BTreeSet<ChannelName>,
 }
 
@@ -57,12 +57,12 @@ impl RoleState {
         self.channels.clear();
     }
 
-    /// Whether it answers custody requests about a channel.
+    /// Returns whether this node is a custodian of a channel.
     pub(super) fn keeps(&self, channel: &ChannelName) -> bool {
         self.custodian || self.channels.contains(channel)
     }
 
-    /// Re-evaluates the role. Returns when time alone will make the node a custodian.
+    /// Re-evaluates the role. Returns the future time at which the node will become a custodian, if any.
     pub(super) fn update(&mut self, now: Time, started: Time, linked: bool, committed: bool) -> Option<Time> {
         self.idle_since = self.idle_since.or(linked.then_some(now)).filter(|_| committed);
         let established = started + ESTABLISHED;

@@ -1,4 +1,4 @@
-//! The search for a custodian: when to ask again, and the way back for replies.
+//! The search for a custodian: retry backoff, pagination and reply routing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,47 +10,47 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Shortest pause between requests: a request can overtake its messages by about this much.
+/// Minimum retry interval: a request can overtake its messages by about this much.
 const RETRY_MIN: Duration = Duration::from_millis(25);
 
-/// Longest pause, as for the resolver queries of an isolated node.
+/// Maximum retry interval, as for the resolver queries of an isolated node.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Least pause between two attempts to discover other members: the rate limit of mDNS answers.
+/// Minimum interval between attempts to discover other members: the rate limit of mDNS answers.
 const DISCOVERY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Requests whose route is remembered. An evicted one is retried by its sender (a guess).
+/// Maximum number of stored reply routes. An evicted request is retried by its sender (a guess).
 const ROUTES_MAX: usize = 1024;
 
-/// Replies accepted per request. Custodians may each hold another part of it (a guess).
+/// Maximum number of replies per request. Each custodian may hold a different part of the ranges (a guess).
 const REPLIES_MAX: u8 = 16;
 
-/// Streams asked about at once: at most 100 KiB, under half of a control lane's queue.
+/// Maximum number of streams per page of requests: at most 100 KiB, under half of a control lane's queue.
 const PAGE_STREAMS: usize = 512;
 
-/// Least pause between two pages.
+/// Minimum interval between pages.
 const PAGE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Requests that may be sent in a burst, and within [`REQUESTS_WINDOW`]: 400 a second. A neighbor accepts
-/// 512 of either.
+/// Maximum number of requests in a burst and per [`REQUESTS_WINDOW`], or 400 per second. A neighbor accepts
+/// 512 per burst and per second.
 const REQUESTS_MAX: usize = 480;
 
 /// See [`REQUESTS_MAX`].
 const REQUESTS_WINDOW: Duration = Duration::from_millis(1200);
 
-/// The backoff of one search: each pause is a quarter of the time spent so far.
+/// The backoff of one search: each delay is a quarter of the time spent so far.
 #[derive(Debug)]
 pub(super) struct Retry {
     since: Time,
     due: Time,
     discovered: Time,
-    /// What the current attempt has still to ask about. Bounded by own channels and followed streams.
+    /// Ranges that the current attempt has yet to request. Bounded by local channels and followed streams.
     unasked: VecDeque<StreamRange>,
-    /// When its next page is due. After the last of several, when the replies to that are.
+    /// When the next page is due or, after the last of several pages, when its replies are due.
     page_due: Time,
-    /// The time that those replies get. Zero if it has only one page.
+    /// Time allowed for replies to the last page. Zero for a single-page attempt.
     reply_time: Duration,
-    /// How long the search had lasted when it began.
+    /// Duration of the search at the start of the current attempt.
     elapsed: Duration,
     requests: TokenBucket,
 }
@@ -83,7 +83,7 @@ impl Retry {
         self.due = now + (self.elapsed / 4).max(rtt * 2).clamp(RETRY_MIN, RETRY_MAX);
     }
 
-    /// The ranges to ask about now.
+    /// Returns the next page of ranges to request, or none if it is not due or is rate limited.
     pub(super) fn next_page(&mut self, now: Time) -> Vec<StreamRange> {
         if now < self.page_due || self.unasked.is_empty() {
             return Vec::new();
@@ -109,7 +109,7 @@ impl Retry {
         !self.elapsed.is_zero()
     }
 
-    /// Whether this attempt should also look beyond the present neighbors.
+    /// Returns whether this attempt should also discover members beyond the current neighbors.
     pub(super) fn discover(&mut self, now: Time) -> bool {
         let due = now.since(self.discovered) >= DISCOVERY_PAUSE;
         if due {
@@ -118,12 +118,12 @@ impl Retry {
         due
     }
 
-    /// The neighbors changed: ask again soon.
+    /// Brings the next attempt forward, such as after the neighbors changed.
     pub(super) fn hurry(&mut self, now: Time) {
         self.due = self.due.min(now + RETRY_MIN);
     }
 
-    /// A custodian answered: the backoff starts over.
+    /// Resets the backoff after a custodian answered.
     pub(super) fn progress(&mut self, now: Time) {
         (self.since, self.discovered) = (now, now);
         self.hurry(now);
@@ -134,7 +134,7 @@ impl Retry {
     }
 }
 
-/// Who sent a request.
+/// The sender of a custody request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Requester {
     Local,
@@ -150,7 +150,7 @@ pub(super) struct ReplyRoutes {
 }
 
 impl ReplyRoutes {
-    /// Remembers a request. Returns whether it is new.
+    /// Records the sender of a request. Returns whether the request is new.
     pub(super) fn insert(&mut self, nonce: u64, requester: Requester) -> bool {
         if self.routes.contains_key(&nonce) {
             return false;
@@ -165,7 +165,8 @@ impl ReplyRoutes {
         true
     }
 
-    /// Where a reply goes, unless the request is unknown or has had enough of them.
+    /// Returns the destination of a reply, or `None` if the request is unknown or has reached its reply
+    /// limit.
     pub(super) fn route(&mut self, nonce: u64) -> Option<Requester> {
         let (requester, replies_left) = self.routes.get_mut(&nonce)?;
         *replies_left = replies_left.checked_sub(1)?;

@@ -37,14 +37,14 @@ impl Publisher {
         }
     }
 
-    /// The node is leaving: it takes no more messages into custody and hands off those it has.
+    /// Stops taking custody, and starts handing off the messages in custody before the node leaves.
     pub(crate) fn begin_handoff(&mut self, env: &mut Env<'_>, now: Time) {
         self.custody.role.resign();
         self.custody.retry = None;
         if !self.custody.is_custodian() {
             self.announce_status(env, now);
         }
-        // The striping window holds nothing back any more.
+        // The striping window no longer applies.
         self.sign_all(env, now);
         self.update_custody(env, now);
     }
@@ -89,7 +89,7 @@ impl Publisher {
         env.links.send_extension(env.cx, id, &Extension::Status(status));
     }
 
-    /// A neighbor came, went or changed its role.
+    /// Schedules a custody update after a neighbor connected, disconnected or changed its role.
     pub(crate) fn custodians_changed(&mut self, cx: &mut Context, now: Time) {
         if let Some(retry) = &mut self.custody.retry {
             retry.hurry(now);
@@ -99,14 +99,14 @@ impl Publisher {
         }
     }
 
-    /// The frame that acknowledges messages to their publisher. Takes custody if that commits them.
+    /// Builds the acknowledgement for a publisher, and takes custody of the messages if it commits them.
     pub(in crate::publish) fn acknowledge(
         &mut self,
         env: &Env<'_>,
         to: LinkId,
         positions: Vec<Position>,
     ) -> ControlFrame {
-        // A publisher without the feature takes every acknowledgement for a commit.
+        // A publisher without `Features::CUSTODY` treats every acknowledgement as a commit.
         if self.custody.is_custodian() || !env.links.supports(to, Features::CUSTODY) {
             positions.iter().for_each(|position| self.custody.take(position));
         }
@@ -137,7 +137,7 @@ impl Publisher {
         }
         let ranges = retry.next_page(now);
         env.cx.timers.set_by(Timer::Custody, retry.due());
-        // Messages are copied only if the first attempt found nobody who has them.
+        // Messages are copied only if the first attempt found no custodian that has them.
         let transfer = env.cx.leaving != Leaving::No && retry.is_repeated();
         self.custody.retry = Some(retry);
         for ranges in ranges.chunks(EXTENSION_STREAMS_MAX) {
@@ -150,8 +150,9 @@ impl Publisher {
         }
     }
 
-    /// Sends a request to all neighbors but one. Those without the feature are asked for their positions
-    /// instead, in time for the next attempt; returns what they are known to have by now.
+    /// Sends a custody request to all neighbors but `except`. Neighbors without `Features::CUSTODY` are
+    /// probed for their positions instead, for the next attempt. Returns the positions that those are already
+    /// known to hold.
     fn ask_neighbors(
         &mut self,
         env: &mut Env<'_>,
@@ -178,13 +179,13 @@ impl Publisher {
         placed
     }
 
-    /// Whether a neighbor without the feature has these messages, as far as its frames show.
+    /// Returns whether the frames of a neighbor without `Features::CUSTODY` show that it has a range.
     fn has_shown(&self, env: &Env<'_>, now: Time, link: &Link, range: &StreamRange) -> bool {
         if env.cx.is_own(range.stream()) {
             return env.broadcast.acked_by(link.id, &range.stream().channel) >= range.last();
         }
         env.broadcast.streams().get(range.stream()).is_some_and(|inbound| {
-            // Digests no longer list such a stream, but were compared for as long as they did.
+            // Digests no longer list an ended stream, but were compared for the whole time that they did.
             let compared =
                 link.since <= inbound.progress() && now.since(inbound.progress()) >= COMPARED_AFTER_END;
             compared || inbound.sources().has(link.id, range.last())
@@ -232,10 +233,10 @@ impl Publisher {
         }
     }
 
-    /// Up to which message of a range this node has received every one.
+    /// Returns the last sequence up to which this node has received a range contiguously.
     fn received(&self, env: &Env<'_>, range: &StreamRange) -> Sequence {
         let (position, whole_after) = env.broadcast.streams().position_and_gap(env.cx, range.stream());
-        // What it skipped counts only if it was fetched into retention.
+        // Skipped messages count only if they were backfilled into retention.
         let fetched = if whole_after < range.first() {
             whole_after
         } else {
@@ -244,8 +245,8 @@ impl Publisher {
         range.last().min(if fetched >= whole_after { position } else { fetched })
     }
 
-    /// Pulls messages from a leaving neighbor, also those that predate this node's join. Returns up to
-    /// which of them the neighbor is not needed any more.
+    /// Pulls a range from a leaving neighbor, including messages that predate this node's join. Returns the
+    /// last sequence already received contiguously.
     fn take_over(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, range: &StreamRange) -> Sequence {
         let (stream, received) = (range.stream(), self.received(env, range));
         if received == range.last()
@@ -313,7 +314,7 @@ impl Publisher {
         });
     }
 
-    /// Fetched messages of a stream are in retention.
+    /// Advances a stream's backfill after pulled messages entered retention.
     pub(crate) fn on_backfilled(&mut self, store: &Store, now: Time, stream: &StreamId) {
         self.custody.backfills.advance(now, stream, store);
     }
@@ -322,7 +323,8 @@ impl Publisher {
         &self.custody.backfills
     }
 
-    /// Names what no custodian took. That is final at the goodbye, however long links take to close.
+    /// Reports the messages that no custodian took. The result is final at disconnect, however long the links
+    /// take to close.
     pub(crate) fn report_left_behind(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
             .publishing

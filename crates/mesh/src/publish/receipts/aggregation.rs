@@ -1,6 +1,6 @@
-//! The state of open roll calls: which neighbors were asked, their answers, and their pace.
+//! The state of open roll calls: the queried neighbors, their answers, and their receive rates.
 //!
-//! This file only keeps state. `roll_call` decides what is sent (docs/protocol.md section 4.6).
+//! This file only holds state. `roll_call` decides what is sent (docs/protocol.md section 4.6).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -10,36 +10,35 @@ use peerchannel_wire::{Sequence, StreamId, StreamRange};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Most calls that are open at a node, and as many that ended are remembered. When there are
-/// more, the neighbor with the most is answered its oldest as it stands.
+/// Maximum number of open roll calls, and of remembered ended ones. At the limit, the oldest call of the
+/// neighbor with the most calls is answered with its partial result.
 pub(in crate::publish) const CALLS_MAX: usize = 1024;
 
-/// A neighbor that was asked.
+/// A downstream neighbor that a roll call was sent to.
 #[derive(Debug)]
 pub(crate) struct Asked {
     pub(in crate::publish) link: LinkId,
-    /// How far it is itself; none before it said so.
+    /// The neighbor's own position, once it has reported one.
     position: Option<Sequence>,
-    /// How many have the messages, as far as it knows: itself and those behind it.
+    /// Number of members in the neighbor's subtree, including itself, reported to have the messages.
     members: u32,
-    /// Nothing more comes of it.
+    /// Whether the neighbor has sent its final receipt or its link was lost.
     complete: bool,
-    /// Since when its pace is measured, and where it was then.
+    /// Start time and start position of the current rate measurement.
     since: Time,
     from: Option<Sequence>,
-    /// When it was first heard to be there.
+    /// When the neighbor was first known to be at `from`.
     heard: Time,
-    /// What this node had then: all that the neighbor could have taken.
+    /// This node's position at the start of the measurement: the most that the neighbor could have received.
     goal: Sequence,
 }
 
-/// What the pace of a neighbor comes to.
+/// The result of measuring a neighbor's progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// It has what there was, or has had little time.
+    /// The neighbor has caught up, or the measurement period is not over.
     Fine,
-    /// For a while it did not have what there was; it took the messages after the first of
-    /// these, up to the second.
+    /// The neighbor did not catch up within the period. Holds its positions at the start and the end.
     Behind(Sequence, Sequence),
 }
 
@@ -48,12 +47,12 @@ impl Asked {
         Self { link, position: None, members: 0, complete: false, since: now, from: None, heard: now, goal }
     }
 
-    /// How far it is itself, as it said last.
+    /// Returns the neighbor's last reported position.
     pub(in crate::publish) fn position(&self) -> Sequence {
         self.position.unwrap_or_default()
     }
 
-    /// Measures its pace, over spans of this length.
+    /// Evaluates the neighbor's progress over periods of length `span`.
     pub(super) fn pace(&mut self, now: Time, span: Duration, here: Sequence) -> Pace {
         if self.complete || self.position.unwrap_or_default() >= self.goal {
             self.restart(now, here);
@@ -63,14 +62,14 @@ impl Asked {
         Pace::Fine
     }
 
-    /// What it took since it first said where it is, if that is so long ago and it lacks some of what
-    /// there was.
+    /// Returns the neighbor's first and latest reported positions, if it is still behind and the first report
+    /// is at least `span` old.
     pub(super) fn taken_in(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
         let measured = !self.complete && self.position() < self.goal && now.since(self.heard) >= span;
         self.from.filter(|_| measured).map(|from| (from, self.position()))
     }
 
-    /// Begins to measure anew.
+    /// Restarts the rate measurement.
     pub(in crate::publish) fn restart(&mut self, now: Time, here: Sequence) {
         (self.since, self.from, self.heard, self.goal) = (now, self.position, now, here);
     }
@@ -83,41 +82,42 @@ impl Asked {
     }
 }
 
-/// One call that this node has not answered for good.
+/// A roll call that this node has not yet sent a final answer to.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(in crate::publish) nonce: u64,
-    /// Who asked; none: this node itself, which is the origin.
+    /// The upstream link, or `None` if this node is the origin.
     pub(super) asker: Option<LinkId>,
     pub(in crate::publish) messages: StreamRange,
-    /// What this node had of the stream then.
+    /// This node's position in the stream when the call began.
     pub(super) had: Sequence,
-    /// The origin wants to know how many have the messages.
+    /// Whether the origin wants the number of members that have the messages.
     pub(in crate::publish) count: bool,
     pub(in crate::publish) since: Time,
     pub(super) asked: Vec<Asked>,
-    /// Of an own call: how much of the stream it is about, in bytes from its beginning.
+    /// For a local call, the byte offset in the stream that it covers.
     pub(in crate::publish) bytes: u64,
-    /// The store's total of bytes ever kept, when the call began.
+    /// The total bytes that the store had ever retained when the call began.
     pub(super) kept: u64,
-    /// What the asker was told last.
+    /// The position and member count last reported upstream.
     pub(super) told: (Sequence, u32),
 }
 
 impl Call {
-    /// How many behind these neighbors have the messages.
+    /// Returns the number of members that have the messages, in the subtrees of the links selected by
+    /// `counts`.
     pub(super) fn behind(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
         let asked = self.asked.iter().filter(|asked| counts(asked.link));
         asked.fold(0, |sum, asked| sum.saturating_add(asked.members))
     }
 
-    /// Neighbors that have more to say.
+    /// Returns the neighbors whose final receipt is outstanding.
     pub(super) fn owing(&self) -> impl Iterator<Item = LinkId> {
         self.asked.iter().filter(|asked| !asked.complete).map(|asked| asked.link)
     }
 }
 
-/// A call that ended here.
+/// A roll call that has ended at this node.
 #[derive(Debug, Clone)]
 struct Ended {
     nonce: u64,
@@ -127,7 +127,7 @@ struct Ended {
     had: Sequence,
 }
 
-/// What is known of a stream from calls of a while ago.
+/// This node's position and the queried neighbors in earlier roll calls about a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Before {
     pub(super) had: Sequence,
@@ -137,7 +137,7 @@ pub(crate) struct Before {
 /// The aggregation state of all roll calls that this node knows of.
 #[derive(Debug, Default)]
 pub(crate) struct AckAggregation {
-    // The oldest first; at most `CALLS_MAX`, and so the ended ones.
+    // Both lists are oldest first, and hold at most `CALLS_MAX` calls each.
     open: Vec<Call>,
     ended: VecDeque<Ended>,
 }
@@ -163,7 +163,7 @@ impl AckAggregation {
         self.open.iter().find(|call| call.nonce == nonce)
     }
 
-    /// Whether the node was asked before.
+    /// Returns whether a call is open or recently ended.
     pub(super) fn knows(&self, nonce: u64) -> bool {
         self.get(nonce).is_some() || self.ended.iter().any(|ended| ended.nonce == nonce)
     }
@@ -172,7 +172,7 @@ impl AckAggregation {
         self.open.push(call);
     }
 
-    /// Takes out a call that is answered for good.
+    /// Removes an open call and records it as ended.
     pub(super) fn end(&mut self, nonce: u64) -> Option<Call> {
         let index = self.open.iter().position(|call| call.nonce == nonce)?;
         let call = self.open.remove(index);
@@ -184,8 +184,8 @@ impl AckAggregation {
         Some(call)
     }
 
-    /// What this node had of each stream that it was asked about at least so long ago, and whom it has
-    /// been asking about it since then.
+    /// Summarizes, per stream, the calls that are at least `age` old: this node's position then, and the
+    /// neighbors queried by those that are still open.
     pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, Before> {
         let old = |since: Time| now.since(since) >= age;
         let mut before: BTreeMap<StreamId, Before> = BTreeMap::new();
@@ -201,7 +201,7 @@ impl AckAggregation {
         before
     }
 
-    /// The call that has to end before another begins.
+    /// Returns the call to evict if the table is full.
     pub(super) fn crowding(&self) -> Option<u64> {
         if self.open.len() < CALLS_MAX {
             return None;
@@ -212,7 +212,7 @@ impl AckAggregation {
         self.open.iter().find(|call| call.asker == most).map(|call| call.nonce)
     }
 
-    /// A neighbor answers. Tells since when the call is, and up to which message it asks.
+    /// Records a neighbor's receipt. Returns the call's start time and last sequence.
     pub(in crate::publish) fn note(
         &mut self,
         from: LinkId,
@@ -233,7 +233,7 @@ impl AckAggregation {
         Some((since, last))
     }
 
-    /// Where a neighbor is it says once, however many calls ask.
+    /// Applies a neighbor's position to all open calls about a stream, since it is reported only once.
     fn note_position(&mut self, from: LinkId, stream: &StreamId, position: Sequence, now: Time) {
         for call in self.open.iter_mut().filter(|call| call.messages.stream() == stream) {
             for asked in call.asked.iter_mut().filter(|asked| asked.link == from) {
@@ -242,11 +242,11 @@ impl AckAggregation {
         }
     }
 
-    /// A link is gone: nothing more comes by it. Gives the calls that came by it, which nobody
-    /// wants to be answered.
+    /// Stops waiting for receipts on a lost link. Returns the calls that arrived on it, which no longer need
+    /// an answer.
     pub(super) fn lose(&mut self, link: LinkId) -> Vec<u64> {
         for asked in self.open.iter_mut().flat_map(|call| &mut call.asked) {
-            // What it counted stays: those members answer nobody else.
+            // Keep the link's count: those members do not answer through any other node.
             asked.complete |= asked.link == link;
         }
         self.open.iter().filter(|call| call.asker == Some(link)).map(|call| call.nonce).collect()

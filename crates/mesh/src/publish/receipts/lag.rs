@@ -23,19 +23,19 @@ use crate::publish::outgoing::window_cost;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
-/// How often neighbors that owe a roll call are checked, and how long one may be quiet before a ping.
+/// Interval between checks of neighbors with an unanswered roll call, and the idle time before one is pinged.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Least time between two pings on a link.
+/// Minimum interval between pings on a link.
 const PING_PAUSE: Duration = Duration::from_millis(250);
 
-/// Least time to answer a ping; four round trips if that is longer (a guess).
+/// Minimum ping timeout. Four round trips apply if that is longer (a guess).
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// This part of retention is left for messages that were accepted and not yet sent.
+/// Divisor for the fraction of retention reserved for accepted but unsent messages.
 const RESERVE_DIVISOR: u64 = 32;
 
-/// At least one batch that is being signed and one that is being filled.
+/// Minimum reserve in bytes: one batch being signed and one being filled.
 const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 
 /// How far one neighbor is behind the roll calls.
@@ -43,7 +43,7 @@ const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 pub(crate) struct Lag {
     pinged: Option<Time>,
     silent: bool,
-    /// Calls that ended without its answer, oldest first: their nonces, and [`Call::kept`].
+    /// Calls that ended without the neighbor's answer, oldest first: their nonces and [`Call::kept`].
     excused: VecDeque<(u64, u64)>,
 }
 
@@ -52,12 +52,13 @@ impl Lag {
         self.silent || !self.excused.is_empty()
     }
 
-    /// Bytes of retention that it may lack of what there was at a call.
+    /// Returns how many retained bytes the neighbor may lack, as of a call that began at store total `kept`.
     fn bytes_at(&self, kept: u64) -> u64 {
         self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
     }
 
-    /// It has completed a call. Within `tolerated` bytes of the newest one, it is current again.
+    /// Records the neighbor's final receipt for a call. It stops lagging once it is within `tolerated` bytes
+    /// of the newest call.
     pub(super) fn note_answer(&mut self, nonce: u64, tolerated: u64) {
         self.silent = false;
         self.excused.retain(|(excused, _)| *excused != nonce);
@@ -68,7 +69,7 @@ impl Lag {
 }
 
 impl Publisher {
-    /// Pings quiet neighbors that owe a roll call, and stops waiting for those that do not answer.
+    /// Pings idle neighbors with an unanswered roll call, and stops waiting for those that do not reply.
     pub(crate) fn check_lag(&mut self, env: &mut Env<'_>, now: Time) {
         let owes = |link: &Link| {
             self.roll_calls.iter().any(|call| !call.count && call.owing().any(|id| id == link.id))
@@ -106,8 +107,8 @@ impl Publisher {
         }
     }
 
-    /// Whether a call may end without a neighbor: retention will still hold what that one lacks when the
-    /// publisher has sent all that the end of this call allows.
+    /// Returns whether a call may end without a lagging neighbor's answer. It may if retention will still
+    /// hold the neighbor's missing messages after the publisher has used the window that this frees.
     pub(super) fn may_excuse(&self, env: &Env<'_>, id: LinkId, call: &Call) -> bool {
         let lag = &self.peers.by_id(id).lag;
         if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {
@@ -116,7 +117,7 @@ impl Publisher {
         let stream = call.messages.stream();
         let Some(latest) = env.store.find(stream, call.messages.last()) else { return false };
         let batch = window_cost(&latest.batch);
-        // It also lacks the messages that its oldest call is about.
+        // The neighbor also lacks the messages covered by its oldest call.
         let ahead = self.far_window_of(env.cx, 1) + call_interval(env.cx) + batch;
         let ahead = ahead * latest.cost() as u64 / batch;
         let room = env.store.room_for(stream.origin) as u64;
@@ -124,7 +125,7 @@ impl Publisher {
         lag.bytes_at(call.kept) + ahead + reserve <= room
     }
 
-    /// Notes which lagging neighbors a call ends without.
+    /// Records a call as unanswered for each lagging neighbor that it ends without.
     pub(super) fn note_excused(&mut self, env: &Env<'_>, call: &Call) {
         for link in call.owing().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
             let lag = &mut self.peers.of_mut(link).lag;

@@ -1,4 +1,4 @@
-//! Aggregated acknowledgements, which tell a publisher how far all members are.
+//! Aggregated acknowledgements, which report the progress of all members to a publisher.
 
 pub(super) mod aggregation;
 pub(super) mod lag;

@@ -16,65 +16,64 @@ use crate::publish::outgoing::Outgoing;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
-/// An own stream is asked about so often while a window is published: what arrived makes room a
-/// part at a time.
+/// Number of roll calls per publish window, so that the window reopens incrementally.
 const PARTS: usize = 16;
 
-/// Smallest part: a roll call costs each member some 90 bytes.
+/// Minimum bytes published between roll calls: each call costs every member about 90 bytes.
 const PART_MIN: usize = 64 * 1024;
 
-/// Questions of the application that wait for their answer at a time.
+/// Maximum number of pending delivery queries.
 const COUNTS_MAX: usize = 4096;
 
-/// Roll calls for them that are open at a time; later questions share the next one.
+/// Maximum number of open roll calls for delivery queries. Further queries share the next call.
 const CALLS_AT_ONCE: usize = 16;
 
-/// When not everybody had it, the members are asked again after this long, and then after twice
-/// as long each time.
+/// Initial delay before a query is retried because some members lacked the message. Doubles with each retry.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Longest such pause; after this long they are asked again too if a call has not ended, as it
-/// may wait for somebody who is gone.
+/// Maximum retry delay of a query. Also the timeout of an unfinished call, which may be waiting for a
+/// departed member.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Calls a second with many channels, for queries and for a waiting publisher. Together they stay below the
-/// 1024 that a neighbor passes on.
+/// Roll calls per second with many channels, for queries and for a blocked publisher. The sum stays below the
+/// 1024 that a neighbor forwards.
 const CALLS_PER_SECOND: [usize; 2] = [384, 128];
 
 /// Above this many queries, a pass over them for each event costs too much (a guess).
 const MANY_QUERIES: usize = 64;
 
-/// With many channels, the pause between two passes over many queries, and after the rate limit was hit.
+/// With many channels, the minimum interval between scans of many queries, and the retry delay at the rate
+/// limit.
 const PASS_PAUSE: Duration = Duration::from_millis(10);
 
-/// As many questions wait for their answers as may: this number.
+/// The limit of pending delivery queries was reached. Holds the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{0} delivery queries are pending, which is the limit: query only the last message")]
 pub struct TooManyCounts(pub usize);
 
-/// A query of the application: how many members have a message?
+/// An application's query for the number of members that have a message.
 #[derive(Debug)]
 struct DeliveryQuery {
     token: u64,
     channel: ChannelName,
     sequence: Sequence,
     until: Time,
-    /// How many there are; none before this node knows them.
+    /// Number of members expected to receive the message, once the membership is known.
     of: Option<usize>,
-    /// The most there were.
+    /// Highest number of other members seen during the query.
     most: usize,
-    /// The most that had it at a time.
+    /// Highest number of members that any one call found to have the message.
     have: usize,
-    /// The same since the number of members last changed.
+    /// Highest delivery count since the member count last changed.
     confirmed: usize,
-    /// That number, and whether it has changed.
+    /// The last seen number of other members, and whether it has changed during the query.
     members: Option<usize>,
     churned: bool,
-    /// The last call for it.
+    /// Nonce of the query's latest roll call.
     call: Option<u64>,
-    /// It came to its end.
+    /// Whether a roll call for the query has completed.
     answered: bool,
-    /// When the next one is due, and the pause after that.
+    /// When the next roll call is due, and the backoff after it.
     again: Time,
     pause: Duration,
 }
@@ -98,15 +97,15 @@ enum Purpose {
 pub(crate) struct DeliveryQueries {
     next: u64,
     waiting: Vec<DeliveryQuery>,
-    /// With many channels, many queries are not looked at again before this time.
+    /// Earliest time of the next scan, when there are many channels and many queries.
     resting_until: Time,
-    /// With many channels, limits the calls for queries and those for a waiting publisher.
+    /// Rate limits with many channels, for query calls and for the calls of a blocked publisher.
     calls: [TokenBucket; 2],
 }
 
 impl DeliveryQueries {
-    /// The uncommitted messages of each channel are numbered from 1 in a new epoch. Questions
-    /// about earlier ones end with what is known.
+    /// Renumbers pending queries for a new epoch, in which uncommitted messages restart at 1. Queries about
+    /// committed messages end with their current count.
     pub(in crate::publish) fn renumber(
         &mut self,
         now: Time,
@@ -146,7 +145,7 @@ impl Publisher {
         }
         let token = self.queries.next;
         self.queries.next += 1;
-        // One that the filter kept here reaches nobody.
+        // A message that the filter kept local reaches no member.
         let until = if sequence == Sequence::ZERO { now } else { now + within };
         self.queries.waiting.push(DeliveryQuery {
             token,
@@ -169,7 +168,7 @@ impl Publisher {
         Ok(token)
     }
 
-    /// Answers what can be answered, and asks for the rest.
+    /// Completes finished delivery queries, and starts roll calls for the others.
     pub(in crate::publish) fn tend_counts(&mut self, env: &mut Env<'_>, now: Time) {
         if self.queries.waiting.is_empty() {
             return;
@@ -194,7 +193,7 @@ impl Publisher {
         }
     }
 
-    /// Ends the questions whose answer is known, or whose time is over.
+    /// Completes the queries that have an answer or have timed out.
     fn answer_counts(&mut self, env: &mut Env<'_>, now: Time) {
         let informed = env.membership.is_synced() && env.links.has_neighbors();
         let complete = env.membership.members().is_complete();
@@ -208,13 +207,13 @@ impl Publisher {
             }
             count.members = informed.then_some(others);
             count.most = count.most.max(others);
-            // Who joins later does not get it; who goes meanwhile need not.
+            // Members that join later do not receive the message, and those that leave need not.
             let of = if informed { *count.of.insert(count.of.unwrap_or(others).min(others)) } else { others };
             let over = now >= count.until;
             if let Some(call) = count.call.and_then(|nonce| self.roll_calls.get(nonce)) {
                 count.note(self.members_with(env, call));
             }
-            // Of more members than are known their number is an estimate: one full round is all.
+            // With a sampled member table the total is an estimate, so one completed call ends the query.
             let everybody = count.confirmed >= of.max(1) && (count.answered || !count.churned);
             let committed =
                 self.publishing.position(&count.channel, |own| own.committed) >= Some(count.sequence);
@@ -237,7 +236,7 @@ impl Publisher {
         self.queries.waiting = waiting;
     }
 
-    /// A channel in which something is to be counted now.
+    /// Returns a channel with a query that is due for a roll call.
     fn next_to_count(&self, now: Time) -> Option<ChannelName> {
         let due = self.queries.waiting.iter().filter(|count| self.is_due(now, count));
         due.map(|count| count.channel.clone()).next()
@@ -252,7 +251,7 @@ impl Publisher {
         self.roll_calls.iter().filter(|call| call.asker.is_none() && call.count).count()
     }
 
-    /// One call for all questions about a channel.
+    /// Starts one roll call for all due queries of a channel.
     fn call_to_count(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
         let nonce = env.cx.rng.number();
         let mut waiting = std::mem::take(&mut self.queries.waiting);
@@ -262,7 +261,7 @@ impl Publisher {
         for count in about {
             let (first, last) = range.unwrap_or((count.sequence, count.sequence));
             range = Some((first.min(count.sequence), last.max(count.sequence)));
-            // Trees may have been broken: from the second time on everybody asks everybody.
+            // Trees may be broken, so retries use all links.
             again |= count.call.is_some();
             count.call = Some(nonce);
             count.again = now + PAUSE_MAX;
@@ -279,7 +278,7 @@ impl Publisher {
 
     // ---- how far all are ---------------------------------------------------
 
-    /// Asks how far the members are, once another part of the window was published in a channel.
+    /// Starts a roll call once a channel has published another `call_interval` bytes.
     pub(in crate::publish) fn ask_after_batch(
         &mut self,
         env: &mut Env<'_>,
@@ -295,7 +294,8 @@ impl Publisher {
         self.ask_how_far(env, now);
     }
 
-    /// Asks at once if somebody waits to publish more, in the channels that have sent all they accepted.
+    /// Starts roll calls immediately if a publisher is blocked, in the channels that have sent all accepted
+    /// messages.
     pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
         if !self.publishing.turned_away.any() {
             return;
@@ -309,7 +309,7 @@ impl Publisher {
         }
     }
 
-    /// Asks about the last sent message of a channel.
+    /// Starts a flow control roll call for a channel's last sent message.
     fn call_for_window(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
         let last = self.publishing.position(channel, |own| own.flooded).unwrap_or_default();
         let (nonce, route) = (env.cx.rng.number(), env.broadcast.own_route(&mut broadcast_env!(env), now));
@@ -328,27 +328,29 @@ impl Publisher {
         may
     }
 
-    /// Makes the calls that the rate limit has put off.
+    /// Starts the roll calls that the rate limit deferred.
     pub(super) fn resume_calls(&mut self, env: &mut Env<'_>, now: Time) {
         if self.publishing.used() > CALLED_APART {
             self.ask_how_far(env, now);
         }
     }
 
-    /// Bytes that members may lack which keep up. Twice what neighbors may, as theirs are on the
-    /// way for longer; and half of this node's share of three quarters of what is retained, as those
-    /// who published before it had larger ones. At least two of the largest messages.
+    /// Returns the mesh-wide window: the bytes that members that keep up may lack.
+    ///
+    /// It is twice the neighbor window, since these bytes are in flight for longer. It is capped at half of
+    /// this node's share of three quarters of retention, since earlier publishers had larger shares. It
+    /// always fits two messages of the maximum size.
     pub(in crate::publish) fn far_window(&self, cx: &Context) -> u64 {
         self.far_window_of(cx, self.publishing.active_publishers.count())
     }
 
-    /// The same for each of this many publishers.
+    /// Returns the mesh-wide window per publisher, for a given number of publishers.
     pub(super) fn far_window_of(&self, cx: &Context, publishers: usize) -> u64 {
         let share = cx.config.retention_bytes / 8 * 3 / publishers;
         (cx.config.publish_window_bytes * 2).min(share).max(cx.config.max_message * 2) as u64
     }
 
-    /// Whether so much of what was sent has arrived that more may be published.
+    /// Returns whether at least an eighth of the mesh-wide window is free.
     pub(in crate::publish) fn is_reached(&self, cx: &Context) -> bool {
         let window = self.far_window(cx);
         self.publishing.unreached_bytes() <= window - window / 8
@@ -366,10 +368,10 @@ impl Publisher {
         self.begin_call(env, now, None, call, bytes);
     }
 
-    /// An own call has come to its end.
+    /// Applies the result of a completed local roll call to the window and the queries.
     pub(super) fn on_roll(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
-        // The count of a channel that was released meanwhile has begun anew.
+        // The byte count restarts if the channel was released meanwhile.
         self.publishing.update(channel, |Outgoing { spread, .. }| {
             spread.reached = spread.reached.max(call.bytes.min(spread.called));
         });
@@ -384,8 +386,8 @@ impl Publisher {
         self.tell_ready(env);
     }
 
-    /// How many have the messages of an own call, as far as is known. Neighbors of earlier
-    /// releases are not asked: they acknowledge.
+    /// Returns the number of members known to have the messages of a local call. Neighbors of earlier
+    /// releases get no roll calls, and are counted by their acknowledgements.
     fn members_with(&self, env: &Env<'_>, call: &Call) -> usize {
         let channel = &call.messages.stream().channel;
         let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);

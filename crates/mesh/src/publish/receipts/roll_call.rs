@@ -19,23 +19,22 @@ use crate::publish::{Env, Publisher};
 use crate::store::Store;
 use crate::time::Time;
 
-/// How often progress is told and paces are looked at, while a call is open.
+/// Interval between progress reports and rate checks while a call is open.
 const TICK: Duration = Duration::from_millis(250);
 
-/// When members are counted, those that do not keep up are waited for this long: they may have
-/// caught up meanwhile.
+/// How long a counting call waits for slow neighbors, which may have caught up.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Who was not asked here [`slow_after`](crate::Config::slow_after) ago and lacks what was there then comes
-/// from another neighbor. It has to take something within this time, a quarter of the least rate: else
-/// each that it turns to would wait for it as long as the first (a guess).
+/// Probation period for a lagging neighbor that switched over from another upstream: it was not queried here
+/// [`slow_after`](crate::Config::slow_after) ago and lacks messages from then. It must reach a quarter of
+/// `min_rate` within this time. Otherwise each new upstream would wait for it as long as the first (a guess).
 const LATE: Duration = Duration::from_secs(2);
 
-/// A call ends after this long, whatever is missing: 8 MiB at 64 KiB/s take 128 s.
+/// Maximum lifetime of a roll call: 8 MiB at 64 KiB/s take 128 s.
 const LIFETIME: Duration = Duration::from_secs(180);
 
-/// Calls one neighbor may pass on in [`ALLOWED_IN`]: 16 for each 8 MiB of an origin, or 500 MB/s
-/// of all origins behind it.
+/// Maximum number of calls that one neighbor may send per [`ALLOWED_IN`]. At 16 calls per 8 MiB, this allows
+/// 500 MB/s from all origins behind it.
 const ALLOWED: usize = 1024;
 
 /// See [`ALLOWED`].
@@ -55,7 +54,7 @@ impl Publisher {
         }
         let stream = call.messages.stream();
         if !allowed || stream.origin == env.cx.me.node || self.roll_calls.knows(call.nonce) {
-            // Whoever asked first counts this node.
+            // This node is counted only by the first neighbor that asked.
             let (position, nonce) = (self.comes_to(env, Some(from), &call.messages), call.nonce);
             let receipt = Receipt { nonce, position, members: 0, complete: true };
             return env.cx.send_control(from, ControlFrame::Receipt(receipt));
@@ -63,7 +62,7 @@ impl Publisher {
         self.begin_call(env, now, Some(from), call, 0);
     }
 
-    /// Asks all whom the call goes on to.
+    /// Opens a roll call and sends it to the downstream neighbors.
     pub(super) fn begin_call(
         &mut self,
         env: &mut Env<'_>,
@@ -112,8 +111,8 @@ impl Publisher {
         self.end_if_done(env, now, nonce);
     }
 
-    /// Up to where this node is done with a stream that is asked about. If it does without it, the
-    /// neighbor that keeps it knows best whether it is there.
+    /// Returns this node's position in a call's stream. If the upstream neighbor suppresses the stream for
+    /// this node, the messages count as received, since that neighbor knows whether it has them.
     fn comes_to(&self, env: &Env<'_>, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
         let position = env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0;
         let kept =
@@ -121,7 +120,8 @@ impl Publisher {
         if kept { position.max(messages.last()) } else { position }
     }
 
-    /// The position that answers a call. One that paces the publisher waits for the application too.
+    /// Returns the position to report for a call. A flow control call also waits for the application to
+    /// consume the messages.
     fn position_for(&self, env: &Env<'_>, call: &Call) -> Sequence {
         let position = self.comes_to(env, call.asker, &call.messages);
         let consumed =
@@ -135,7 +135,7 @@ impl Publisher {
 
     // ---- answering ---------------------------------------------------------
 
-    /// A stream came further here: calls may have waited for that.
+    /// Ends the roll calls that a stream's progress has completed.
     pub(crate) fn answer_calls(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.roll_calls.is_empty() {
             return;
@@ -179,7 +179,7 @@ impl Publisher {
         }
     }
 
-    /// Ends a call once this node, and all behind it that keep up, have come so far.
+    /// Ends a call once this node and all downstream members that keep up have reached its last message.
     fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
@@ -208,15 +208,15 @@ impl Publisher {
         }
     }
 
-    /// Where this node is, and how many have the messages: itself, unless it published them, and
-    /// those behind it.
+    /// Returns this node's position and the number of members in its subtree that have the messages. The
+    /// count includes this node unless it is the publisher.
     fn count(&self, env: &Env<'_>, call: &Call) -> (Sequence, u32) {
         let (stream, last) = (call.messages.stream(), call.messages.last());
         let (position, whole_after) =
             (self.position_for(env, call), env.broadcast.streams().position_and_gap(env.cx, stream).1);
         let here = last <= position;
         let whole = whole_after < call.messages.first() || self.does_without(env.broadcast, stream);
-        // Those that do without have what this node keeps for them, and nothing before.
+        // Neighbors that opted out of the stream count only once this node has the messages for them.
         let waits = |id| !here && env.broadcast.is_unwanted_by(id, stream);
         let has_all = here && whole && call.asker.is_some();
         (position, call.behind(|link| !waits(link)).saturating_add(u32::from(has_all)))
@@ -224,7 +224,7 @@ impl Publisher {
 
     // ---- time --------------------------------------------------------------
 
-    /// Looks after everything that is open.
+    /// Runs the periodic work of all open roll calls and delivery queries.
     pub(crate) fn tend_calls(&mut self, env: &mut Env<'_>, now: Time) {
         self.judge_paces(env, now);
         self.end_calls_if_done(env, now);
@@ -236,14 +236,14 @@ impl Publisher {
         }
     }
 
-    /// A neighbor that lacks what this node had 10 s ago, and took less than the least rate since,
-    /// is left behind: origins wait for it no more.
+    /// Marks a neighbor as too slow if it lacks messages that this node had 10 s ago and has received less
+    /// than `min_rate` since. Publishers then stop waiting for it.
     fn judge_paces(&mut self, env: &mut Env<'_>, now: Time) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let within = |span: Duration| env.cx.config.min_rate as u128 * span.as_millis() / 1000;
         let (least, little) = (within(env.cx.config.slow_after), within(LATE) / 4);
         let before = calls.before(now, env.cx.config.slow_after);
-        // This node was asleep: what they answered is still to be read.
+        // After a local pause, the neighbors' receipts may still be unread.
         let asleep = now < env.cx.suspicion_paused_until;
         for call in calls.iter_mut() {
             let stream = call.messages.stream().clone();
@@ -281,8 +281,8 @@ impl Publisher {
         self.roll_calls = calls;
     }
 
-    /// Whether the messages after one up to another come to so many bytes. Those that are not
-    /// retained any more were as large as the others.
+    /// Returns whether the messages in `(after, through]` total at least `least` bytes. Evicted messages are
+    /// assumed to have the average size.
     fn come_to(
         &self,
         store: &Store,
@@ -306,7 +306,8 @@ impl Publisher {
         bytes * all >= least * found.min(all)
     }
 
-    /// Tells askers what is new. Where this node is, it says once for each stream.
+    /// Sends partial receipts upstream for calls that have progressed. The position is reported once per
+    /// stream.
     fn tell_progress(&mut self, env: &mut Env<'_>) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let mut said: BTreeSet<(LinkId, StreamId)> = BTreeSet::new();
@@ -323,7 +324,7 @@ impl Publisher {
         self.roll_calls = calls;
     }
 
-    /// A link carries nothing more.
+    /// Removes a lost link from all open roll calls.
     pub(crate) fn lose_calls(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         for nonce in self.roll_calls.lose(id) {
             self.roll_calls.end(nonce);
@@ -332,7 +333,8 @@ impl Publisher {
     }
 }
 
-/// Whether a neighbor may have refused the stream of a call: it has shown nothing of it, and follows few.
+/// Returns whether a neighbor may have dropped a call's stream: the origin exceeds its legacy stream limit,
+/// and it has acknowledged nothing of the stream.
 fn may_never_answer(env: &Env<'_>, id: LinkId, call: &Call) -> bool {
     let stream = call.messages.stream();
     env.links.get(id).is_some_and(|link| {
