@@ -71,7 +71,7 @@ pub(crate) struct SeenMessages {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum News {
+enum Novelty {
     /// Never seen.
     New,
     /// Already seen, but this copy has more hops left.
@@ -81,11 +81,11 @@ enum News {
 }
 
 impl SeenMessages {
-    fn look(&self, key: &SeenKey, hops_left: u32) -> News {
+    fn classify(&self, key: &SeenKey, hops_left: u32) -> Novelty {
         match self.seen.get(key) {
-            None => News::New,
-            Some(before) if hops_left > *before => News::Further,
-            Some(_) => News::Old,
+            None => Novelty::New,
+            Some(before) if hops_left > *before => Novelty::Further,
+            Some(_) => Novelty::Old,
         }
     }
 
@@ -129,14 +129,14 @@ impl BestEffort {
     pub(crate) fn send_local(&mut self, cx: &mut Context, links: &Links, message: Aside, hops: u32) {
         let local = Local { hops_left: hops.saturating_sub(1), hops: 0, message };
         self.seen.note(seen_key(&local.message), hops);
-        self.pass_on_local(cx, links, &local, None);
+        self.forward_local(cx, links, &local, None);
     }
 
     pub(crate) fn on_local(&mut self, env: &mut Env<'_>, from: LinkId, local: Local) {
         let content = local.message.content();
         let origin = content.stream.origin;
         let own = origin == env.cx.me.node;
-        if own || self.seen.look(&seen_key(&local.message), local.hops_left) == News::Old {
+        if own || self.seen.classify(&seen_key(&local.message), local.hops_left) == Novelty::Old {
             env.cx.stats.duplicates += 1;
             return;
         }
@@ -159,26 +159,26 @@ impl BestEffort {
         if !valid {
             return self.on_bad_signature(env.cx, from);
         }
-        let news = self.seen.look(&seen_key(&local.message), local.hops_left);
-        if news == News::Old {
+        let novelty = self.seen.classify(&seen_key(&local.message), local.hops_left);
+        if novelty == Novelty::Old {
             env.cx.stats.duplicates += 1;
             return;
         }
         self.seen.note(seen_key(&local.message), local.hops_left);
         let hops = local.hops.saturating_add(1);
-        let propagates = if news == News::New {
+        let propagates = if novelty == Novelty::New {
             let lane = DeliveryLane::Local { hops_left: local.hops_left };
-            self.judge_and_deliver(env, &local.message, lane, hops)
+            self.filter_and_deliver(env, &local.message, lane, hops)
         } else {
             true
         };
         if propagates && local.hops_left > 0 {
             let onward = Local { hops_left: local.hops_left - 1, hops, message: local.message };
-            self.pass_on_local(env.cx, env.links, &onward, Some(from));
+            self.forward_local(env.cx, env.links, &onward, Some(from));
         }
     }
 
-    fn pass_on_local(&mut self, cx: &mut Context, links: &Links, local: &Local, except: Option<LinkId>) {
+    fn forward_local(&mut self, cx: &mut Context, links: &Links, local: &Local, except: Option<LinkId>) {
         for id in links.flooding_ids() {
             let low = links.get(id).is_some_and(|link| link.level == Level::Low);
             if Some(id) == except {
@@ -203,13 +203,13 @@ impl BestEffort {
         remaining_ms: u32,
     ) {
         self.seen.note(seen_key(&message), u32::MAX);
-        self.pass_on_volatile(cx, links, &Volatile { remaining_ms, hops: 0, message }, None);
+        self.forward_volatile(cx, links, &Volatile { remaining_ms, hops: 0, message }, None);
     }
 
     pub(crate) fn on_volatile(&mut self, env: &mut Env<'_>, from: LinkId, volatile: Volatile) {
         let origin = volatile.message.content().stream.origin;
         let own = origin == env.cx.me.node;
-        if own || self.seen.look(&seen_key(&volatile.message), 0) != News::New {
+        if own || self.seen.classify(&seen_key(&volatile.message), 0) != Novelty::New {
             env.cx.stats.duplicates += 1;
             return;
         }
@@ -239,7 +239,7 @@ impl BestEffort {
             return self.on_bad_signature(env.cx, from);
         }
         let key = seen_key(&volatile.message);
-        if self.seen.look(&key, 0) != News::New {
+        if self.seen.classify(&key, 0) != Novelty::New {
             env.cx.stats.duplicates += 1;
             return;
         }
@@ -248,11 +248,11 @@ impl BestEffort {
         if !content.key.is_empty() {
             let key = (content.stream.origin, content.stream.channel.clone(), content.key.clone());
             if !self.seen.is_latest(key, (content.stream.epoch, content.number)) {
-                return; // a later value of the key is on its way already
+                return; // superseded by a later value of the key
             }
         }
         let hops = volatile.hops.saturating_add(1);
-        if !self.judge_and_deliver(env, &volatile.message, DeliveryLane::Volatile, hops) {
+        if !self.filter_and_deliver(env, &volatile.message, DeliveryLane::Volatile, hops) {
             return;
         }
         // Each hop deducts the link's one-way delay, at least 1 ms, so the message always expires.
@@ -260,7 +260,7 @@ impl BestEffort {
         let used = u32::try_from(link_ms).unwrap_or(u32::MAX).max(1);
         if volatile.remaining_ms > used {
             let remaining_ms = volatile.remaining_ms - used;
-            self.pass_on_volatile(
+            self.forward_volatile(
                 env.cx,
                 env.links,
                 &Volatile { remaining_ms, hops, message: volatile.message },
@@ -269,7 +269,7 @@ impl BestEffort {
         }
     }
 
-    fn pass_on_volatile(
+    fn forward_volatile(
         &mut self,
         cx: &mut Context,
         links: &Links,
@@ -317,7 +317,7 @@ impl BestEffort {
     }
 
     /// Evaluates the filter once, delivers the message if allowed, and returns whether to forward it.
-    fn judge_and_deliver(
+    fn filter_and_deliver(
         &mut self,
         env: &mut Env<'_>,
         message: &Aside,
@@ -394,16 +394,16 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_may_travel_further_is_news() {
+    fn copy_with_more_hops_is_not_a_duplicate() {
         let mut asides = SeenMessages::default();
-        assert_eq!(asides.look(&key(1), 2), News::New);
+        assert_eq!(asides.classify(&key(1), 2), Novelty::New);
         asides.note(key(1), 2);
-        assert_eq!(asides.look(&key(1), 2), News::Old);
-        assert_eq!(asides.look(&key(1), 3), News::Further);
+        assert_eq!(asides.classify(&key(1), 2), Novelty::Old);
+        assert_eq!(asides.classify(&key(1), 3), Novelty::Further);
     }
 
     #[test]
-    fn the_memory_is_bounded() {
+    fn seen_and_latest_caches_are_bounded() {
         let mut asides = SeenMessages::default();
         for n in 1..=(SEEN_MAX as u64 + 10) {
             asides.note(key(n), 0);

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_may_refer_to_itself_and_to_earlier_modules() {
+    fn module_may_refer_to_itself_and_earlier_modules() {
         check("links/dial.rs", "use crate::{config::Config, links::{self, Link}};", &[]);
         check("links/dial.rs", "use super::{overlay, *}; use super::super::config::Config;", &[]);
         check("links/mod.rs", "use self::overlay::A; mod tests { use super::*; }", &[]);
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_to_a_later_module_is_found_in_every_form() {
+    fn reference_to_later_module_is_found_in_every_form() {
         for code in [
             "use crate::overlay::View;",
             "pub(crate) use crate::overlay as other;",
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_names_the_line_and_both_modules() {
+    fn finding_names_the_line_and_both_modules() {
         let found = findings(LIB, &[("links/mod.rs", "use crate::{\n    config,\n    overlay,\n};")]);
         let expected = "src/links/mod.rs:3: layer order: `links` must not refer to `overlay`";
         assert!(found[0].to_string().starts_with(expected), "{found:?}");
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_must_list_exactly_the_declared_modules() {
+    fn table_must_list_exactly_the_declared_modules() {
         let texts = |lib: &str| findings(lib, &[]).iter().map(Finding::to_string).collect::<Vec<_>>();
         for module in ["mod store;", "pub mod store {}"] {
             let expected = format!("src/lib.rs:6: layer table: add `store` to the table in {TABLE}");
@@ -417,13 +417,13 @@ mod tests {
     }
 
     #[test]
-    fn an_inline_module_of_the_root_is_checked() {
+    fn inline_module_of_the_root_is_checked() {
         let lib = LIB.replace("mod config;", "mod config { use crate::links::Link; }");
         assert_eq!(findings(&lib, &[])[0].rule, "layer order");
     }
 
     #[test]
-    fn a_confined_type_is_found_outside_its_module() {
+    fn confined_type_is_found_outside_its_module() {
         for code in [
             "impl Node {}",
             "impl fmt::Debug for Node {}",
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variant_may_share_the_name_of_a_confined_type() {
+    fn variant_may_share_the_name_of_a_confined_type() {
         check("overlay/mod.rs", "enum Key<T> { A, Node(T) } fn f() { Key::Node(1); Self::Node(2); }", &[]);
         check("overlay/mod.rs", "enum Key { Core(Node) }", &["confined type"]);
         check("overlay/mod.rs", "enum Key {} struct A { core: Node }", &["confined type"]);

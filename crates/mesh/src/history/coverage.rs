@@ -9,7 +9,7 @@ use crate::input::LinkId;
 pub(crate) struct Coverage {
     custodian_answered: bool,
     custodian_lost: bool,
-    staying_answered: bool,
+    any_custodian_answered: bool,
     /// Lists that omit entries which may be unread, by open link; `None` is this node's own.
     truncated: BTreeSet<Option<LinkId>>,
     overflowed: bool,
@@ -17,12 +17,12 @@ pub(crate) struct Coverage {
 
 impl Coverage {
     /// Records an answer from a custodian, even one that has just joined.
-    pub(super) const fn note_staying_answer(&mut self) {
-        self.staying_answered = true;
+    pub(super) const fn note_any_custodian_answer(&mut self) {
+        self.any_custodian_answered = true;
     }
 
-    pub(super) const fn has_staying_answer(&self) -> bool {
-        self.staying_answered
+    pub(super) const fn has_any_custodian_answer(&self) -> bool {
+        self.any_custodian_answered
     }
 
     /// Records an answer from a custodian that was already in the mesh.

@@ -13,7 +13,7 @@ use peerchannel_wire::{
 };
 
 use super::coverage::Coverage;
-use super::part::{Got, Part, Unit, count, units, values};
+use super::part::{HistoryItem, Part, ReceivedBatch, count, units, values};
 use super::reader::CLOCKS_DIFFER_MS;
 use crate::context::{Span, united, without};
 use crate::input::LinkId;
@@ -68,13 +68,13 @@ pub(crate) struct Pulling {
     /// Whether the neighbor has sent its answer, which lists the refused and deferred ranges.
     pub(super) answered: bool,
     /// Whether any pulled batch has arrived.
-    pub(super) brought: bool,
+    pub(super) received_any: bool,
     awaited: Vec<(Key, Span)>,
 }
 
 impl Pulling {
     /// Removes spans from the awaited ranges.
-    fn came(&mut self, key: Key, spans: &[Span]) {
+    fn remove_awaited(&mut self, key: Key, spans: &[Span]) {
         let rest = |(other, awaited): (Key, Span)| {
             let rest = if other == key { without(&[awaited], spans) } else { vec![awaited] };
             rest.into_iter().map(move |span| (other, span))
@@ -83,7 +83,7 @@ impl Pulling {
     }
 
     /// Returns whether every pulled range has arrived or was refused.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.answered && self.awaited.is_empty()
     }
 }
@@ -104,7 +104,7 @@ pub(crate) struct Fetch {
     /// Memory limit in bytes. Above it, the oldest batches are evicted.
     bytes_max: usize,
     /// Publish time up to which batches were evicted, in ms since 1970.
-    gone_ms: u64,
+    evicted_through_ms: u64,
     /// Number of latest values wanted.
     values: u64,
     /// Neighbors with an outstanding list request, and the deadline of each.
@@ -112,15 +112,15 @@ pub(crate) struct Fetch {
     pub(super) listing: Listing,
     /// Whether a list already covers the request.
     pub(super) enough: bool,
-    unnamed_wanted: bool,
+    unlisted_wanted: bool,
     pub(super) coverage: Coverage,
     /// The publisher to exclude: this node, when resuming from a cursor with echo disabled, as in live
     /// delivery.
-    silent: Option<NodeId>,
+    excluded_origin: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
     /// Consecutive empty answers per neighbor. At `IDLE_MAX`, the neighbor is skipped.
     idle: BTreeMap<LinkId, u32>,
-    pub(super) rests_until: Time,
+    pub(super) backoff_until: Time,
 }
 
 /// Number of consecutive empty answers after which a neighbor is no longer pulled from.
@@ -134,7 +134,7 @@ impl Fetch {
         echo: bool,
         bytes_max: usize,
     ) -> Self {
-        let silent = (matches!(wanted, Wanted::From(_)) && !echo).then_some(own.0.0);
+        let excluded_origin = (matches!(wanted, Wanted::From(_)) && !echo).then_some(own.0.0);
         Self {
             channel,
             wanted,
@@ -144,17 +144,17 @@ impl Fetch {
             bytes: 0,
             pulled_bytes: 0,
             bytes_max,
-            gone_ms: 0,
+            evicted_through_ms: 0,
             values: 0,
             asked: BTreeMap::new(),
             listing: Listing::Unasked,
             enough: false,
-            unnamed_wanted: false,
+            unlisted_wanted: false,
             coverage: Coverage::default(),
-            silent,
+            excluded_origin,
             pulling: None,
             idle: BTreeMap::new(),
-            rests_until: Time::ZERO,
+            backoff_until: Time::ZERO,
         }
     }
 
@@ -163,9 +163,14 @@ impl Fetch {
     }
 
     /// Starts the fetch, taking the current stream positions as the cut.
-    pub(super) fn begin(&mut self, now: Time, wall_ms: u64, stand: impl Iterator<Item = (Key, Sequence)>) {
+    pub(super) fn begin(
+        &mut self,
+        now: Time,
+        wall_ms: u64,
+        positions: impl Iterator<Item = (Key, Sequence)>,
+    ) {
         self.began = Some((now, wall_ms));
-        for (key, position) in stand {
+        for (key, position) in positions {
             self.cut.entry(key).or_insert(position);
         }
         if let Wanted::From(cursor) = &self.wanted {
@@ -196,7 +201,7 @@ impl Fetch {
     pub(super) fn is_answered_by_transients_only(&self) -> bool {
         self.listing == Listing::Answered
             && !self.enough
-            && !self.coverage.has_staying_answer()
+            && !self.coverage.has_any_custodian_answer()
             && self.parts.is_empty()
     }
 
@@ -220,7 +225,12 @@ impl Fetch {
     }
 
     /// Adds the ranges that a neighbor retains to the wanted ranges. `None` stands for this node's store.
-    pub(super) fn take_list(&mut self, neighbor: Option<LinkId>, ranges: &[StreamRange], ends: &[Position]) {
+    pub(super) fn add_listed_ranges(
+        &mut self,
+        neighbor: Option<LinkId>,
+        ranges: &[StreamRange],
+        ends: &[Position],
+    ) {
         let mut listed = 0_u64;
         let mut values: BTreeMap<Key, Vec<Span>> = BTreeMap::new();
         for range in ranges {
@@ -292,7 +302,7 @@ impl Fetch {
         // Prefer the cut if it is known: a neighbor may be behind or ahead of it.
         let last = self.cut.get(&key).copied().unwrap_or(last);
         let none = matches!(self.wanted, Wanted::Last(0));
-        let unwanted = none || first > last || Some(key.0) == self.silent;
+        let unwanted = none || first > last || Some(key.0) == self.excluded_origin;
         if unwanted || (self.parts.len() >= PARTS_MAX && !self.parts.contains_key(&key)) {
             if !unwanted {
                 self.coverage.note_overflow();
@@ -310,9 +320,9 @@ impl Fetch {
 
     /// Marks the tails of streams that no neighbor listed as wanted, once per fetch. A neighbor may have
     /// skipped such a stream and can fetch it on demand. Returns whether there are any.
-    pub(super) fn want_unnamed(&mut self) -> bool {
+    pub(super) fn want_unlisted(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
-        if self.enough || std::mem::replace(&mut self.unnamed_wanted, true) {
+        if self.enough || std::mem::replace(&mut self.unlisted_wanted, true) {
             return false;
         }
         let unnamed =
@@ -339,8 +349,8 @@ impl Fetch {
         let with_body = batch.messages().filter(|(_, body)| matches!(body, Body::Payload(_)));
         let bodies = united(with_body.map(|(sequence, _)| (sequence, sequence)).collect());
         if let Some(pulling) = &mut self.pulling {
-            pulling.came(key, &bodies);
-            pulling.brought = true;
+            pulling.remove_awaited(key, &bodies);
+            pulling.received_any = true;
         }
         let Some(part) = self.parts.get_mut(&key) else { return };
         if batch.last() < part.first || batch.first() > part.last {
@@ -349,7 +359,7 @@ impl Fetch {
         // Values from the same batch arrive separately.
         let alone = part.values.as_ref().and_then(|_| bodies.first());
         let place = alone.map_or(batch.first(), |(first, _)| *first);
-        let old = part.got.get(&place);
+        let old = part.received.get(&place);
         if old.is_some_and(|old| count(&old.bodies) >= count(&bodies)) {
             return;
         }
@@ -357,39 +367,40 @@ impl Fetch {
             self.pulled_bytes = self.pulled_bytes.saturating_add(batch.encoded().len());
             self.idle.remove(&pulling.link);
         }
-        let got = Got { cost: part.cost_of(batch, &bodies), batch: batch.clone(), hops, bodies };
-        self.bytes = self.bytes + got.cost - old.map_or(0, |old| old.cost);
-        part.got.insert(place, got);
+        let received =
+            ReceivedBatch { cost: part.cost_of(batch, &bodies), batch: batch.clone(), hops, bodies };
+        self.bytes = self.bytes + received.cost - old.map_or(0, |old| old.cost);
+        part.received.insert(place, received);
         // Eviction applies only above the limit or after an earlier eviction.
-        while (self.bytes > self.bytes_max || self.gone_ms > 0) && self.let_go() {}
+        while (self.bytes > self.bytes_max || self.evicted_through_ms > 0) && self.evict_oldest() {}
     }
 
     /// Evicts the oldest batch if the memory limit is exceeded or a newer batch was evicted, so that the
     /// history has no hole. Returns whether it evicted one.
-    fn let_go(&mut self) -> bool {
+    fn evict_oldest(&mut self) -> bool {
         // Clamp publish times, so that a future-dated message cannot cause others to be evicted.
         let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
         let heads = self.parts.iter().filter_map(|(key, part)| {
-            let (_, got) = part.got.first_key_value()?;
-            Some((got.batch.published_ms().min(latest), *key))
+            let (_, received) = part.received.first_key_value()?;
+            Some((received.batch.published_ms().min(latest), *key))
         });
         let Some((published_ms, key)) = heads.min() else { return false };
-        if self.bytes <= self.bytes_max && published_ms >= self.gone_ms {
+        if self.bytes <= self.bytes_max && published_ms >= self.evicted_through_ms {
             return false;
         }
-        self.gone_ms = self.gone_ms.max(published_ms);
+        self.evicted_through_ms = self.evicted_through_ms.max(published_ms);
         let Some(part) = self.parts.get_mut(&key) else { return false };
-        let Some((_, got)) = part.got.pop_first() else { return false };
-        self.bytes -= got.cost;
+        let Some((_, received)) = part.received.pop_first() else { return false };
+        self.bytes -= received.cost;
         match &mut part.values {
             Some(values) => {
-                let others = without(&got.bodies, values);
-                let mut let_go = std::mem::take(&mut part.values_let_go);
-                let_go.extend(without(&got.bodies, &others));
-                part.values_let_go = united(let_go);
-                *values = without(values, &got.bodies);
+                let others = without(&received.bodies, values);
+                let mut evicted = std::mem::take(&mut part.values_evicted);
+                evicted.extend(without(&received.bodies, &others));
+                part.values_evicted = united(evicted);
+                *values = without(values, &received.bodies);
             }
-            None => part.first = part.first.max(got.batch.last().min(part.last).next()),
+            None => part.first = part.first.max(received.batch.last().min(part.last).next()),
         }
         true
     }
@@ -410,7 +421,7 @@ impl Fetch {
         let range = |(key, (first, last)): &(Key, Span)| StreamRange::new(self.stream(*key), *first, *last);
         let ranges: Vec<StreamRange> = awaited.iter().filter_map(range).collect();
         if !ranges.is_empty() {
-            self.pulling = Some(Pulling { link, until, answered: false, brought: false, awaited });
+            self.pulling = Some(Pulling { link, until, answered: false, received_any: false, awaited });
         }
         ranges
     }
@@ -428,7 +439,7 @@ impl Fetch {
         let Some(pulling) = &mut self.pulling else { return };
         for range in ranges {
             let (key, span) = ((range.stream().origin, range.stream().epoch), (range.first(), range.last()));
-            pulling.came(key, &[span]);
+            pulling.remove_awaited(key, &[span]);
             if let (Some(reason), Some(part)) = (reason, self.parts.get_mut(&key)) {
                 part.refuse(pulling.link, span, reason);
             }
@@ -445,7 +456,7 @@ impl Fetch {
 
     /// Resets the idle counts of an exhaustive fetch, to retry busy or silent neighbors. Returns whether
     /// there were any.
-    pub(super) fn forgive_idle(&mut self) -> bool {
+    pub(super) fn reset_idle_counts(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
 
@@ -461,7 +472,7 @@ impl Fetch {
     // ---- the end -----------------------------------------------------------
 
     /// Excludes streams that are delivered live from their first message.
-    pub(super) fn leave_out(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
+    pub(super) fn exclude_live_streams(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
         let keys: Vec<Key> = self.parts.keys().filter(|key| !self.cut.contains_key(key)).copied().collect();
         for key in keys {
             if comes_live(&self.stream(key)) {
@@ -476,7 +487,7 @@ impl Fetch {
     pub(super) fn assemble(
         mut self,
         mut is_for: impl FnMut(Key, &Bytes, &Bytes, u32) -> bool,
-    ) -> (Vec<(Key, Unit)>, Cursor) {
+    ) -> (Vec<(Key, HistoryItem)>, Cursor) {
         let keys: Vec<Key> = self.parts.keys().copied().collect();
         if let (Wanted::From(cursor), Some(since_ms)) = (&self.wanted, self.since_ms()) {
             // A stream that the cursor does not list may still have begun before the cursor's time.
@@ -491,7 +502,7 @@ impl Fetch {
             // An exhaustive history prefers a spurious gap to a silent loss.
             units.retain(|(_, unit)| after_cursor || latest || !unit.is_hearsay());
             units.retain(|(_, unit)| match unit {
-                Unit::Message { key: name, .. } if latest => {
+                HistoryItem::Message { key: name, .. } if latest => {
                     *set_in.entry((key.0, name.clone())).or_insert(key.1) == key.1
                 }
                 _ => true,
@@ -508,7 +519,7 @@ impl Fetch {
             if messages == limit {
                 break;
             }
-            if let Unit::Message { key, payload, hops, .. } = &unit {
+            if let HistoryItem::Message { key, payload, hops, .. } = &unit {
                 // Values are visited newest first. An empty value deletes the key.
                 let old = latest && (!found.insert(key.clone()) || payload.is_empty());
                 if old || !is_for(keys[stream], key, payload, *hops) {
@@ -523,23 +534,23 @@ impl Fetch {
             // Drop leading gaps: earlier messages are simply outside the history.
             let mut begun = BTreeSet::new();
             items.retain(|(key, unit)| {
-                if matches!(unit, Unit::Message { .. }) {
+                if matches!(unit, HistoryItem::Message { .. }) {
                     begun.insert(*key);
                 }
                 begun.contains(key)
             });
         }
-        let cursor = self.stands_before(&items);
+        let cursor = self.cursor_before(&items);
         (items, cursor)
     }
 
-    fn stands_before(self, items: &[(Key, Unit)]) -> Cursor {
+    fn cursor_before(self, items: &[(Key, HistoryItem)]) -> Cursor {
         let latest = self.is_latest();
         let mut positions = self.cut;
         let mut since_ms = self.began.map_or(0, |(_, wall_ms)| wall_ms);
         if let Wanted::From(cursor) = self.wanted {
-            if !self.enough && !self.coverage.has_staying_answer() {
-                since_ms = cursor.since_ms; // the next run asks again for what was said since
+            if !self.enough && !self.coverage.has_any_custodian_answer() {
+                since_ms = cursor.since_ms; // the next run requests this period again
             }
             let mut unknown = Vec::new();
             // The neighbor that sent the baseline may be behind the cursor.
@@ -558,8 +569,8 @@ impl Fetch {
         }
         for (key, part) in &self.parts {
             // Trust only received batches, not the stream end that a neighbor claims.
-            if let Some((_, got)) = part.got.last_key_value() {
-                positions.entry(*key).or_insert(got.batch.last().min(part.last));
+            if let Some((_, received)) = part.received.last_key_value() {
+                positions.entry(*key).or_insert(received.batch.last().min(part.last));
             }
         }
         // Messages between the latest values count as read.

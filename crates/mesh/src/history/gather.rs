@@ -19,7 +19,7 @@ use peerchannel_wire::{
 };
 
 use super::fetch::{Fetch, Key, Listing, Pulling, Wanted};
-use super::part::Unit;
+use super::part::HistoryItem;
 use super::reader::CLOCKS_DIFFER_MS;
 use super::{Env, Histories, HistoryEvent};
 use crate::context::{Job, MessageId, Moment, Timer};
@@ -52,10 +52,10 @@ const PULL_WAIT: Duration = Duration::from_secs(5);
 
 /// Maximum time beyond `repair_limit` for a history that keeps arriving at `min_rate`. Live messages wait
 /// meanwhile (a guess: the default retention at 2 Mbit/s).
-const EARNED_MAX: Duration = Duration::from_secs(270);
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(270);
 
 /// Backoff after an answer that only deferred ranges.
-const REST: Duration = Duration::from_millis(100);
+const DEFERRED_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The past messages to deliver at the start of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,26 +135,26 @@ impl Histories {
         if env.store.is_truncated(&channel, part, &ranges) {
             fetch.coverage.note_truncated_list(None);
         }
-        fetch.take_list(None, &ranges, &ends);
+        fetch.add_listed_ranges(None, &ranges, &ends);
         fetch.enough |= fetch.since_ms().is_some_and(|since| since > complete);
         fetch.enough &= all;
         if !fetch.enough {
             for link in env.links.flooding_ids() {
-                self.ask_for_list(env, now, link, token);
+                self.request_list(env, now, link, token);
             }
         }
-        self.pursue_history(env, now, token);
+        self.advance_fetch(env, now, token);
     }
 
     /// Requests a neighbor's retained ranges for every open history request.
-    pub(crate) fn ask_for_history(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn request_lists(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
-            self.ask_for_list(env, now, id, token);
+            self.request_list(env, now, id, token);
         }
     }
 
-    fn ask_for_list(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, token: u64) {
+    fn request_list(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, token: u64) {
         let (history, interest) =
             (env.links.supports(id, Features::HISTORY), env.links.supports(id, Features::INTEREST));
         let Some(fetch) = self.fetches.get_mut(&token) else { return };
@@ -178,7 +178,7 @@ impl Histories {
     pub(crate) fn on_history_list(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, list: &HistoryList) {
         let asked = self.fetches.get_mut(&list.nonce).filter(|fetch| fetch.asked.contains_key(&from));
         let Some(fetch) = asked else { return };
-        fetch.take_list(Some(from), &list.ranges, &list.ends);
+        fetch.add_listed_ranges(Some(from), &list.ranges, &list.ends);
         if list.last {
             fetch.asked.remove(&from);
             fetch.listing = Listing::Answered;
@@ -190,11 +190,11 @@ impl Histories {
                 fetch.coverage.note_custodian_answer();
             }
             if env.links.get(from).is_some_and(|link| link.status.is_custodian()) {
-                fetch.coverage.note_staying_answer();
+                fetch.coverage.note_any_custodian_answer();
                 fetch.enough |= fetch.is_latest();
             }
 
-            self.pursue_history(env, now, list.nonce);
+            self.advance_fetch(env, now, list.nonce);
         }
     }
 
@@ -205,7 +205,7 @@ impl Histories {
     }
 
     /// Advances a history request, then either sets its timer or completes it.
-    pub(crate) fn pursue_history(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
+    pub(crate) fn advance_fetch(&mut self, env: &mut Env<'_>, now: Time, token: u64) {
         // Remove the fetch temporarily, because a step borrows the rest of the state.
         let Some(mut fetch) = self.fetches.remove(&token) else { return };
         match self.next_step(env, now, token, &mut fetch) {
@@ -215,7 +215,7 @@ impl Histories {
             }
             None => {
                 env.cx.timers.cancel(&Timer::History(token));
-                self.tell_history(env, token, fetch);
+                self.complete_fetch(env, token, fetch);
             }
         }
     }
@@ -223,16 +223,16 @@ impl Histories {
     /// Advances a fetch and returns its next deadline, or `None` if it has finished or timed out.
     fn next_step(&mut self, env: &mut Env<'_>, now: Time, token: u64, fetch: &mut Fetch) -> Option<Time> {
         let Some((began, _)) = fetch.began else { return Some(now + SETTLING) };
-        let earned = env.cx.config.transfer_time_at_min_rate(fetch.pulled_bytes).min(EARNED_MAX);
+        let earned = env.cx.config.transfer_time_at_min_rate(fetch.pulled_bytes).min(EXTRA_TIME_MAX);
         let limit = began + env.cx.config.repair_limit + earned;
         if now >= limit {
             return None;
         }
-        self.step_in_time(env, now, began, token, fetch).map(|until| until.min(limit))
+        self.step_before_deadline(env, now, began, token, fetch).map(|until| until.min(limit))
     }
 
     /// Advances a fetch that has not timed out. Returns its next deadline, or `None` if it has finished.
-    fn step_in_time(
+    fn step_before_deadline(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -245,20 +245,20 @@ impl Histories {
         if lists_until.is_some() && now < began + LIST_WAIT {
             return Some(began + LIST_WAIT);
         }
-        if !fetch.enough && now < began + SETTLING && self.may_meet_more(env) {
+        if !fetch.enough && now < began + SETTLING && self.expects_more_neighbors(env) {
             return Some(now + SETTLING_POLL);
         }
-        if self.take_own_history(env, fetch) {
+        if self.fill_from_store(env, fetch) {
             return Some(now + SETTLING_POLL); // an own message is being signed
         }
         match &fetch.pulling {
-            Some(pulling) if pulling.is_over() => fetch.pulling = None,
+            Some(pulling) if pulling.is_complete() => fetch.pulling = None,
             Some(pulling) if now < pulling.until => return Some(pulling.until),
             Some(_) => fetch.count_idle(u32::MAX),
             None => {}
         }
-        if now < fetch.rests_until {
-            return Some(fetch.rests_until);
+        if now < fetch.backoff_until {
+            return Some(fetch.backoff_until);
         }
         let mut neighbors: Vec<(Duration, LinkId)> = env
             .links
@@ -275,7 +275,7 @@ impl Histories {
                 return Some(until);
             }
         }
-        if (lists_until.is_none() && fetch.want_unnamed()) || fetch.forgive_idle() {
+        if (lists_until.is_none() && fetch.want_unlisted()) || fetch.reset_idle_counts() {
             return Some(now);
         }
         // A cursor fetch with missing messages waits until there is a neighbor to pull from.
@@ -289,12 +289,12 @@ impl Histories {
     }
 
     /// Returns whether further neighbors, which may retain more, are likely to connect.
-    fn may_meet_more(&self, env: &Env<'_>) -> bool {
+    fn expects_more_neighbors(&self, env: &Env<'_>) -> bool {
         !env.membership.is_synced() || env.links.flooding().count() < env.membership.members().alive()
     }
 
     /// Fills missing ranges from the local store. Returns whether a wanted local message is still unsigned.
-    fn take_own_history(&self, env: &Env<'_>, fetch: &mut Fetch) -> bool {
+    fn fill_from_store(&self, env: &Env<'_>, fetch: &mut Fetch) -> bool {
         let mut unsigned = false;
         for (key, (first, last)) in fetch.missing() {
             let stream = fetch.stream(key);
@@ -326,11 +326,13 @@ impl Histories {
         fetch.refuse(&answer.later, None);
         fetch.refuse(&answer.gone, Some(GapReason::Gone));
         fetch.refuse(&answer.barred, Some(GapReason::Filtered));
-        if !answer.later.is_empty() && fetch.pulling.as_ref().is_some_and(|p| p.is_over() && !p.brought) {
+        if !answer.later.is_empty()
+            && fetch.pulling.as_ref().is_some_and(|p| p.is_complete() && !p.received_any)
+        {
             fetch.count_idle(1);
-            fetch.rests_until = now + REST;
+            fetch.backoff_until = now + DEFERRED_BACKOFF;
         }
-        self.pursue_history(env, now, answer.nonce);
+        self.advance_fetch(env, now, answer.nonce);
     }
 
     /// Returns whether a history or backfill pull from this neighbor awaits the message.
@@ -343,7 +345,7 @@ impl Histories {
     }
 
     /// Extends the channel's pull deadlines after a chunk of a pulled message arrived.
-    pub(crate) fn history_comes(&mut self, now: Time, stream: &StreamId) {
+    pub(crate) fn on_history_chunk(&mut self, now: Time, stream: &StreamId) {
         for fetch in self.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
             if let Some(pulling) = &mut fetch.pulling {
                 pulling.until = now + PULL_WAIT;
@@ -365,13 +367,13 @@ impl Histories {
             return;
         }
         if !env.cx.config.origin_auth {
-            return self.keep_history(env, now, &flood);
+            return self.store_history_batch(env, now, &flood);
         }
         let Some(signature) = flood.batch.signature().copied() else {
             return env.cx.report_violation(from, "an unsigned batch in a mesh with origin authentication");
         };
         if !env.cx.jobs.has_room(flood.batch.encoded().len()) {
-            return env.cx.overloaded("verifications"); // and pulled from another
+            return env.cx.overloaded("verifications"); // retried with another neighbor
         }
         let transcript = flood.batch.transcript(&env.cx.me.mesh, &flood.stream);
         let job = env.cx.jobs.add(Job::VerifyHistory { from, flood });
@@ -387,7 +389,7 @@ impl Histories {
         valid: bool,
     ) {
         if valid {
-            return self.keep_history(env, now, flood);
+            return self.store_history_batch(env, now, flood);
         }
         env.cx.stats.bad_signatures += 1;
         // The neighbor should have verified the batch before retaining it.
@@ -395,7 +397,7 @@ impl Histories {
     }
 
     /// Adds a verified history batch to the open fetches, and retains it for later requests.
-    fn keep_history(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood) {
+    fn store_history_batch(&mut self, env: &mut Env<'_>, now: Time, flood: &Flood) {
         let Flood { stream, hops, batch, .. } = flood;
         let hops = hops.saturating_add(1);
         let (mut over, mut values_only) = (Vec::new(), !env.publish.backfills().is_active(stream));
@@ -406,7 +408,7 @@ impl Histories {
                 if let Some(pulling) = &mut fetch.pulling {
                     pulling.until = now + PULL_WAIT;
                 }
-                if fetch.pulling.as_ref().is_some_and(Pulling::is_over) {
+                if fetch.pulling.as_ref().is_some_and(Pulling::is_complete) {
                     over.push(*token);
                 }
             }
@@ -415,7 +417,13 @@ impl Histories {
         for (sequence, body) in batch.messages() {
             if let peerchannel_wire::Body::Payload(payload) = body
                 && !self
-                    .judge_past(env, stream, &batch.key(sequence).cloned().unwrap_or_default(), payload, hops)
+                    .filter_history_message(
+                        env,
+                        stream,
+                        &batch.key(sequence).cloned().unwrap_or_default(),
+                        payload,
+                        hops,
+                    )
                     .propagates()
             {
                 barred.push(sequence);
@@ -437,11 +445,11 @@ impl Histories {
             }
         }
         for token in over {
-            self.pursue_history(env, now, token);
+            self.advance_fetch(env, now, token);
         }
     }
 
-    fn judge_past(
+    fn filter_history_message(
         &mut self,
         env: &mut Env<'_>,
         stream: &StreamId,
@@ -474,7 +482,7 @@ impl Histories {
         }
     }
 
-    fn tell_history(&mut self, env: &mut Env<'_>, token: u64, mut fetch: Fetch) {
+    fn complete_fetch(&mut self, env: &mut Env<'_>, token: u64, mut fetch: Fetch) {
         let channel = fetch.channel.clone();
         // The last member of a mesh has no peer to query, so its own retention is complete.
         let others = env.links.has_neighbors()
@@ -497,7 +505,7 @@ impl Histories {
                 "a history request was not answered: the history may be incomplete"
             );
         }
-        fetch.leave_out(|stream| {
+        fetch.exclude_live_streams(|stream| {
             env.broadcast
                 .streams()
                 .get(stream)
@@ -505,21 +513,23 @@ impl Histories {
         });
         let stream = |(origin, epoch): Key| StreamId { origin, epoch, channel: channel.clone() };
         let (units, read) = fetch.assemble(|of: Key, key, payload, hops| {
-            self.judge_past(env, &stream(of), key, payload, hops).delivers()
+            self.filter_history_message(env, &stream(of), key, payload, hops).delivers()
         });
         let me: NodeId = env.cx.me.node;
         let items = units.into_iter().map(|(key, unit)| match unit {
-            Unit::Message { sequence, published_ms, hops, key: of, payload } => PastItem::Message(Delivery {
-                stream: stream(key),
-                sequence,
-                lane: DeliveryLane::Reliable,
-                hops,
-                published_ms,
-                key: of,
-                payload,
-                own: key.0 == me,
-            }),
-            Unit::Gap { first, last, reason, hearsay } => {
+            HistoryItem::Message { sequence, published_ms, hops, key: of, payload } => {
+                PastItem::Message(Delivery {
+                    stream: stream(key),
+                    sequence,
+                    lane: DeliveryLane::Reliable,
+                    hops,
+                    published_ms,
+                    key: of,
+                    payload,
+                    own: key.0 == me,
+                })
+            }
+            HistoryItem::Gap { first, last, reason, hearsay } => {
                 PastItem::Gap { stream: stream(key), first, last, reason, hearsay }
             }
         });

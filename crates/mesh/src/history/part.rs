@@ -19,7 +19,7 @@ const MESSAGE_OVERHEAD: usize = 256;
 
 /// A received batch.
 #[derive(Debug)]
-pub(crate) struct Got {
+pub(crate) struct ReceivedBatch {
     pub(super) batch: Arc<Batch>,
     pub(super) hops: u32,
     /// The ranges of messages whose payloads are present.
@@ -36,7 +36,7 @@ pub(crate) struct Part {
     /// For a latest-values request, the sequences of the wanted values. Messages between them are not wanted.
     pub(super) values: Option<Vec<Span>>,
     /// Values evicted at the memory limit.
-    pub(super) values_let_go: Vec<Span>,
+    pub(super) values_evicted: Vec<Span>,
     /// The values that each neighbor has listed and not refused since.
     pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
     /// The union of what lost links had offered: a subset of the wanted values, however many links were lost.
@@ -44,17 +44,18 @@ pub(crate) struct Part {
     /// The value of `first` before any batch was evicted.
     pub(super) began: Sequence,
     // By first sequence.
-    pub(super) got: BTreeMap<Sequence, Got>,
+    pub(super) received: BTreeMap<Sequence, ReceivedBatch>,
     pub(super) refused: Vec<(LinkId, Span, GapReason)>,
 }
 
 impl Part {
     pub(super) fn missing(&self) -> Vec<Span> {
-        let here: Vec<Span> = self.got.values().flat_map(|got| got.bodies.iter().copied()).collect();
+        let here: Vec<Span> =
+            self.received.values().flat_map(|received| received.bodies.iter().copied()).collect();
         match &self.values {
             // Request each value separately: only single-message ranges are looked up in the value store,
             // which outlives the batches.
-            Some(values) => singly(&without(values, &united(here))),
+            Some(values) => split_into_singles(&without(values, &united(here))),
             None if self.first > self.last => Vec::new(),
             None => without(&[(self.first, self.last)], &united(here)),
         }
@@ -105,7 +106,9 @@ impl Part {
 
     /// Skips the received messages published before `since_ms`, in ms since 1970.
     pub(super) fn begin_at(&mut self, since_ms: u64) {
-        if let Some(old) = self.got.values().take_while(|got| got.batch.published_ms() < since_ms).last() {
+        if let Some(old) =
+            self.received.values().take_while(|received| received.batch.published_ms() < since_ms).last()
+        {
             self.first = self.first.max(old.batch.last().next());
             self.began = self.first;
         }
@@ -134,12 +137,12 @@ impl Part {
 
 /// A message or gap of an assembled history.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub(crate) enum HistoryItem {
     Message { sequence: Sequence, published_ms: u64, hops: u32, key: Bytes, payload: Bytes },
     Gap { first: Sequence, last: Sequence, reason: GapReason, hearsay: bool },
 }
 
-impl Unit {
+impl HistoryItem {
     pub(super) const fn is_hearsay(&self) -> bool {
         matches!(self, Self::Gap { hearsay: true, .. })
     }
@@ -156,46 +159,54 @@ pub(super) fn count(spans: &[Span]) -> u64 {
     spans.iter().map(|(first, last)| last.get() - first.get() + 1).sum()
 }
 
-fn singly(spans: &[Span]) -> Vec<Span> {
+fn split_into_singles(spans: &[Span]) -> Vec<Span> {
     let numbers = spans.iter().flat_map(|(first, last)| first.get()..=last.get());
     numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
 }
 
 /// Returns a stream's received latest values in order, with publish times, preceded by gaps for the missing
 /// ones. A value refused by every neighbor that listed it was superseded, and is not a gap.
-pub(super) fn values(part: &Part) -> Vec<(u64, Unit)> {
+pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
         let sequence = Sequence::new(number)?;
-        let holds = |got: &&Got| got.batch.payload_of(sequence).is_some();
+        let holds = |received: &&ReceivedBatch| received.batch.payload_of(sequence).is_some();
         // A value usually arrives alone, stored under its own sequence.
-        let got = part.got.get(&sequence).filter(holds).or_else(|| part.got.values().find(holds))?;
-        let (published_ms, key) = (got.batch.published_ms(), got.batch.key(sequence)?.clone());
-        let payload = got.batch.payload_of(sequence)?.clone();
-        Some((published_ms, Unit::Message { sequence, published_ms, hops: got.hops, key, payload }))
+        let received =
+            part.received.get(&sequence).filter(holds).or_else(|| part.received.values().find(holds))?;
+        let (published_ms, key) = (received.batch.published_ms(), received.batch.key(sequence)?.clone());
+        let payload = received.batch.payload_of(sequence)?.clone();
+        Some((
+            published_ms,
+            HistoryItem::Message { sequence, published_ms, hops: received.hops, key, payload },
+        ))
     };
-    let let_go = part.values_let_go.iter().map(|span| (*span, GapReason::TooMuch));
+    let evicted = part.values_evicted.iter().map(|span| (*span, GapReason::TooMuch));
     let offered = united(part.offered.values().flatten().chain(&part.orphaned).copied().collect());
     let late = united(part.missing_of(&offered)).into_iter().map(|span| (span, GapReason::TimedOut));
     let gap = |((first, last), reason)| {
-        (0, Unit::Gap { first, last, reason, hearsay: reason == GapReason::TimedOut })
+        (0, HistoryItem::Gap { first, last, reason, hearsay: reason == GapReason::TimedOut })
     };
-    let_go.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
+    evicted.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
 }
 
 /// Returns a stream's messages and gaps in order, with publish times. `end_known` is whether the stream's end
 /// is known locally, not just listed by a neighbor.
-pub(super) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
+pub(super) fn units(part: &Part, end_known: bool) -> Vec<(u64, HistoryItem)> {
     let mut units = Vec::new();
     let mut next = part.first;
-    let first_published = part.got.values().next().map_or(u64::MAX, |got| got.batch.published_ms());
+    let first_published =
+        part.received.values().next().map_or(u64::MAX, |received| received.batch.published_ms());
     if part.began < part.first {
         let (first, last) = (part.began, part.first.previous());
-        units.push((first_published, Unit::Gap { first, last, reason: GapReason::TooMuch, hearsay: false }));
+        units.push((
+            first_published,
+            HistoryItem::Gap { first, last, reason: GapReason::TooMuch, hearsay: false },
+        ));
     }
-    for got in part.got.values() {
-        let published_ms = got.batch.published_ms();
-        for (sequence, body) in got.batch.messages().filter(|(sequence, _)| *sequence <= part.last) {
+    for received in part.received.values() {
+        let published_ms = received.batch.published_ms();
+        for (sequence, body) in received.batch.messages().filter(|(sequence, _)| *sequence <= part.last) {
             let Body::Payload(payload) = body else { continue };
             if sequence < next {
                 continue;
@@ -204,18 +215,21 @@ pub(super) fn units(part: &Part, stood: bool) -> Vec<(u64, Unit)> {
                 let (first, last) = (next, sequence.previous());
                 units.push((
                     published_ms,
-                    Unit::Gap { first, last, reason: part.reason(first), hearsay: false },
+                    HistoryItem::Gap { first, last, reason: part.reason(first), hearsay: false },
                 ));
             }
-            let (hops, payload) = (got.hops, payload.clone());
-            let key = got.batch.key(sequence).cloned().unwrap_or_default();
-            units.push((published_ms, Unit::Message { sequence, published_ms, hops, key, payload }));
+            let (hops, payload) = (received.hops, payload.clone());
+            let key = received.batch.key(sequence).cloned().unwrap_or_default();
+            units.push((published_ms, HistoryItem::Message { sequence, published_ms, hops, key, payload }));
             next = sequence.next();
         }
     }
     if next <= part.last {
         let (first, last) = (next, part.last);
-        units.push((u64::MAX, Unit::Gap { first, last, reason: part.reason(first), hearsay: !stood }));
+        units.push((
+            u64::MAX,
+            HistoryItem::Gap { first, last, reason: part.reason(first), hearsay: !end_known },
+        ));
     }
     units
 }

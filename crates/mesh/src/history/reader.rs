@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_read_twice() {
+    fn duplicate_read_is_rejected() {
         let mut reader = reader(&[(1, 7)]);
         let mut read = |n, through| {
             let (origin, epoch) = key(n);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_after_it_was_called_lost_is_news_once() {
+    fn message_after_its_gap_is_delivered_once() {
         let mut reader = reader(&[(1, 7)]);
         let (origin, epoch) = key(1);
         let seq = |n| Sequence::new(n).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_bounded_and_what_it_leaves_out_counts_as_read() {
+    fn streams_evicted_from_full_cursor_count_as_read() {
         let mut reader = reader(&[]);
         let max = CURSOR_STREAMS_MAX as u64;
         for n in 0..max + 10 {

@@ -24,7 +24,7 @@ use crate::time::Time;
 
 /// Byte budget per pull, which the last batch may exceed (a guess: one round trip of a fast link, a tenth of
 /// a second of a slow one).
-const PORTION: usize = 256 * 1024;
+const PULL_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of list requests answered per neighbor in [`ASKS_WINDOW`]. Each scans all retained streams,
 /// but a program may subscribe to a few hundred channels at once.
@@ -35,7 +35,7 @@ const ASKS_WINDOW: Duration = Duration::from_secs(60);
 
 /// Maximum number of refused ranges in an answer before the rest is deferred, and also per batch. A frame
 /// holds 256 ranges in total.
-const NAMED_MAX: usize = 64;
+const REFUSED_RANGES_MAX: usize = 64;
 
 impl Histories {
     pub(crate) fn on_history_ask(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, ask: &HistoryAsk) {
@@ -97,7 +97,7 @@ impl Histories {
         let Some(link) = env.links.get(from) else { return };
         let mut answer = HistoryAnswer { nonce: pull.nonce, ..HistoryAnswer::default() };
         // Live traffic has priority.
-        let mut budget = if link.level.max(link.bulk) == Level::Low { PORTION } else { 0 };
+        let mut budget = if link.level.max(link.bulk) == Level::Low { PULL_BYTES_MAX } else { 0 };
         for range in &pull.ranges {
             self.serve_history(env, now, from, range, &mut budget, &mut answer);
         }
@@ -118,14 +118,14 @@ impl Histories {
         budget: &mut usize,
         answer: &mut HistoryAnswer,
     ) {
-        if answer.later.len() >= POSITIONS_MAX - 2 * NAMED_MAX {
+        if answer.later.len() >= POSITIONS_MAX - 2 * REFUSED_RANGES_MAX {
             return; // more than this release asks for at once
         }
         let stream = range.stream().clone();
         let (mut first, last) = (range.first(), range.last());
         let named = |from, to| StreamRange::new(stream.clone(), from, to);
         while first <= last {
-            if *budget == 0 || answer.gone.len() + answer.barred.len() >= NAMED_MAX {
+            if *budget == 0 || answer.gone.len() + answer.barred.len() >= REFUSED_RANGES_MAX {
                 return answer.later.extend(named(first, last));
             }
             // A single message may be the latest value of a key, which is stored separately.
@@ -170,10 +170,10 @@ impl Histories {
             let withheld = batch.messages().filter(|(_, body)| matches!(body, Body::Withheld(_)));
             let withheld = withheld.map(|(sequence, _)| (sequence, sequence)).collect();
             let mut withheld = united(withheld);
-            if let (true, Some(end)) = (withheld.len() > NAMED_MAX, withheld.last().copied()) {
+            if let (true, Some(end)) = (withheld.len() > REFUSED_RANGES_MAX, withheld.last().copied()) {
                 // Merge the excess ranges. The payloads between them are still sent.
-                withheld.truncate(NAMED_MAX);
-                withheld[NAMED_MAX - 1].1 = end.1;
+                withheld.truncate(REFUSED_RANGES_MAX);
+                withheld[REFUSED_RANGES_MAX - 1].1 = end.1;
             }
             for (from, to) in withheld {
                 if from <= last && to >= first {

@@ -30,7 +30,7 @@ impl Node {
     pub fn unban(&mut self, now: Time, node: NodeId) -> bool {
         let was = self.policy.remove_ban(&mut self.cx, node);
         if was {
-            self.welcome_back(now, node);
+            self.restore_candidate(now, node);
         }
         was
     }
@@ -38,12 +38,12 @@ impl Node {
     pub(super) fn end_bans(&mut self, now: Time) {
         for node in self.policy.bans().expired(now) {
             self.policy.remove_ban(&mut self.cx, node);
-            self.welcome_back(now, node);
+            self.restore_candidate(now, node);
         }
     }
 
     /// Makes an unbanned node a dial candidate again, at the address in its record.
-    fn welcome_back(&mut self, now: Time, node: NodeId) {
+    fn restore_candidate(&mut self, now: Time, node: NodeId) {
         let address = self.membership.members().get(node).and_then(|member| member.record.address());
         if let Some(address) = address {
             self.overlay.add_member_candidate(&mut overlay_env!(self), now, &address);

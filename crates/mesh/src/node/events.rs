@@ -18,7 +18,7 @@ use crate::publish::{PublishEvent, publish_env};
 use crate::time::Time;
 
 /// Interval between bursts of paced control frames, in which the driver can report a congested lane.
-const PACING_PAUSE: Duration = Duration::from_millis(1);
+const PACING_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {
     /// Routes all pending events, including those that routing causes. Lower components go first.
@@ -47,7 +47,7 @@ impl Node {
             }
         }
         if self.cx.pacing.is_ready() {
-            self.cx.timers.set_by(Timer::Pacing, now + PACING_PAUSE);
+            self.cx.timers.set_by(Timer::Pacing, now + PACING_INTERVAL);
         }
     }
 
@@ -132,7 +132,7 @@ impl Node {
                 self.drop_link(now, link, DisconnectReason::NotUsefulNeighbor);
                 self.overlay.forget_candidate(peer);
             }
-            BroadcastEvent::HistoryChunk(stream) => self.history.history_comes(now, &stream),
+            BroadcastEvent::HistoryChunk(stream) => self.history.on_history_chunk(now, &stream),
             BroadcastEvent::HistoryBatch { link, flood } => {
                 self.history.on_history_flood(&mut history_env!(self), now, link, flood);
             }
@@ -163,7 +163,7 @@ impl Node {
     fn on_publish_event(&mut self, now: Time, event: PublishEvent) {
         match event {
             PublishEvent::CustodianWanted => self.overlay.discover_custodians(&mut overlay_env!(self), now),
-            PublishEvent::HandoffProgress => self.goodbye_when_all_said(now),
+            PublishEvent::HandoffProgress => self.disconnect_if_ready(now),
         }
     }
 

@@ -62,7 +62,7 @@ impl Node {
             self.broadcast.send_missed_timelines(&mut broadcast_env!(self), now, from);
         }
         if change.promoted {
-            self.history.ask_for_history(&mut history_env!(self), now, from);
+            self.history.request_lists(&mut history_env!(self), now, from);
         }
         if let Some(age) = change.forgotten {
             self.broadcast.report_absence(&mut broadcast_env!(self), now, age);

@@ -43,7 +43,7 @@ impl Node {
 
     fn on_up_frame(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         if self.links.get(id).is_some_and(|link| link.purpose == LinkPurpose::Direct) && !is_direct(&frame) {
-            return self.on_frame_of_neighbors(now, id, frame);
+            return self.on_neighbor_frame_on_direct_link(now, id, frame);
         }
         match frame {
             ControlFrame::Disconnect(disconnect) => self.on_disconnect(now, id, &disconnect),
@@ -56,7 +56,7 @@ impl Node {
                     self.overlay.prune_answered(&mut overlay_env!(self), now, id);
                 }
                 if self.links.note_pong(now, id, pong.nonce) {
-                    self.older_answers(now, id);
+                    self.on_duplicate_test_passed(now, id);
                 }
             }
             ControlFrame::Probe { node, nonce, spread } => {
@@ -177,7 +177,7 @@ impl Node {
 
     /// Handles a neighbor-only frame that arrived on a direct link. Earlier releases forward a report to the
     /// member concerned over any link, but never send messages on a direct link.
-    fn on_frame_of_neighbors(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
+    fn on_neighbor_frame_on_direct_link(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {
                 members.retain(|member| member.record.facts().node == self.cx.me.node);
@@ -265,7 +265,7 @@ impl Node {
         // Messages that a full queue rejected were never announced.
         self.broadcast.send_digest(&mut broadcast_env!(self), now, id);
         self.publish.send_waiting(&mut publish_env!(self), now);
-        self.publish.tell_ready(&mut publish_env!(self));
+        self.publish.notify_if_ready(&mut publish_env!(self));
     }
 }
 

@@ -163,7 +163,13 @@ impl Node {
 
     /// Replaces an older duplicate link whose liveness test timed out with the newer link, unless a third
     /// link has come up meanwhile and takes precedence.
-    pub(super) fn older_is_silent(&mut self, now: Time, id: LinkId, old: LinkId, connect: &Connect) {
+    pub(super) fn on_duplicate_test_timeout(
+        &mut self,
+        now: Time,
+        id: LinkId,
+        old: LinkId,
+        connect: &Connect,
+    ) {
         let drop = match self.compare_with_duplicate(now, id, Some(old)) {
             DuplicateVerdict::KeepNew { drop } => {
                 self.welcome(now, id, connect);
@@ -185,7 +191,7 @@ impl Node {
     }
 
     /// Refuses the newer duplicates of a link that passed its liveness test.
-    pub(super) fn older_answers(&mut self, now: Time, old: LinkId) {
+    pub(super) fn on_duplicate_test_passed(&mut self, now: Time, old: LinkId) {
         for id in self.links.waiting_for(old) {
             self.refuse(now, id, RefuseReason::DuplicateNeighbor);
         }
@@ -299,12 +305,12 @@ impl Node {
         self.publish.send_unconfirmed(&mut publish_env!(self), now, id);
         self.direct.send_waiting_directs(&mut direct_env!(self), now, peer, id);
         self.broadcast.send_digest(&mut broadcast_env!(self), now, id);
-        self.history.ask_for_history(&mut history_env!(self), now, id);
+        self.history.request_lists(&mut history_env!(self), now, id);
         self.membership.resume_suspicions(&mut membership_env!(self), now, id);
         self.sweep_replaced(now, peer);
         self.overlay.note_new_neighbor(&mut overlay_env!(self), now, id);
         self.overlay.maintain_soon(&mut self.cx, now);
-        self.goodbye_has_link(now);
+        self.continue_leave_on_link_up(now);
         self.finish_suspending(now);
     }
 
@@ -374,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_an_audit_becomes_a_neighbor_of_a_node_that_has_too_few() {
+    fn probed_peer_becomes_neighbor_when_below_target() {
         let mut node = node_with_one_member();
         node.overlay.probe_liveness(&mut overlay_env!(node), Time::ZERO);
         let dialed = std::iter::from_fn(|| node.poll_output()).find_map(|output| match output {

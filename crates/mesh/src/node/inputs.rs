@@ -17,7 +17,7 @@ use crate::time::Time;
 impl Node {
     /// Processes one input. Drain [`poll_output`](Self::poll_output) afterwards.
     pub fn handle(&mut self, now: Time, input: Input) {
-        self.mind_lateness(now);
+        self.detect_local_pause(now);
         match input {
             Input::LinkOpened(opened) => self.on_link_opened(now, &opened),
             Input::DialFailed { dial, address, failure } => self.on_dial_failed(now, dial, address, failure),
@@ -39,7 +39,7 @@ impl Node {
                         message.sign(Some(signature)),
                         hops,
                     );
-                    self.goodbye_when_all_said(now);
+                    self.disconnect_if_ready(now);
                 }
                 Some(Job::SignVolatile { message, remaining_ms }) => {
                     self.best_effort.send_volatile(
@@ -48,7 +48,7 @@ impl Node {
                         message.sign(Some(signature)),
                         remaining_ms,
                     );
-                    self.goodbye_when_all_said(now);
+                    self.disconnect_if_ready(now);
                 }
                 Some(Job::SignMember(member)) => self.on_record_signed(now, member.sign(signature)),
                 _ => {}

@@ -11,7 +11,7 @@ use crate::context::{Depth, Leaving, Timer, check_bound};
 use crate::membership::membership_env;
 
 /// Number of calls between expensive checks. The period is longer with hundreds of streams.
-const RARELY: u32 = 64;
+const FULL_CHECK_PERIOD: u32 = 64;
 
 impl Node {
     /// Panics in a debug build if an invariant is violated.
@@ -21,7 +21,8 @@ impl Node {
         }
         self.calls = self.calls.wrapping_add(1);
         let streams = self.broadcast.streams().len() + self.publish.channel_count();
-        let period = RARELY.max(u32::try_from(streams / 4).unwrap_or(RARELY).next_power_of_two());
+        let period = FULL_CHECK_PERIOD
+            .max(u32::try_from(streams / 4).unwrap_or(FULL_CHECK_PERIOD).next_power_of_two());
         let depth = if self.calls.is_multiple_of(period) { Depth::Full } else { Depth::Quick };
         self.cx.jobs.check();
         check_bound("bytes retained", self.store.bytes(), self.cx.config.retention_bytes);

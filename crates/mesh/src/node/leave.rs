@@ -37,14 +37,14 @@ impl Node {
         if self.cx.is_suspended() {
             self.resume(now);
             // The leave must be announced. Without a neighbor, wait for the first link.
-            self.goodbye_wants_link = self.links.flooding().next().is_none();
+            self.leave_needs_link = self.links.flooding().next().is_none();
         }
-        if self.all_said() {
-            self.say_goodbye(now);
+        if self.is_ready_to_disconnect() {
+            self.disconnect_all(now);
         } else {
             self.cx.timers.set(Timer::Leave, now + timeout);
             self.publish.begin_handoff(&mut publish_env!(self), now);
-            self.goodbye_when_all_said(now);
+            self.disconnect_if_ready(now);
         }
         self.dispatch(now);
         self.check_invariants();
@@ -52,10 +52,10 @@ impl Node {
 
     /// Returns whether the node may disconnect: reliable messages are committed or handed off, best-effort
     /// messages are sent, and no link is awaited.
-    fn all_said(&self) -> bool {
+    fn is_ready_to_disconnect(&self) -> bool {
         self.publish.all_committed()
             && !self.cx.jobs.is_signing_aside()
-            && !self.goodbye_wants_link
+            && !self.leave_needs_link
             && !self.awaits_handoff()
     }
 
@@ -63,26 +63,26 @@ impl Node {
         let leavers = self.links.flooding().filter(|link| link.status.is_leaving()).count();
         let others_stay = self.membership.members().alive().max(self.links.flooding().count()) > leavers;
         let patient = self.cx.leaving == Leaving::Committing(Handoff::UntilTimeout);
-        (others_stay || patient) && self.publish.unplaced(&self.cx, &self.store).next().is_some()
+        (others_stay || patient) && self.publish.pending_handoff(&self.cx, &self.store).next().is_some()
     }
 
     /// Disconnects a leaving node once nothing is pending.
-    pub(super) fn goodbye_when_all_said(&mut self, now: Time) {
-        if matches!(self.cx.leaving, Leaving::Committing(_)) && self.all_said() {
-            self.say_goodbye(now);
+    pub(super) fn disconnect_if_ready(&mut self, now: Time) {
+        if matches!(self.cx.leaving, Leaving::Committing(_)) && self.is_ready_to_disconnect() {
+            self.disconnect_all(now);
         }
     }
 
     /// Continues the leave of a formerly suspended node once it has a neighbor to notify.
-    pub(super) fn goodbye_has_link(&mut self, now: Time) {
-        if std::mem::take(&mut self.goodbye_wants_link) {
-            self.goodbye_when_all_said(now);
+    pub(super) fn continue_leave_on_link_up(&mut self, now: Time) {
+        if std::mem::take(&mut self.leave_needs_link) {
+            self.disconnect_if_ready(now);
         }
     }
 
-    fn say_goodbye(&mut self, now: Time) {
+    fn disconnect_all(&mut self, now: Time) {
         self.cx.leaving = Leaving::Closing;
-        self.publish.report_left_behind(&mut publish_env!(self));
+        self.publish.report_failed_handoff(&mut publish_env!(self));
         self.cx.timers.set(Timer::Leave, now + self.cx.config.leave_timeout);
         // A peer that was sent Connect may already have accepted, and would consider this node failed. Keep
         // that link, and answer its Welcome with Disconnect.
@@ -112,7 +112,7 @@ impl Node {
 
     pub(super) fn on_leave_deadline(&mut self, now: Time) {
         match self.cx.leaving {
-            Leaving::Committing(_) => self.say_goodbye(now),
+            Leaving::Committing(_) => self.disconnect_all(now),
             Leaving::Closing => {
                 let links: Vec<LinkId> = self.links.iter().map(|link| link.id).collect();
                 for link in links {

@@ -28,7 +28,7 @@ mod wake;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use self::timers::FORGET_INTERVAL;
+use self::timers::EXPIRY_INTERVAL;
 pub use self::view::NeighborView;
 use crate::batched::Batched;
 use crate::best_effort::BestEffort;
@@ -64,7 +64,7 @@ pub struct Node {
     history: Histories,
     direct: Direct,
     /// Whether a node that left while suspended still needs a link to announce its leave.
-    goodbye_wants_link: bool,
+    leave_needs_link: bool,
     /// Counts calls in debug builds, to pace the expensive invariant checks.
     calls: u32,
 }
@@ -100,7 +100,7 @@ impl Node {
             publish: Publisher::default(),
             history: Histories::default(),
             direct: Direct::default(),
-            goodbye_wants_link: false,
+            leave_needs_link: false,
             calls: 0,
             cx,
         };
@@ -108,7 +108,7 @@ impl Node {
         node.membership.sign_own_record(&mut node.cx);
         node.overlay.start_maintaining(&mut node.cx, now);
         node.overlay.start_healing(&mut node.cx, now);
-        node.cx.timers.set(Timer::Expiry, now + FORGET_INTERVAL);
+        node.cx.timers.set(Timer::Expiry, now + EXPIRY_INTERVAL);
         Ok(node)
     }
 
@@ -129,16 +129,16 @@ impl Node {
     }
 
     /// Appends all pending outputs to `outputs`. Suits a driver that shares the node behind a lock.
-    pub fn take_outputs(&mut self, orders: &mut VecDeque<Output>) {
+    pub fn take_outputs(&mut self, outputs: &mut VecDeque<Output>) {
         self.on_outputs_taken();
-        orders.extend(&mut self.cx.outputs);
+        outputs.extend(&mut self.cx.outputs);
     }
 
     /// Like [`take_outputs`](Self::take_outputs), but a batch that arrived in order is one item instead
     /// of one per message.
-    pub fn take_batched(&mut self, orders: &mut VecDeque<Batched>) {
+    pub fn take_batched(&mut self, outputs: &mut VecDeque<Batched>) {
         self.on_outputs_taken();
-        self.cx.outputs.move_to(orders);
+        self.cx.outputs.move_to(outputs);
     }
 
     fn on_outputs_taken(&mut self) {

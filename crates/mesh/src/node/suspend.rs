@@ -52,7 +52,7 @@ impl Node {
     /// Disconnects from all neighbors once the record that announces the suspension is signed.
     pub(super) fn finish_suspending(&mut self, now: Time) {
         let signed = self.membership.record().is_some_and(|record| record.facts().suspended);
-        if !signed || self.cx.suspension != Suspension::Pausing || self.is_half_back() {
+        if !signed || self.cx.suspension != Suspension::Pausing || self.awaits_resume_handshakes() {
             return;
         }
         // Set the state first, so that closing the links below triggers no dial or query.
@@ -84,7 +84,7 @@ impl Node {
     }
     /// Returns whether a Connect is outstanding and every neighbor is the target of one. Suspending then
     /// waits until those links either fail or come up and can carry the announcement.
-    fn is_half_back(&self) -> bool {
+    fn awaits_resume_handshakes(&self) -> bool {
         let asked = |link: &Link| link.counts() && link.state == LinkState::Connecting;
         let asks = |peer: NodeId| self.links.iter().any(|link| link.peer == peer && asked(link));
         self.links.iter().any(asked) && self.links.flooding().all(|link| asks(link.peer))

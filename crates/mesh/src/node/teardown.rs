@@ -108,7 +108,7 @@ impl Node {
         }
         self.overlay.pause_after(&overlay_env!(self), now, peer, disconnect.reason);
         self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);
-        self.publish.lose_calls(&mut publish_env!(self), now, id);
+        self.publish.remove_link_from_calls(&mut publish_env!(self), now, id);
         self.broadcast.cancel_uploads(&mut broadcast_env!(self), now, id);
         self.direct.on_disconnect(&mut direct_env!(self), now, id, disconnect.reason);
         if !pending {
@@ -139,7 +139,7 @@ impl Node {
             LinkState::Draining(_) => self.end_draining(now, id),
             LinkState::Testing { old, connect } => {
                 let (old, connect) = (*old, connect.clone());
-                self.older_is_silent(now, id, old, &connect);
+                self.on_duplicate_test_timeout(now, id, old, &connect);
             }
             LinkState::Finishing if self.direct.end_delay(&mut self.cx, id) => {
                 self.cx.timers.set(Timer::Link(id), now + FINISH_TIMEOUT);
@@ -207,7 +207,7 @@ impl Node {
         }
         self.cx.pacing.forget_link(id);
         self.broadcast.on_neighbor_down(&mut broadcast_env!(self), now, id);
-        self.publish.lose_calls(&mut publish_env!(self), now, id);
+        self.publish.remove_link_from_calls(&mut publish_env!(self), now, id);
         self.broadcast.reassign_chunks(&mut broadcast_env!(self), now, id);
         self.publish.recompute_confirmed(&mut publish_env!(self));
         self.publish.custodians_changed(&mut self.cx, now);

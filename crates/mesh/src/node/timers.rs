@@ -15,7 +15,7 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 /// Interval between sweeps for expired state.
-pub(super) const FORGET_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Node {
     pub(super) fn run_timers(&mut self, now: Time) {
@@ -27,7 +27,7 @@ impl Node {
                 Timer::Swap => self.overlay.swap(&mut overlay_env!(self), now),
                 Timer::Rotate => self.overlay.rotate(&mut overlay_env!(self), now),
                 Timer::Resolve => self.overlay.resolve(&mut self.cx, now),
-                Timer::Expiry => self.forget_old(now),
+                Timer::Expiry => self.expire_state(now),
                 Timer::SlowNeighbors => self.publish.check_slow(&mut publish_env!(self), now),
                 Timer::Sign(channel) => self.publish.sign_next(&mut publish_env!(self), now, &channel),
                 Timer::Baseline => {
@@ -61,7 +61,7 @@ impl Node {
                 }
                 Timer::Rejoin => self.on_rejoin_deadline(now),
                 Timer::Hint => self.membership.hint(&mut membership_env!(self), now),
-                Timer::RollCalls => self.publish.tend_calls(&mut publish_env!(self), now),
+                Timer::RollCalls => self.publish.poll_roll_calls(&mut publish_env!(self), now),
                 Timer::Lag => self.publish.check_lag(&mut publish_env!(self), now),
                 Timer::Pacing => self.cx.pacing.flush(&mut self.cx.outputs),
                 Timer::Chunks => self.broadcast.on_chunk_timeout(&mut broadcast_env!(self), now),
@@ -76,7 +76,7 @@ impl Node {
                 Timer::ConfirmLinks => self.on_confirm_deadline(now),
                 Timer::Reservoir => self.overlay.probe_reservoir(&mut overlay_env!(self), now),
                 Timer::Liveness => self.overlay.probe_liveness(&mut overlay_env!(self), now),
-                Timer::History(token) => self.history.pursue_history(&mut history_env!(self), now, token),
+                Timer::History(token) => self.history.advance_fetch(&mut history_env!(self), now, token),
                 Timer::Direct(token) => self.direct.on_direct_deadline(&mut self.cx, token),
                 Timer::FlapDamping(node) => self.membership.on_damping_expired(&mut self.cx, node),
                 Timer::Introduce(node) => self.direct.on_head_start_over(&mut direct_env!(self), now, node),
@@ -103,7 +103,7 @@ impl Node {
     }
 
     /// Lets every component drop what has expired.
-    fn forget_old(&mut self, now: Time) {
+    fn expire_state(&mut self, now: Time) {
         self.membership.expire_suspended(&mut membership_env!(self), now);
         for id in self.membership.unproven_links(&self.links, now) {
             self.drop_link(now, id, DisconnectReason::NotUsefulNeighbor);
@@ -113,6 +113,6 @@ impl Node {
         self.broadcast.expire(&mut broadcast_env!(self), now);
         self.publish.release_idle(&mut publish_env!(self));
         self.publish.forget_custody(&publish_env!(self));
-        self.cx.timers.set(Timer::Expiry, now + FORGET_INTERVAL);
+        self.cx.timers.set(Timer::Expiry, now + EXPIRY_INTERVAL);
     }
 }

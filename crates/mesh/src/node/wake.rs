@@ -25,11 +25,11 @@ const CONFIRM_MAX: Duration = Duration::from_secs(2);
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
 /// Delay between confirming the links and suspecting members again, so that gossip can arrive first.
-const WITHHELD_AFTER: Duration = Duration::from_secs(2);
+const SUSPICION_DELAY: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Detects a local pause from overdue timers. Called for every input.
-    pub(super) fn mind_lateness(&mut self, now: Time) {
+    pub(super) fn detect_local_pause(&mut self, now: Time) {
         let Some(due) = self.cx.timers.next() else { return };
         let late = now.since(due);
         if late <= LATE {
@@ -80,7 +80,7 @@ impl Node {
             self.confirm_links(now);
         } else {
             self.cx.blames_self &= now < self.cx.suspicion_paused_until;
-            self.cx.suspicion_paused_until = self.cx.suspicion_paused_until.max(now + WITHHELD_AFTER);
+            self.cx.suspicion_paused_until = self.cx.suspicion_paused_until.max(now + SUSPICION_DELAY);
         }
         self.overlay.shorten_backoff(now);
         self.overlay.maintain_soon(&mut self.cx, now);
@@ -91,7 +91,7 @@ impl Node {
         let slowest = self.links.flooding().map(|link| link.rtt).max().unwrap_or_default();
         // The timeout is not scaled by local health: this node is running again and the pings are fresh.
         let wait = (slowest * 4).clamp(CONFIRM_MIN, CONFIRM_MAX);
-        self.cx.suspicion_paused_until = now + wait + WITHHELD_AFTER;
+        self.cx.suspicion_paused_until = now + wait + SUSPICION_DELAY;
         self.cx.blames_self = true;
         for id in self.links.flooding_ids() {
             self.links.confirm_link(&mut self.cx, id);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, Features, Position, Sequence, StreamId, StreamRange};
 
-use super::channels::CALLED_APART;
+use super::channels::SEPARATE_CALLS_MAX;
 use super::receipts::lag::Lag;
 use super::{Env, PublishEvent, Publisher};
 use crate::broadcast::broadcast_env;
@@ -22,7 +22,7 @@ const REQUESTS_PER_SECOND: usize = 512;
 
 /// Minimum interval between position probes of a neighbor without `Features::CUSTODY`. Each reply lists every
 /// stream.
-const PROBE_PAUSE: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Flow control state and rate limits for one neighbor.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Receiver {
 
     /// Returns whether the rate limit allows a position probe to a neighbor without `Features::CUSTODY`.
     pub(super) fn admit_probe(&mut self, now: Time) -> bool {
-        self.requests.take(now, 1, PROBE_PAUSE)
+        self.requests.take(now, 1, PROBE_INTERVAL)
     }
 }
 
@@ -118,7 +118,9 @@ impl Publisher {
     /// with many it may never come, and the skipped messages would stay in the publish window.
     pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
         for link in env.links.flooding() {
-            if link.epoch.is_some_and(|epoch| env.broadcast.streams().count(link.peer, epoch) > CALLED_APART)
+            if link
+                .epoch
+                .is_some_and(|epoch| env.broadcast.streams().count(link.peer, epoch) > SEPARATE_CALLS_MAX)
             {
                 self.send_acks(env, link.id);
             }
@@ -126,7 +128,7 @@ impl Publisher {
     }
 
     /// Starts the periodic check for slow neighbors, and resets each neighbor's timeout.
-    pub(super) fn watch_slow(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(super) fn start_slow_check(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.timers.is_set(&Timer::SlowNeighbors) {
             return;
         }
@@ -208,7 +210,7 @@ impl Publisher {
         // Messages that were coalesced meanwhile can now be signed.
         self.sign_next(env, now, channel);
         env.cx.emit(Event::Committed { channel: channel.clone(), through });
-        self.tend_counts(env, now);
+        self.poll_queries(env, now);
         true
     }
 
@@ -237,7 +239,7 @@ impl Publisher {
                 outgoing.confirm(acked.map_or(outgoing.committed, |acked| acked.min(outgoing.committed)));
             });
         }
-        self.tell_ready(env);
+        self.notify_if_ready(env);
     }
 
     /// Marks neighbors without progress as slow, so that they no longer block `publish`.
@@ -246,7 +248,7 @@ impl Publisher {
         let unconfirmed: Vec<(ChannelName, Sequence)> =
             behind().map(|(channel, outgoing)| (channel.clone(), outgoing.flooded)).collect();
         let largest = behind().map(|(_, outgoing)| outgoing.largest_unconfirmed()).max();
-        let patience = env
+        let timeout = env
             .cx
             .config
             .transfer_time_at_min_rate(largest.unwrap_or_default())
@@ -260,14 +262,14 @@ impl Publisher {
                 self.peers.of_mut(link).progress = now;
                 self.peers.of_mut(link).slow = false;
             } else if now.since(self.peers.of(link).progress.max(env.broadcast.last_chunk_to(link.id)))
-                >= patience
+                >= timeout
             {
                 self.peers.of_mut(link).slow = true;
             }
         }
         self.publishing.acknowledged.extend(unconfirmed.iter().map(|(channel, _)| channel.clone()));
         self.recompute_confirmed(env);
-        if !unconfirmed.is_empty() || self.publishing.turned_away.any() {
+        if !unconfirmed.is_empty() || self.publishing.rejected.any() {
             env.cx.timers.set_by(Timer::SlowNeighbors, now + SLOW_CHECK);
         }
     }

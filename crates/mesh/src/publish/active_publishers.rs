@@ -11,10 +11,10 @@ use super::{Env, Publisher};
 use crate::time::Time;
 
 /// An origin counts as active if it published within this time and occupies more than 1/64 of retention.
-const BUSY_FOR: Duration = Duration::from_secs(10);
+const ACTIVE_WINDOW: Duration = Duration::from_secs(10);
 
 /// Minimum interval between recounts of the active publishers.
-const COUNTED_AGAIN: Duration = Duration::from_millis(100);
+const RECOUNT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The cached number of high-volume publishers.
 #[derive(Debug, Clone, Copy, Default)]
@@ -34,14 +34,14 @@ impl Publisher {
     /// Recounts the other active publishers before a publish, if the count is stale.
     pub(super) fn count_active_publishers(&mut self, env: &Env<'_>, now: Time) {
         let counted = self.publishing.active_publishers.counted;
-        if counted.is_some_and(|counted| now.since(counted) < COUNTED_AGAIN) {
+        if counted.is_some_and(|counted| now.since(counted) < RECOUNT_INTERVAL) {
             return;
         }
         let is_busy = |origin: &&NodeId| {
             env.broadcast
                 .streams()
                 .of_origin(**origin)
-                .any(|(_, inbound)| now.since(inbound.progress()) < BUSY_FOR)
+                .any(|(_, inbound)| now.since(inbound.progress()) < ACTIVE_WINDOW)
         };
         let others = env.store.origins_with(env.cx.config.retention_bytes / 64).filter(is_busy).count();
         self.publishing.active_publishers = ActivePublishers { others, counted: Some(now) };

@@ -28,10 +28,10 @@ const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 /// Maximum time that a burst waits for a neighbor whose queue is more than half full. The burst then
 /// continues, and messages that do not fit are only announced to that neighbor (a guess: what a 20 Mbit/s
 /// link needs).
-const HIGH_MAX: Duration = Duration::from_millis(250);
+const HIGH_QUEUE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Retry interval for waiting channels, in case the driver does not call `send_waiting` sooner.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The bytes of own messages on their way to the driver, and the channels that wait for budget.
 #[derive(Debug, Default)]
@@ -43,13 +43,13 @@ pub(crate) struct SendBudget {
 #[derive(Debug, Default)]
 struct LaneBudget {
     /// Bytes emitted since the driver last took the outputs.
-    ordered: usize,
+    emitted: usize,
     /// Bytes that are being signed.
     signing: usize,
     /// Round-robin queue of channels with more to send. Bounded by this node's channel count.
     waiting: VecDeque<ChannelName>,
     // Invariant: the set of channels in `waiting`.
-    in_line: BTreeSet<ChannelName>,
+    queued: BTreeSet<ChannelName>,
 }
 
 /// The send budget that one batch consumes.
@@ -85,7 +85,7 @@ impl SendBudget {
     pub(super) fn note_sent(&mut self, flood: &Flood) {
         if !is_sent_in_chunks(flood.batch.payload_bytes()) {
             let lane = if flood.is_bulk() { DataLane::Bulk } else { DataLane::Interactive };
-            self.of_mut(lane).ordered += flood.batch.encoded().len();
+            self.of_mut(lane).emitted += flood.batch.encoded().len();
         }
     }
 
@@ -117,12 +117,12 @@ impl Publisher {
                 // A channel's priority may have changed since it was queued.
                 let cost = self.next_cost(&channel).filter(|cost| cost.lane == lane);
                 if cost.is_some_and(|cost| self.must_wait(env, now, cost)) {
-                    env.cx.timers.set_by(Timer::SendQueued, now + LOOK_AGAIN);
+                    env.cx.timers.set_by(Timer::SendQueued, now + RETRY_INTERVAL);
                     break;
                 }
                 let budget = self.publishing.budget.of_mut(lane);
                 budget.waiting.pop_front();
-                budget.in_line.remove(&channel);
+                budget.queued.remove(&channel);
                 if cost.is_none() {
                     self.sign_next(env, now, &channel);
                 } else if !self.coalesces(env, now, &channel) {
@@ -137,23 +137,29 @@ impl Publisher {
 
     /// Queues a channel and returns `true` if its next batch must wait for the driver, for link queues, or
     /// behind other waiting channels.
-    pub(super) fn waits_in_line(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
+    pub(super) fn queue_if_blocked(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(cost) = self.next_cost(channel) else { return false };
         if self.publishing.budget.of(cost.lane).waiting.is_empty() && !self.must_wait(env, now, cost) {
             return false;
         }
-        self.get_in_line(env.cx, now, cost.lane, channel);
+        self.queue_channel(env.cx, now, cost.lane, channel);
         true
     }
 
     /// Queues a channel so that `send_waiting` sends its next batch.
-    pub(super) fn get_in_line(&mut self, cx: &mut Context, now: Time, lane: DataLane, channel: &ChannelName) {
+    pub(super) fn queue_channel(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        lane: DataLane,
+        channel: &ChannelName,
+    ) {
         let budget = self.publishing.budget.of_mut(lane);
-        if !budget.in_line.contains(channel) {
-            budget.in_line.insert(channel.clone());
+        if !budget.queued.contains(channel) {
+            budget.queued.insert(channel.clone());
             budget.waiting.push_back(channel.clone());
         }
-        cx.timers.set_by(Timer::SendQueued, now + LOOK_AGAIN);
+        cx.timers.set_by(Timer::SendQueued, now + RETRY_INTERVAL);
     }
 
     /// Returns the maximum cost of a channel's next batch, or `None` if there is no batch or it is chunked.
@@ -171,15 +177,15 @@ impl Publisher {
         let budget = self.publishing.budget.of(lane);
         let became_high = |link: &Link| {
             let waited_for = self.peers.of(link).is_waited_for() && env.cx.leaving == Leaving::No;
-            waited_for && link.high_since(lane).is_some_and(|since| now.since(since) < HIGH_MAX)
+            waited_for && link.high_since(lane).is_some_and(|since| now.since(since) < HIGH_QUEUE_WAIT_MAX)
         };
-        let on_way = budget.ordered + budget.signing;
+        let on_way = budget.emitted + budget.signing;
         (on_way > 0 && on_way + bytes > BUDGET_MAX) || env.links.flooding().any(became_high)
     }
 
     /// Resets the budget after the driver has taken all outputs.
     pub(crate) const fn on_outputs_taken(&mut self) {
-        self.publishing.budget.interactive.ordered = 0;
-        self.publishing.budget.bulk.ordered = 0;
+        self.publishing.budget.interactive.emitted = 0;
+        self.publishing.budget.bulk.emitted = 0;
     }
 }

@@ -15,7 +15,7 @@ use peerchannel_wire::{ChannelName, Sequence};
 use super::active_publishers::ActivePublishers;
 use super::budget::SendBudget;
 use super::outgoing::Outgoing;
-use super::window::{Priority, TurnedAway};
+use super::window::{Priority, RejectedSizes};
 use super::{Env, Publisher};
 use crate::config::Config;
 use crate::input::LinkId;
@@ -23,7 +23,7 @@ use crate::publish_error::PublishError;
 
 /// Maximum number of channels with separate roll calls. Above it, one call covers several channels, because a
 /// neighbor forwards only 1024 calls per second.
-pub(super) const CALLED_APART: usize = 64;
+pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 
 /// Sweeps that an idle channel survives. They are 30 s apart.
 const IDLE_SWEEPS: u8 = 2;
@@ -52,7 +52,7 @@ pub(crate) struct Publishing {
     pub(super) waited_for: Vec<LinkId>,
     /// Channels acknowledged or committed since confirmed positions were last recomputed.
     pub(super) acknowledged: Vec<ChannelName>,
-    pub(super) turned_away: TurnedAway,
+    pub(super) rejected: RejectedSizes,
     /// Whether a publish was rejected because every channel was busy.
     pub(super) wants_channel: bool,
     pub(super) active_publishers: ActivePublishers,
@@ -187,7 +187,7 @@ impl Publishing {
         let priority = self.priority(channel);
         let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
         self.unmerged = self.unmerged.min(self.uncalled.len());
-        if self.uncalled.len() >= self.unmerged + CALLED_APART {
+        if self.uncalled.len() >= self.unmerged + SEPARATE_CALLS_MAX {
             for other in self.uncalled.clone() {
                 let merge = |Outgoing { spread, priority: own, .. }: &mut Outgoing| {
                     if *own == priority && spread.reached == spread.called {
@@ -329,6 +329,6 @@ impl Publisher {
                 env.broadcast.remove_acks(env.links, &channel);
             }
         }
-        self.tell_ready(env);
+        self.notify_if_ready(env);
     }
 }

@@ -30,7 +30,7 @@ const MESSAGE_COST_MIN: usize = 64;
 pub(super) const BATCH_COST_MIN: usize = 192;
 
 /// Pending bytes at which a batch is full and is signed without pacing.
-const WORTH_SIGNING: usize = BATCH_BYTES_MAX;
+const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX;
 
 /// How far a value's stamp may be from the clock for messages without a key to share its batch, in ms.
 const STAMP_SHARED_MS: u64 = 1000;
@@ -82,7 +82,7 @@ pub(crate) struct Outgoing {
     /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].
     pub(super) unconfirmed_bytes: usize,
     /// Mesh-wide delivery progress.
-    pub(super) spread: Spread,
+    pub(super) spread: MeshProgress,
     pub(super) striping: Striping,
     /// The priority relative to this node's other channels.
     pub(super) priority: Priority,
@@ -96,7 +96,7 @@ pub(crate) struct Outgoing {
 /// Mesh-wide delivery progress of a stream, as byte offsets. Small messages count at their minimum window
 /// cost.
 #[derive(Debug, Default)]
-pub(crate) struct Spread {
+pub(crate) struct MeshProgress {
     /// Bytes sent, plus those adopted from other channels, minus those that other channels adopted.
     pub(super) flooded: u64,
     /// Offset covered by the latest roll call.
@@ -160,7 +160,7 @@ impl Outgoing {
             return None;
         }
         let early = self.turn.since(now).saturating_sub((BURST - 1) * PACE);
-        (!early.is_zero() && self.gathered_bytes < WORTH_SIGNING).then(|| now + early)
+        (!early.is_zero() && self.gathered_bytes < FULL_BATCH_BYTES).then(|| now + early)
     }
 
     /// Returns the payload size of the next batch's first message, unless a batch is being signed.
@@ -249,7 +249,7 @@ impl Outgoing {
         (self.priority, self.follows) = (old.priority, old.follows);
         // The byte count continues, because open roll calls refer to it.
         let sent = old.spread.flooded;
-        self.spread = Spread { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
+        self.spread = MeshProgress { flooded: sent, called: sent, reached: sent, own_uncalled: 0 };
         for message in messages {
             self.accept(message);
         }
@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_gather_while_a_batch_is_signed() {
+    fn messages_coalesce_while_a_batch_is_signed() {
         let mut outgoing = Outgoing::default();
         outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"1")));
         assert!(outgoing.next_batch(Time::ZERO, 0).is_some());
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_batches_makes_the_next_messages_gather_for_a_moment() {
+    fn batches_after_a_burst_are_paced() {
         let mut outgoing = Outgoing::default();
         for _ in 0..BURST {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"x")));
@@ -308,15 +308,15 @@ mod tests {
         let flooded = std::mem::replace(&mut outgoing.committed, outgoing.flooded);
         assert_eq!(outgoing.gather_until(Time::ZERO), None, "a neighbor has all that was sent");
         outgoing.committed = flooded;
-        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING])));
+        outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; FULL_BATCH_BYTES])));
         assert_eq!(outgoing.gather_until(Time::ZERO), None, "enough gathered already");
     }
 
     #[test]
-    fn a_partial_batch_waits_at_most_one_pace_after_many_full_ones() {
+    fn full_batches_do_not_accumulate_pacing_delay() {
         let mut outgoing = Outgoing::default();
         for _ in 0..100 {
-            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; WORTH_SIGNING])));
+            outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; FULL_BATCH_BYTES])));
             outgoing.next_batch(Time::ZERO, 0);
             outgoing.flooded = outgoing.take_signing().unwrap().sign(None).last();
         }
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_cut_by_bytes_but_never_empty() {
+    fn batch_splits_at_byte_limit_but_is_never_empty() {
         let mut outgoing = Outgoing::default();
         for _ in 0..3 {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX / 2 + 1])));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_with_keys_is_short() {
+    fn keyed_batch_has_lower_message_limit() {
         let mut outgoing = Outgoing::default();
         for n in 0..60 {
             outgoing.accept(Unsent::new(if n < 30 { Bytes::new() } else { "key".into() }, "x".into()));
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_renumbers_signed_signing_and_gathered_messages() {
+    fn restart_renumbers_all_uncommitted_messages() {
         let mut outgoing = Outgoing::default();
         let mut signed = Vec::new();
         for payload in ["committed", "evicted", "signed", "signing"] {
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_keeps_its_stamp_and_lends_no_distant_one_to_other_messages() {
+    fn value_with_distant_stamp_gets_its_own_batch() {
         let mut outgoing = Outgoing::default();
         for stamp_ms in [None, Some(4999), Some(4999), None, Some(7), None, Some(9000)] {
             outgoing.accept(Unsent { stamp_ms, ..Unsent::new(Bytes::new(), "x".into()) });

@@ -61,7 +61,7 @@ impl Publisher {
     ) -> Result<Published, PublishError> {
         let published = self.accept(env, now, channel, message)?;
         if let Some(cost) = self.next_cost(channel) {
-            self.get_in_line(env.cx, now, cost.lane, channel);
+            self.queue_channel(env.cx, now, cost.lane, channel);
         } else {
             self.sign_next(env, now, channel);
         }
@@ -91,7 +91,7 @@ impl Publisher {
         self.check_legacy_limit(env, channel)?;
         self.check_channel(env, now, channel)?;
         self.check_window(env, now, channel, payload.len())?;
-        let verdict = self.judge_own(env, channel, &key, &payload);
+        let verdict = self.filter_local(env, channel, &key, &payload);
         let stream = env.cx.own_stream(channel);
         let wall_ms = env.cx.wall_ms(now);
         let stamp_ms = (!key.is_empty()).then(|| {
@@ -128,7 +128,7 @@ impl Publisher {
         }
         check_publish(env.cx, payload.len(), INTERACTIVE_BODY_MAX.min(env.cx.config.max_message))?;
         self.publishing.check_room(&env.cx.config, channel)?;
-        let verdict = self.judge_own(env, channel, &Bytes::new(), &payload);
+        let verdict = self.filter_local(env, channel, &Bytes::new(), &payload);
         let (content, sequence) =
             self.best_effort_content(env, now, AsideKind::Local, channel, Bytes::new(), payload);
         let lane = DeliveryLane::Local { hops_left: hops };
@@ -162,7 +162,7 @@ impl Publisher {
         }
         check_publish(env.cx, payload.len(), VOLATILE_PAYLOAD_MAX)?;
         self.publishing.check_room(&env.cx.config, channel)?;
-        let verdict = self.judge_own(env, channel, &key, &payload);
+        let verdict = self.filter_local(env, channel, &key, &payload);
         let (content, sequence) =
             self.best_effort_content(env, now, AsideKind::Volatile, channel, key, payload);
         self.echo_best_effort(env.cx, verdict, &content, DeliveryLane::Volatile);
@@ -181,7 +181,7 @@ impl Publisher {
         Ok(Published { stream, sequence })
     }
 
-    fn judge_own(
+    fn filter_local(
         &mut self,
         env: &mut Env<'_>,
         channel: &ChannelName,
@@ -249,7 +249,7 @@ impl Publisher {
 
     /// Requests the signature of a channel's next batch, unless the batch must wait.
     pub(crate) fn sign_next(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
-        if !self.coalesces(env, now, channel) && !self.waits_in_line(env, now, channel) {
+        if !self.coalesces(env, now, channel) && !self.queue_if_blocked(env, now, channel) {
             self.sign_batch(env, now, channel);
         }
     }
@@ -323,9 +323,9 @@ impl Publisher {
         let forwarder = self.choose_forwarder(env, now, channel, &batch);
         let flood = env.broadcast.send_own(&mut broadcast_env!(env), now, channel, batch, forwarder);
         self.publishing.budget.note_sent(&flood);
-        self.watch_slow(env, now);
-        self.ask_after_batch(env, now, channel);
-        self.tend_counts(env, now);
+        self.start_slow_check(env, now);
+        self.call_after_batch(env, now, channel);
+        self.poll_queries(env, now);
         self.update_custody(env, now);
         self.sign_next(env, now, channel);
     }

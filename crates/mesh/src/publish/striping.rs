@@ -34,7 +34,7 @@ const WINDOW_MIN: u64 = 4 * BATCH_BYTES_MAX as u64;
 
 /// Number of rounds over which striping is evaluated: one lost packet can stall all stripes for most of a
 /// round.
-const JUDGED_ROUNDS: u32 = 5;
+const EVALUATION_ROUNDS: u32 = 5;
 
 /// Striping ends after this long under full load, so that the direct rate is measured again (a guess).
 const STRIPED_MAX: Duration = Duration::from_secs(60);
@@ -186,7 +186,7 @@ impl Striping {
             Mode::Striped(striped) => {
                 striped.period.bytes += ended.bytes;
                 striped.period.limited |= ended.limited;
-                if now.since(striped.period.since) < round * JUDGED_ROUNDS {
+                if now.since(striped.period.since) < round * EVALUATION_ROUNDS {
                     return;
                 }
                 let period = std::mem::replace(&mut striped.period, self.round);
@@ -256,7 +256,7 @@ impl Publisher {
     /// Updates a channel's delivery rate after an acknowledgement. Returns whether the striping window
     /// advanced.
     pub(super) fn measure_delivery(&mut self, env: &Env<'_>, now: Time, channel: &ChannelName) -> bool {
-        let busy = self.publishing.turned_away.any();
+        let busy = self.publishing.rejected.any();
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };
         let mut through = outgoing.committed;
         if outgoing.striping.is_striped() {
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_path_is_never_limited() {
+    fn striping_window_never_limits_a_fast_path() {
         let mut path = Path::default();
         assert!(path.saturate(5, 50_000_000, 1) < f64::EPSILON);
         assert_eq!(path.queue.len(), 159, "the publish window is the only limit");

@@ -35,9 +35,9 @@ impl Priority {
 /// The size of the smallest rejected message per priority, which determines when to emit
 /// `Event::PublishReady`.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct TurnedAway([Option<usize>; 2]);
+pub(crate) struct RejectedSizes([Option<usize>; 2]);
 
-impl TurnedAway {
+impl RejectedSizes {
     fn note(&mut self, priority: Priority, size: usize) {
         let smallest = &mut self.0[priority as usize];
         *smallest = Some(smallest.map_or(size, |smallest| smallest.min(size)));
@@ -69,7 +69,7 @@ impl Publisher {
     ) -> Result<(), PublishError> {
         let room = self.publishing.check_room(&env.cx.config, channel);
         if matches!(room, Err(PublishError::TooManyChannels(_))) && env.links.has_neighbors() {
-            self.watch_slow(env, now);
+            self.start_slow_check(env, now);
             return Err(PublishError::Busy);
         }
         room
@@ -94,23 +94,23 @@ impl Publisher {
                 _ => (held, limit),
             };
             if held + size > limit {
-                self.publishing.turned_away.note(priority, size);
+                self.publishing.rejected.note(priority, size);
                 return Err(PublishError::HeldFull { held, limit });
             }
             return Ok(());
         }
         self.count_active_publishers(env, now);
-        if !self.has_room(env, priority, size) {
-            self.publishing.turned_away.note(priority, size);
-            self.watch_slow(env, now);
-            self.ask_how_far(env, now);
+        if !self.has_capacity(env, priority, size) {
+            self.publishing.rejected.note(priority, size);
+            self.start_slow_check(env, now);
+            self.call_if_blocked(env, now);
             return Err(PublishError::Busy);
         }
         Ok(())
     }
 
-    fn has_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
-        let (window, far) = (env.cx.config.publish_window_bytes, self.far_window(env.cx));
+    fn has_capacity(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
+        let (window, far) = (env.cx.config.publish_window_bytes, self.mesh_window(env.cx));
         let (unconfirmed, unreached) = (self.window_bytes(env), self.publishing.unreached_bytes());
         let fits = unconfirmed + size <= window && unreached + size as u64 <= far;
         // Background channels get half of each window. A larger message may be in flight alone.
@@ -136,13 +136,13 @@ impl Publisher {
     }
 
     /// Emits `Event::PublishReady` once a rejected publish can succeed.
-    pub(crate) fn tell_ready(&mut self, env: &mut Env<'_>) {
+    pub(crate) fn notify_if_ready(&mut self, env: &mut Env<'_>) {
         let mut ready = self.publishing.wants_channel && self.publishing.has_free_channel(&env.cx.config);
         self.publishing.wants_channel &= !ready;
         for priority in Priority::ALL {
-            let Some(size) = self.publishing.turned_away.0[priority as usize] else { continue };
-            if self.has_much_room(env, priority, size) {
-                self.publishing.turned_away.0[priority as usize] = None;
+            let Some(size) = self.publishing.rejected.0[priority as usize] else { continue };
+            if self.has_wakeup_capacity(env, priority, size) {
+                self.publishing.rejected.0[priority as usize] = None;
                 ready = true;
             }
         }
@@ -153,7 +153,7 @@ impl Publisher {
 
     /// Returns whether half of the window is free, so that publishers are not woken for one message at a
     /// time.
-    fn has_much_room(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
+    fn has_wakeup_capacity(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let unconfirmed = self.window_bytes(env);
         if !env.links.has_neighbors() {
             return unconfirmed <= env.cx.config.held_alone_bytes / 2;
@@ -162,12 +162,12 @@ impl Publisher {
         let (near, far) = self.publishing.in_background();
         let near = near.min(unconfirmed);
         let in_share =
-            priority == Priority::Normal || (near <= window / 4 && far <= self.far_window(env.cx) / 4);
-        let fits = self.publishing.unreached_bytes() + size as u64 <= self.far_window(env.cx);
+            priority == Priority::Normal || (near <= window / 4 && far <= self.mesh_window(env.cx) / 4);
+        let fits = self.publishing.unreached_bytes() + size as u64 <= self.mesh_window(env.cx);
         unconfirmed <= window / 2
             && in_share
             && fits
-            && self.is_reached(env.cx)
+            && self.has_mesh_window_capacity(env.cx)
             && !self.queues_are_high(env, priority, size)
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_neighbor_that_names_values_without_end_is_not_followed() {
+fn values_listed_by_a_neighbor_are_capped() {
     let key = |n| (NodeId::from_bytes([n; 32]), Epoch::new(1).unwrap());
     let channel = ChannelName::new("c").unwrap();
     let mut fetch = Fetch::new(channel, Wanted::Latest, (key(0), Sequence::ZERO), true, 1 << 20);
@@ -14,7 +14,7 @@ fn a_neighbor_that_names_values_without_end_is_not_followed() {
             StreamRange::new(fetch.stream(key(1)), sequence, sequence).unwrap()
         };
         let named: Vec<StreamRange> = (0..256).map(value).collect();
-        fetch.take_list(None, &named, &[]);
+        fetch.add_listed_ranges(None, &named, &[]);
     }
     assert_eq!(fetch.missing().len() as u64, VALUES_MAX);
 }
@@ -30,7 +30,7 @@ fn started(wanted: Wanted) -> Fetch {
 fn offer(fetch: &mut Fetch, link: u64, epoch: u64) -> Key {
     let (key, first) = ((NodeId::from_bytes([1; 32]), Epoch::new(epoch).unwrap()), Sequence::ZERO.next());
     let range = StreamRange::new(fetch.stream(key), first, first).unwrap();
-    fetch.take_list(Some(LinkId(link)), &[range], &[]);
+    fetch.add_listed_ranges(Some(LinkId(link)), &[range], &[]);
     key
 }
 
@@ -42,7 +42,7 @@ fn offers_of_lost_links_are_merged_and_reported_as_a_gap() {
         fetch.forget_link(LinkId(link));
     }
     assert!(fetch.parts.values().all(|part| part.offered.is_empty()));
-    assert!(matches!(fetch.assemble(|_, _, _, _| true).0[..], [(_, Unit::Gap { .. })]));
+    assert!(matches!(fetch.assemble(|_, _, _, _| true).0[..], [(_, HistoryItem::Gap { .. })]));
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl Node {
     /// link to the member alive.
     ///
     /// # Errors
-    /// Returns [`DirectError`] if the member is not a valid destination.
+    /// Returns [`DirectError`] if the member cannot be dialed.
     pub fn way_for_stream(&mut self, now: Time, member: NodeId) -> Result<Candidate, DirectError> {
         let result = self.direct.way_for_stream(&mut direct_env!(self), now, member);
         self.dispatch(now);

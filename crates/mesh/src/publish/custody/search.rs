@@ -17,7 +17,7 @@ const RETRY_MIN: Duration = Duration::from_millis(25);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Minimum interval between attempts to discover other members: the rate limit of mDNS answers.
-const DISCOVERY_PAUSE: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of stored reply routes. An evicted request is retried by its sender (a guess).
 const ROUTES_MAX: usize = 1024;
@@ -29,7 +29,7 @@ const REPLIES_MAX: u8 = 16;
 const PAGE_STREAMS: usize = 512;
 
 /// Minimum interval between pages.
-const PAGE_PAUSE: Duration = Duration::from_millis(5);
+const PAGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum number of requests in a burst and per [`REQUESTS_WINDOW`], or 400 per second. A neighbor accepts
 /// 512 per burst and per second.
@@ -88,7 +88,7 @@ impl Retry {
         if now < self.page_due || self.unasked.is_empty() {
             return Vec::new();
         }
-        self.page_due = now + PAGE_PAUSE;
+        self.page_due = now + PAGE_INTERVAL;
         let count = self.unasked.len().min(PAGE_STREAMS);
         if !self.requests.take_several(
             now,
@@ -111,7 +111,7 @@ impl Retry {
 
     /// Returns whether this attempt should also discover members beyond the current neighbors.
     pub(super) fn discover(&mut self, now: Time) -> bool {
-        let due = now.since(self.discovered) >= DISCOVERY_PAUSE;
+        let due = now.since(self.discovered) >= DISCOVERY_INTERVAL;
         if due {
             self.discovered = now;
         }
@@ -119,14 +119,14 @@ impl Retry {
     }
 
     /// Brings the next attempt forward, such as after the neighbors changed.
-    pub(super) fn hurry(&mut self, now: Time) {
+    pub(super) fn retry_soon(&mut self, now: Time) {
         self.due = self.due.min(now + RETRY_MIN);
     }
 
     /// Resets the backoff after a custodian answered.
     pub(super) fn progress(&mut self, now: Time) {
         (self.since, self.discovered) = (now, now);
-        self.hurry(now);
+        self.retry_soon(now);
     }
 
     pub(super) fn due(&self) -> Time {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_attempt_follows_a_long_one_within_the_leave_timeout() {
+    fn retry_after_large_attempt_fits_leave_timeout() {
         let stream = crate::context::Context::for_tests().own_stream(&ChannelName::new("c").unwrap());
         let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
         let (mut now, mut retry, mut limit) = (Time::ZERO, Retry::new(Time::ZERO), TokenBucket::default());

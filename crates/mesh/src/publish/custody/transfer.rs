@@ -63,7 +63,7 @@ impl Publisher {
             self.announce_status(env, now);
         }
         let stranded = !committed && linked && !env.links.flooding().any(|link| link.status.is_custodian());
-        if stranded || self.unplaced(env.cx, env.store).next().is_some() {
+        if stranded || self.pending_handoff(env.cx, env.store).next().is_some() {
             self.search_custodian(env, now);
         } else {
             self.custody.retry = None;
@@ -92,7 +92,7 @@ impl Publisher {
     /// Schedules a custody update after a neighbor connected, disconnected or changed its role.
     pub(crate) fn custodians_changed(&mut self, cx: &mut Context, now: Time) {
         if let Some(retry) = &mut self.custody.retry {
-            retry.hurry(now);
+            retry.retry_soon(now);
         }
         if !cx.is_closing() {
             cx.timers.set_by(Timer::Custody, now);
@@ -114,7 +114,7 @@ impl Publisher {
     }
 
     /// The retained messages for which this leaving node has not found another custodian yet.
-    pub(crate) fn unplaced(&self, cx: &Context, store: &Store) -> impl Iterator<Item = StreamRange> {
+    pub(crate) fn pending_handoff(&self, cx: &Context, store: &Store) -> impl Iterator<Item = StreamRange> {
         let held = self.custody.held.iter().take_while(|_| cx.leaving != Leaving::No);
         held.filter_map(|(stream, last)| {
             let first = store.next_after(stream, Sequence::ZERO)?;
@@ -129,7 +129,7 @@ impl Publisher {
             retry.attempt(
                 now,
                 rtt,
-                self.uncommitted(env.cx).chain(self.unplaced(env.cx, env.store)).collect(),
+                self.uncommitted(env.cx).chain(self.pending_handoff(env.cx, env.store)).collect(),
             );
             if retry.discover(now) {
                 self.events.push_back(PublishEvent::CustodianWanted);
@@ -162,7 +162,7 @@ impl Publisher {
     ) -> Vec<Position> {
         let is_legacy = |link: &&Link| !link.features.contains(Features::CUSTODY);
         let placed = |range: &&StreamRange| {
-            env.links.flooding().filter(is_legacy).any(|link| self.has_shown(env, now, link, range))
+            env.links.flooding().filter(is_legacy).any(|link| self.legacy_neighbor_has(env, now, link, range))
         };
         let end = |range: &StreamRange| Position { stream: range.stream().clone(), contiguous: range.last() };
         let placed: Vec<Position> = request.ranges.iter().filter(placed).map(end).collect();
@@ -180,7 +180,7 @@ impl Publisher {
     }
 
     /// Returns whether the frames of a neighbor without `Features::CUSTODY` show that it has a range.
-    fn has_shown(&self, env: &Env<'_>, now: Time, link: &Link, range: &StreamRange) -> bool {
+    fn legacy_neighbor_has(&self, env: &Env<'_>, now: Time, link: &Link, range: &StreamRange) -> bool {
         if env.cx.is_own(range.stream()) {
             return env.broadcast.acked_by(link.id, &range.stream().channel) >= range.last();
         }
@@ -325,7 +325,7 @@ impl Publisher {
 
     /// Reports the messages that no custodian took. The result is final at disconnect, however long the links
     /// take to close.
-    pub(crate) fn report_left_behind(&mut self, env: &mut Env<'_>) {
+    pub(crate) fn report_failed_handoff(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
             .publishing
             .uncommitted()
@@ -334,7 +334,7 @@ impl Publisher {
                 first: outgoing.committed.next(),
                 last: outgoing.accepted,
             })
-            .chain(self.unplaced(env.cx, env.store).map(Event::HandoffFailed))
+            .chain(self.pending_handoff(env.cx, env.store).map(Event::HandoffFailed))
             .collect();
         for event in events {
             env.cx.emit(event);

@@ -16,7 +16,7 @@ pub(in crate::publish) const CALLS_MAX: usize = 1024;
 
 /// A downstream neighbor that a roll call was sent to.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct Downstream {
     pub(in crate::publish) link: LinkId,
     /// The neighbor's own position, once it has reported one.
     position: Option<Sequence>,
@@ -42,7 +42,7 @@ pub(crate) enum Pace {
     Behind(Sequence, Sequence),
 }
 
-impl Asked {
+impl Downstream {
     pub(in crate::publish) fn new(link: LinkId, now: Time, goal: Sequence) -> Self {
         Self { link, position: None, members: 0, complete: false, since: now, from: None, heard: now, goal }
     }
@@ -64,7 +64,7 @@ impl Asked {
 
     /// Returns the neighbor's first and latest reported positions, if it is still behind and the first report
     /// is at least `span` old.
-    pub(super) fn taken_in(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
+    pub(super) fn progress_over(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
         let measured = !self.complete && self.position() < self.goal && now.since(self.heard) >= span;
         self.from.filter(|_| measured).map(|from| (from, self.position()))
     }
@@ -87,32 +87,32 @@ impl Asked {
 pub(crate) struct Call {
     pub(in crate::publish) nonce: u64,
     /// The upstream link, or `None` if this node is the origin.
-    pub(super) asker: Option<LinkId>,
+    pub(super) upstream: Option<LinkId>,
     pub(in crate::publish) messages: StreamRange,
     /// This node's position in the stream when the call began.
     pub(super) had: Sequence,
     /// Whether the origin wants the number of members that have the messages.
     pub(in crate::publish) count: bool,
     pub(in crate::publish) since: Time,
-    pub(super) asked: Vec<Asked>,
+    pub(super) asked: Vec<Downstream>,
     /// For a local call, the byte offset in the stream that it covers.
     pub(in crate::publish) bytes: u64,
     /// The total bytes that the store had ever retained when the call began.
     pub(super) kept: u64,
     /// The position and member count last reported upstream.
-    pub(super) told: (Sequence, u32),
+    pub(super) reported: (Sequence, u32),
 }
 
 impl Call {
     /// Returns the number of members that have the messages, in the subtrees of the links selected by
     /// `counts`.
-    pub(super) fn behind(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
+    pub(super) fn downstream_members(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
         let asked = self.asked.iter().filter(|asked| counts(asked.link));
         asked.fold(0, |sum, asked| sum.saturating_add(asked.members))
     }
 
     /// Returns the neighbors whose final receipt is outstanding.
-    pub(super) fn owing(&self) -> impl Iterator<Item = LinkId> {
+    pub(super) fn pending_links(&self) -> impl Iterator<Item = LinkId> {
         self.asked.iter().filter(|asked| !asked.complete).map(|asked| asked.link)
     }
 }
@@ -129,7 +129,7 @@ struct Ended {
 
 /// This node's position and the queried neighbors in earlier roll calls about a stream.
 #[derive(Debug, Default)]
-pub(crate) struct Before {
+pub(crate) struct EarlierCalls {
     pub(super) had: Sequence,
     pub(super) asked: BTreeSet<LinkId>,
 }
@@ -186,9 +186,9 @@ impl AckAggregation {
 
     /// Summarizes, per stream, the calls that are at least `age` old: this node's position then, and the
     /// neighbors queried by those that are still open.
-    pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, Before> {
+    pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, EarlierCalls> {
         let old = |since: Time| now.since(since) >= age;
-        let mut before: BTreeMap<StreamId, Before> = BTreeMap::new();
+        let mut before: BTreeMap<StreamId, EarlierCalls> = BTreeMap::new();
         for ended in self.ended.iter().filter(|ended| old(ended.since)) {
             let stream = before.entry(ended.stream.clone()).or_default();
             stream.had = stream.had.max(ended.had);
@@ -202,14 +202,14 @@ impl AckAggregation {
     }
 
     /// Returns the call to evict if the table is full.
-    pub(super) fn crowding(&self) -> Option<u64> {
+    pub(super) fn call_to_evict(&self) -> Option<u64> {
         if self.open.len() < CALLS_MAX {
             return None;
         }
-        let count = |asker| self.open.iter().filter(|call| call.asker == asker).count();
-        let askers: BTreeSet<_> = self.open.iter().map(|call| call.asker).collect();
-        let most = askers.into_iter().max_by_key(|asker| count(*asker))?;
-        self.open.iter().find(|call| call.asker == most).map(|call| call.nonce)
+        let count = |upstream| self.open.iter().filter(|call| call.upstream == upstream).count();
+        let upstreams: BTreeSet<_> = self.open.iter().map(|call| call.upstream).collect();
+        let most = upstreams.into_iter().max_by_key(|upstream| count(*upstream))?;
+        self.open.iter().find(|call| call.upstream == most).map(|call| call.nonce)
     }
 
     /// Records a neighbor's receipt. Returns the call's start time and last sequence.
@@ -249,7 +249,7 @@ impl AckAggregation {
             // Keep the link's count: those members do not answer through any other node.
             asked.complete |= asked.link == link;
         }
-        self.open.iter().filter(|call| call.asker == Some(link)).map(|call| call.nonce).collect()
+        self.open.iter().filter(|call| call.upstream == Some(link)).map(|call| call.nonce).collect()
     }
 }
 
@@ -267,25 +267,25 @@ mod tests {
         Time::ZERO + Duration::from_secs(secs)
     }
 
-    fn call(nonce: u64, asker: u64, asked: &[u64]) -> Call {
+    fn call(nonce: u64, upstream: u64, asked: &[u64]) -> Call {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };
         Call {
             nonce,
-            asker: Some(LinkId(asker)),
+            upstream: Some(LinkId(upstream)),
             messages: StreamRange::new(stream, seq(1), seq(10)).unwrap(),
             had: seq(10),
             count: true,
             since: at(0),
-            asked: asked.iter().map(|link| Asked::new(LinkId(*link), at(0), seq(10))).collect(),
+            asked: asked.iter().map(|link| Downstream::new(LinkId(*link), at(0), seq(10))).collect(),
             bytes: 0,
             kept: 0,
-            told: (Sequence::ZERO, 0),
+            reported: (Sequence::ZERO, 0),
         }
     }
 
     #[test]
-    fn members_behind_a_lost_link_stay_counted_and_are_waited_for_no_more() {
+    fn lost_link_keeps_its_count_and_is_not_awaited() {
         let mut calls = AckAggregation::default();
         calls.begin(call(7, 1, &[2, 3]));
         assert_eq!(calls.note(LinkId(2), 7, seq(10), (5, false), at(1)), Some((at(0), seq(10))));
@@ -293,21 +293,24 @@ mod tests {
         assert_eq!(calls.lose(LinkId(2)), []);
         calls.note(LinkId(2), 7, seq(10), (6, true), at(1));
         let open = calls.get(7).unwrap();
-        assert_eq!((open.behind(|_| true), open.owing().collect::<Vec<_>>()), (5, vec![LinkId(3)]));
+        assert_eq!(
+            (open.downstream_members(|_| true), open.pending_links().collect::<Vec<_>>()),
+            (5, vec![LinkId(3)])
+        );
         assert_eq!(calls.lose(LinkId(1)), [7]);
         calls.end(7);
         assert!(calls.knows(7) && calls.is_empty(), "it is not answered twice");
     }
 
     #[test]
-    fn who_asks_the_most_makes_room() {
+    fn full_table_evicts_call_of_busiest_neighbor() {
         let mut calls = AckAggregation::default();
         calls.begin(call(0, 1, &[]));
         for nonce in 1..CALLS_MAX as u64 {
-            assert_eq!(calls.crowding(), None);
+            assert_eq!(calls.call_to_evict(), None);
             calls.begin(call(nonce, 2, &[]));
         }
-        assert_eq!(calls.crowding(), Some(1));
+        assert_eq!(calls.call_to_evict(), Some(1));
         for nonce in 0..CALLS_MAX as u64 {
             calls.end(nonce);
         }
@@ -317,20 +320,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_counts_from_the_first_word() {
+    fn progress_is_measured_from_first_receipt() {
         let span = Duration::from_secs(2);
-        let mut asked = Asked::new(LinkId(1), at(0), seq(10));
-        assert_eq!(asked.taken_in(at(5), span), None, "it has not said where it is");
+        let mut asked = Downstream::new(LinkId(1), at(0), seq(10));
+        assert_eq!(asked.progress_over(at(5), span), None, "it has not said where it is");
         asked.note_position(seq(4), at(5));
-        assert_eq!(asked.taken_in(at(6), span), None);
+        assert_eq!(asked.progress_over(at(6), span), None);
         asked.note_position(seq(7), at(6));
-        assert_eq!(asked.taken_in(at(7), span), Some((seq(4), seq(7))));
+        assert_eq!(asked.progress_over(at(7), span), Some((seq(4), seq(7))));
     }
 
     #[test]
-    fn the_pace_is_what_was_taken_of_what_was_there() {
+    fn neighbor_missing_goal_after_period_is_behind() {
         let span = Duration::from_secs(10);
-        let mut asked = Asked::new(LinkId(1), at(0), seq(10));
+        let mut asked = Downstream::new(LinkId(1), at(0), seq(10));
         assert_eq!(asked.pace(at(9), span, seq(20)), Pace::Fine);
         assert_eq!(asked.pace(at(10), span, seq(20)), Pace::Behind(seq(0), seq(0)), "it says nothing");
         asked.note_position(seq(4), at(9));

@@ -27,7 +27,7 @@ use crate::time::Time;
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Minimum interval between pings on a link.
-const PING_PAUSE: Duration = Duration::from_millis(250);
+const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Minimum ping timeout. Four round trips apply if that is longer (a guess).
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -72,7 +72,7 @@ impl Publisher {
     /// Pings idle neighbors with an unanswered roll call, and stops waiting for those that do not reply.
     pub(crate) fn check_lag(&mut self, env: &mut Env<'_>, now: Time) {
         let owes = |link: &Link| {
-            self.roll_calls.iter().any(|call| !call.count && call.owing().any(|id| id == link.id))
+            self.roll_calls.iter().any(|call| !call.count && call.pending_links().any(|id| id == link.id))
         };
         let (mut watching, mut lagging) = (false, false);
         for link in env.links.flooding().filter(|link| owes(link)) {
@@ -89,7 +89,7 @@ impl Publisher {
             let quiet = now.since(link.heard) >= CHECK_EVERY;
             if unanswered.is_none()
                 && quiet
-                && lag.pinged.is_none_or(|pinged| now.since(pinged) >= PING_PAUSE)
+                && lag.pinged.is_none_or(|pinged| now.since(pinged) >= PING_INTERVAL)
             {
                 lag.pinged = Some(now);
                 env.cx.send_control(link.id, ControlFrame::Ping(0));
@@ -118,7 +118,7 @@ impl Publisher {
         let Some(latest) = env.store.find(stream, call.messages.last()) else { return false };
         let batch = window_cost(&latest.batch);
         // The neighbor also lacks the messages covered by its oldest call.
-        let ahead = self.far_window_of(env.cx, 1) + call_interval(env.cx) + batch;
+        let ahead = self.mesh_window_for(env.cx, 1) + call_interval(env.cx) + batch;
         let ahead = ahead * latest.cost() as u64 / batch;
         let room = env.store.room_for(stream.origin) as u64;
         let reserve = (room / RESERVE_DIVISOR).max(RESERVE_MIN);
@@ -127,7 +127,7 @@ impl Publisher {
 
     /// Records a call as unanswered for each lagging neighbor that it ends without.
     pub(super) fn note_excused(&mut self, env: &Env<'_>, call: &Call) {
-        for link in call.owing().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
+        for link in call.pending_links().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
             let lag = &mut self.peers.of_mut(link).lag;
             if lag.is_lagging() && lag.excused.len() < CALLS_MAX {
                 lag.excused.push_back((call.nonce, call.kept));

@@ -11,29 +11,29 @@ use crate::broadcast::broadcast_env;
 use crate::context::{Context, Timer, TokenBucket};
 use crate::links::Link;
 use crate::output::Event;
-use crate::publish::channels::CALLED_APART;
+use crate::publish::channels::SEPARATE_CALLS_MAX;
 use crate::publish::outgoing::Outgoing;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
 /// Number of roll calls per publish window, so that the window reopens incrementally.
-const PARTS: usize = 16;
+const CALLS_PER_WINDOW: usize = 16;
 
 /// Minimum bytes published between roll calls: each call costs every member about 90 bytes.
-const PART_MIN: usize = 64 * 1024;
+const CALL_INTERVAL_MIN: usize = 64 * 1024;
 
 /// Maximum number of pending delivery queries.
-const COUNTS_MAX: usize = 4096;
+const QUERIES_MAX: usize = 4096;
 
 /// Maximum number of open roll calls for delivery queries. Further queries share the next call.
 const CALLS_AT_ONCE: usize = 16;
 
 /// Initial delay before a query is retried because some members lacked the message. Doubles with each retry.
-const PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
 
 /// Maximum retry delay of a query. Also the timeout of an unfinished call, which may be waiting for a
 /// departed member.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Roll calls per second with many channels, for queries and for a blocked publisher. The sum stays below the
 /// 1024 that a neighbor forwards.
@@ -44,7 +44,7 @@ const MANY_QUERIES: usize = 64;
 
 /// With many channels, the minimum interval between scans of many queries, and the retry delay at the rate
 /// limit.
-const PASS_PAUSE: Duration = Duration::from_millis(10);
+const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The limit of pending delivery queries was reached. Holds the limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -98,7 +98,7 @@ pub(crate) struct DeliveryQueries {
     next: u64,
     waiting: Vec<DeliveryQuery>,
     /// Earliest time of the next scan, when there are many channels and many queries.
-    resting_until: Time,
+    next_scan: Time,
     /// Rate limits with many channels, for query calls and for the calls of a blocked publisher.
     calls: [TokenBucket; 2],
 }
@@ -125,7 +125,7 @@ impl DeliveryQueries {
 /// Bytes that an origin publishes between two roll calls.
 pub(super) fn call_interval(cx: &Context) -> u64 {
     let window = cx.config.publish_window_bytes;
-    (window / PARTS).max(PART_MIN).min(window / 4) as u64
+    (window / CALLS_PER_WINDOW).max(CALL_INTERVAL_MIN).min(window / 4) as u64
 }
 
 impl Publisher {
@@ -140,8 +140,8 @@ impl Publisher {
         sequence: Sequence,
         within: Duration,
     ) -> Result<u64, TooManyCounts> {
-        if self.queries.waiting.len() >= COUNTS_MAX {
-            return Err(TooManyCounts(COUNTS_MAX));
+        if self.queries.waiting.len() >= QUERIES_MAX {
+            return Err(TooManyCounts(QUERIES_MAX));
         }
         let token = self.queries.next;
         self.queries.next += 1;
@@ -161,40 +161,40 @@ impl Publisher {
             call: None,
             answered: false,
             again: now,
-            pause: PAUSE,
+            pause: BACKOFF_MIN,
         });
-        self.tend_counts(env, now);
+        self.poll_queries(env, now);
 
         Ok(token)
     }
 
     /// Completes finished delivery queries, and starts roll calls for the others.
-    pub(in crate::publish) fn tend_counts(&mut self, env: &mut Env<'_>, now: Time) {
+    pub(in crate::publish) fn poll_queries(&mut self, env: &mut Env<'_>, now: Time) {
         if self.queries.waiting.is_empty() {
             return;
         }
-        if self.publishing.used() > CALLED_APART && self.queries.waiting.len() > MANY_QUERIES {
-            if now < self.queries.resting_until {
-                return env.cx.timers.set_by(Timer::RollCalls, self.queries.resting_until);
+        if self.publishing.used() > SEPARATE_CALLS_MAX && self.queries.waiting.len() > MANY_QUERIES {
+            if now < self.queries.next_scan {
+                return env.cx.timers.set_by(Timer::RollCalls, self.queries.next_scan);
             }
-            self.queries.resting_until = now + PASS_PAUSE;
+            self.queries.next_scan = now + SCAN_INTERVAL;
         }
-        self.answer_counts(env, now);
-        while self.counts_under_way() < CALLS_AT_ONCE {
-            let Some(channel) = self.next_to_count(now) else { break };
+        self.complete_queries(env, now);
+        while self.open_query_calls() < CALLS_AT_ONCE {
+            let Some(channel) = self.next_due_channel(now) else { break };
             if !self.may_call(env, now, Purpose::Query) {
                 break;
             }
-            self.call_to_count(env, now, &channel);
+            self.start_query_call(env, now, &channel);
         }
         let next = self.queries.waiting.iter().map(|count| count.until).min();
         if let Some(next) = next {
-            env.cx.timers.set_by(Timer::RollCalls, next.min(now + PAUSE));
+            env.cx.timers.set_by(Timer::RollCalls, next.min(now + BACKOFF_MIN));
         }
     }
 
     /// Completes the queries that have an answer or have timed out.
-    fn answer_counts(&mut self, env: &mut Env<'_>, now: Time) {
+    fn complete_queries(&mut self, env: &mut Env<'_>, now: Time) {
         let informed = env.membership.is_synced() && env.links.has_neighbors();
         let complete = env.membership.members().is_complete();
         let others = env.membership.size_estimate(env.cx).saturating_sub(1);
@@ -203,7 +203,7 @@ impl Publisher {
             if count.members.is_some_and(|before| before != others) && complete {
                 // A member that left or joined must not stand in for one that lacks the message.
                 (count.confirmed, count.answered, count.churned) = (0, false, true);
-                (count.call, count.again) = (None, count.again.min(now + PAUSE));
+                (count.call, count.again) = (None, count.again.min(now + BACKOFF_MIN));
             }
             count.members = informed.then_some(others);
             count.most = count.most.max(others);
@@ -237,7 +237,7 @@ impl Publisher {
     }
 
     /// Returns a channel with a query that is due for a roll call.
-    fn next_to_count(&self, now: Time) -> Option<ChannelName> {
+    fn next_due_channel(&self, now: Time) -> Option<ChannelName> {
         let due = self.queries.waiting.iter().filter(|count| self.is_due(now, count));
         due.map(|count| count.channel.clone()).next()
     }
@@ -247,12 +247,12 @@ impl Publisher {
             && self.publishing.position(&count.channel, |own| own.flooded) >= Some(count.sequence)
     }
 
-    fn counts_under_way(&self) -> usize {
-        self.roll_calls.iter().filter(|call| call.asker.is_none() && call.count).count()
+    fn open_query_calls(&self) -> usize {
+        self.roll_calls.iter().filter(|call| call.upstream.is_none() && call.count).count()
     }
 
     /// Starts one roll call for all due queries of a channel.
-    fn call_to_count(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
+    fn start_query_call(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) {
         let nonce = env.cx.rng.number();
         let mut waiting = std::mem::take(&mut self.queries.waiting);
         let about = waiting.iter_mut().filter(|count| count.channel == *channel && self.is_due(now, count));
@@ -264,7 +264,7 @@ impl Publisher {
             // Trees may be broken, so retries use all links.
             again |= count.call.is_some();
             count.call = Some(nonce);
-            count.again = now + PAUSE_MAX;
+            count.again = now + BACKOFF_MAX;
         }
         self.queries.waiting = waiting;
         let route =
@@ -272,14 +272,14 @@ impl Publisher {
         if let Some((first, last)) = range
             && let Some(messages) = StreamRange::new(env.cx.own_stream(channel), first, last)
         {
-            self.call_roll(env, now, RollCall { nonce, messages, route, count: true });
+            self.start_local_call(env, now, RollCall { nonce, messages, route, count: true });
         }
     }
 
     // ---- how far all are ---------------------------------------------------
 
     /// Starts a roll call once a channel has published another `call_interval` bytes.
-    pub(in crate::publish) fn ask_after_batch(
+    pub(in crate::publish) fn call_after_batch(
         &mut self,
         env: &mut Env<'_>,
         now: Time,
@@ -291,13 +291,13 @@ impl Publisher {
         if self.publishing.channels.get(channel).is_some_and(is_due) {
             self.call_for_window(env, now, channel);
         }
-        self.ask_how_far(env, now);
+        self.call_if_blocked(env, now);
     }
 
     /// Starts roll calls immediately if a publisher is blocked, in the channels that have sent all accepted
     /// messages.
-    pub(in crate::publish) fn ask_how_far(&mut self, env: &mut Env<'_>, now: Time) {
-        if !self.publishing.turned_away.any() {
+    pub(in crate::publish) fn call_if_blocked(&mut self, env: &mut Env<'_>, now: Time) {
+        if !self.publishing.rejected.any() {
             return;
         }
         let due = self.publishing.uncalled().filter(|(_, outgoing)| outgoing.flooded == outgoing.accepted);
@@ -314,24 +314,25 @@ impl Publisher {
         let last = self.publishing.position(channel, |own| own.flooded).unwrap_or_default();
         let (nonce, route) = (env.cx.rng.number(), env.broadcast.own_route(&mut broadcast_env!(env), now));
         if let Some(messages) = StreamRange::new(env.cx.own_stream(channel), last, last) {
-            self.call_roll(env, now, RollCall { nonce, messages, route, count: false });
+            self.start_local_call(env, now, RollCall { nonce, messages, route, count: false });
         }
     }
 
     /// Whether the rate limit allows another call. If not, a timer tries again.
     fn may_call(&mut self, env: &mut Env<'_>, now: Time, purpose: Purpose) -> bool {
         let (bucket, rate) = (&mut self.queries.calls[purpose as usize], CALLS_PER_SECOND[purpose as usize]);
-        let may = self.publishing.used() <= CALLED_APART || bucket.take(now, rate, Duration::from_secs(1));
+        let may =
+            self.publishing.used() <= SEPARATE_CALLS_MAX || bucket.take(now, rate, Duration::from_secs(1));
         if !may {
-            env.cx.timers.set_by(Timer::RollCalls, now + PASS_PAUSE);
+            env.cx.timers.set_by(Timer::RollCalls, now + SCAN_INTERVAL);
         }
         may
     }
 
     /// Starts the roll calls that the rate limit deferred.
     pub(super) fn resume_calls(&mut self, env: &mut Env<'_>, now: Time) {
-        if self.publishing.used() > CALLED_APART {
-            self.ask_how_far(env, now);
+        if self.publishing.used() > SEPARATE_CALLS_MAX {
+            self.call_if_blocked(env, now);
         }
     }
 
@@ -340,23 +341,23 @@ impl Publisher {
     /// It is twice the neighbor window, since these bytes are in flight for longer. It is capped at half of
     /// this node's share of three quarters of retention, since earlier publishers had larger shares. It
     /// always fits two messages of the maximum size.
-    pub(in crate::publish) fn far_window(&self, cx: &Context) -> u64 {
-        self.far_window_of(cx, self.publishing.active_publishers.count())
+    pub(in crate::publish) fn mesh_window(&self, cx: &Context) -> u64 {
+        self.mesh_window_for(cx, self.publishing.active_publishers.count())
     }
 
     /// Returns the mesh-wide window per publisher, for a given number of publishers.
-    pub(super) fn far_window_of(&self, cx: &Context, publishers: usize) -> u64 {
+    pub(super) fn mesh_window_for(&self, cx: &Context, publishers: usize) -> u64 {
         let share = cx.config.retention_bytes / 8 * 3 / publishers;
         (cx.config.publish_window_bytes * 2).min(share).max(cx.config.max_message * 2) as u64
     }
 
     /// Returns whether at least an eighth of the mesh-wide window is free.
-    pub(in crate::publish) fn is_reached(&self, cx: &Context) -> bool {
-        let window = self.far_window(cx);
+    pub(in crate::publish) fn has_mesh_window_capacity(&self, cx: &Context) -> bool {
+        let window = self.mesh_window(cx);
         self.publishing.unreached_bytes() <= window - window / 8
     }
 
-    fn call_roll(&mut self, env: &mut Env<'_>, now: Time, call: RollCall) {
+    fn start_local_call(&mut self, env: &mut Env<'_>, now: Time, call: RollCall) {
         let bytes = self.publishing.update(&call.messages.stream().channel, |outgoing| {
             (outgoing.flooded == call.messages.last()).then(|| {
                 (outgoing.spread.called, outgoing.spread.own_uncalled) = (outgoing.spread.flooded, 0);
@@ -369,7 +370,7 @@ impl Publisher {
     }
 
     /// Applies the result of a completed local roll call to the window and the queries.
-    pub(super) fn on_roll(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
+    pub(super) fn on_local_call_ended(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
         // The byte count restarts if the channel was released meanwhile.
         self.publishing.update(channel, |Outgoing { spread, .. }| {
@@ -380,10 +381,10 @@ impl Publisher {
             count.note(have);
             count.answered = true;
             count.again = count.again.min(now + count.pause);
-            count.pause = (count.pause * 2).min(PAUSE_MAX);
+            count.pause = (count.pause * 2).min(BACKOFF_MAX);
         }
-        self.tend_counts(env, now);
-        self.tell_ready(env);
+        self.poll_queries(env, now);
+        self.notify_if_ready(env);
     }
 
     /// Returns the number of members known to have the messages of a local call. Neighbors of earlier
@@ -393,6 +394,6 @@ impl Publisher {
         let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);
         let acked = |link: &&Link| env.broadcast.acked_by(link.id, channel) >= call.messages.last();
         let acknowledged = env.links.flooding().filter(older).filter(acked).count();
-        usize::try_from(call.behind(|_| true)).unwrap_or(usize::MAX).saturating_add(acknowledged)
+        usize::try_from(call.downstream_members(|_| true)).unwrap_or(usize::MAX).saturating_add(acknowledged)
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use peerchannel_wire::{ControlFrame, Features, Receipt, RollCall, Sequence, StreamId, StreamRange};
 
-use super::aggregation::{Asked, Before, Call, Pace};
+use super::aggregation::{Call, Downstream, EarlierCalls, Pace};
 use super::lag::CHECK_EVERY;
 use crate::broadcast::{Broadcast, Inbound};
 use crate::context::Timer;
@@ -28,17 +28,17 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Probation period for a lagging neighbor that switched over from another upstream: it was not queried here
 /// [`slow_after`](crate::Config::slow_after) ago and lacks messages from then. It must reach a quarter of
 /// `min_rate` within this time. Otherwise each new upstream would wait for it as long as the first (a guess).
-const LATE: Duration = Duration::from_secs(2);
+const PROBATION: Duration = Duration::from_secs(2);
 
 /// Maximum lifetime of a roll call: 8 MiB at 64 KiB/s take 128 s.
 const LIFETIME: Duration = Duration::from_secs(180);
 
-/// Maximum number of calls that one neighbor may send per [`ALLOWED_IN`]. At 16 calls per 8 MiB, this allows
+/// Maximum number of calls that one neighbor may send per [`RATE_WINDOW`]. At 16 calls per 8 MiB, this allows
 /// 500 MB/s from all origins behind it.
-const ALLOWED: usize = 1024;
+const CALLS_PER_LINK_MAX: usize = 1024;
 
-/// See [`ALLOWED`].
-const ALLOWED_IN: Duration = Duration::from_secs(1);
+/// See [`CALLS_PER_LINK_MAX`].
+const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 impl Publisher {
     // ---- being asked -------------------------------------------------------
@@ -48,14 +48,14 @@ impl Publisher {
         if !link.features.contains(Features::RECEIPTS) {
             return env.cx.report_violation(from, "a roll call on a link without the feature");
         }
-        let allowed = self.peers.of_mut(link).calls.take(now, ALLOWED, ALLOWED_IN);
+        let allowed = self.peers.of_mut(link).calls.take(now, CALLS_PER_LINK_MAX, RATE_WINDOW);
         if !allowed {
             env.cx.overloaded("roll calls of a neighbor");
         }
         let stream = call.messages.stream();
         if !allowed || stream.origin == env.cx.me.node || self.roll_calls.knows(call.nonce) {
             // This node is counted only by the first neighbor that asked.
-            let (position, nonce) = (self.comes_to(env, Some(from), &call.messages), call.nonce);
+            let (position, nonce) = (self.effective_position(env, Some(from), &call.messages), call.nonce);
             let receipt = Receipt { nonce, position, members: 0, complete: true };
             return env.cx.send_control(from, ControlFrame::Receipt(receipt));
         }
@@ -67,20 +67,20 @@ impl Publisher {
         &mut self,
         env: &mut Env<'_>,
         now: Time,
-        asker: Option<LinkId>,
+        upstream: Option<LinkId>,
         call: RollCall,
         bytes: u64,
     ) {
-        if let Some(crowding) = self.roll_calls.crowding() {
+        if let Some(call_to_evict) = self.roll_calls.call_to_evict() {
             env.cx.overloaded("roll calls");
-            self.end_call(env, now, crowding);
+            self.end_call(env, now, call_to_evict);
         }
-        let here = self.comes_to(env, asker, &call.messages);
+        let here = self.effective_position(env, upstream, &call.messages);
         let to = env.broadcast.roll_call_peers(
             env.cx,
             env.links,
             now,
-            asker,
+            upstream,
             call.messages.stream().origin,
             call.route,
         );
@@ -88,13 +88,13 @@ impl Publisher {
             env.cx.send_control(*link, ControlFrame::RollCall(call.clone()));
         }
         let RollCall { nonce, messages, count, .. } = call;
-        let asked = to.into_iter().map(|link| Asked::new(link, now, here)).collect();
-        let (had, told) =
+        let asked = to.into_iter().map(|link| Downstream::new(link, now, here)).collect();
+        let (had, reported) =
             (env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0, (Sequence::ZERO, 0));
         let kept = env.store.kept();
         self.roll_calls.begin(Call {
             nonce,
-            asker,
+            upstream,
             messages,
             had,
             count,
@@ -102,7 +102,7 @@ impl Publisher {
             asked,
             bytes,
             kept,
-            told,
+            reported,
         });
         if !count {
             env.cx.timers.set_by(Timer::Lag, now + CHECK_EVERY);
@@ -113,23 +113,28 @@ impl Publisher {
 
     /// Returns this node's position in a call's stream. If the upstream neighbor suppresses the stream for
     /// this node, the messages count as received, since that neighbor knows whether it has them.
-    fn comes_to(&self, env: &Env<'_>, asker: Option<LinkId>, messages: &StreamRange) -> Sequence {
+    fn effective_position(
+        &self,
+        env: &Env<'_>,
+        upstream: Option<LinkId>,
+        messages: &StreamRange,
+    ) -> Sequence {
         let position = env.broadcast.streams().position_and_gap(env.cx, messages.stream()).0;
-        let kept =
-            asker.is_some_and(|asker| env.broadcast.streams().is_suppressed_by(messages.stream(), asker));
+        let kept = upstream
+            .is_some_and(|upstream| env.broadcast.streams().is_suppressed_by(messages.stream(), upstream));
         if kept { position.max(messages.last()) } else { position }
     }
 
     /// Returns the position to report for a call. A flow control call also waits for the application to
     /// consume the messages.
     fn position_for(&self, env: &Env<'_>, call: &Call) -> Sequence {
-        let position = self.comes_to(env, call.asker, &call.messages);
+        let position = self.effective_position(env, call.upstream, &call.messages);
         let consumed =
             env.broadcast.streams().get(call.messages.stream()).and_then(|inbound| inbound.consumed());
         consumed.filter(|_| !call.count).map_or(position, |consumed| consumed.min(position))
     }
 
-    fn does_without(&self, broadcast: &Broadcast, stream: &StreamId) -> bool {
+    fn is_stream_suppressed(&self, broadcast: &Broadcast, stream: &StreamId) -> bool {
         broadcast.streams().get(stream).is_some_and(Inbound::is_suppressed)
     }
 
@@ -190,7 +195,7 @@ impl Publisher {
                     && !may_never_answer(env, id, call)
         };
         let here = self.position_for(env, call) >= call.messages.last();
-        if here && !call.owing().any(waits) || now.since(call.since) >= LIFETIME {
+        if here && !call.pending_links().any(waits) || now.since(call.since) >= LIFETIME {
             self.end_call(env, now, nonce);
         }
     }
@@ -198,13 +203,13 @@ impl Publisher {
     fn end_call(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.end(nonce) else { return };
         self.note_excused(env, &call);
-        match call.asker {
-            Some(asker) => {
+        match call.upstream {
+            Some(upstream) => {
                 let (position, members) = self.count(env, &call);
                 let receipt = Receipt { nonce, position, members, complete: true };
-                env.cx.send_control(asker, ControlFrame::Receipt(receipt));
+                env.cx.send_control(upstream, ControlFrame::Receipt(receipt));
             }
-            None => self.on_roll(env, now, &call),
+            None => self.on_local_call_ended(env, now, &call),
         }
     }
 
@@ -215,21 +220,21 @@ impl Publisher {
         let (position, whole_after) =
             (self.position_for(env, call), env.broadcast.streams().position_and_gap(env.cx, stream).1);
         let here = last <= position;
-        let whole = whole_after < call.messages.first() || self.does_without(env.broadcast, stream);
+        let whole = whole_after < call.messages.first() || self.is_stream_suppressed(env.broadcast, stream);
         // Neighbors that opted out of the stream count only once this node has the messages for them.
         let waits = |id| !here && env.broadcast.is_unwanted_by(id, stream);
-        let has_all = here && whole && call.asker.is_some();
-        (position, call.behind(|link| !waits(link)).saturating_add(u32::from(has_all)))
+        let has_all = here && whole && call.upstream.is_some();
+        (position, call.downstream_members(|link| !waits(link)).saturating_add(u32::from(has_all)))
     }
 
     // ---- time --------------------------------------------------------------
 
     /// Runs the periodic work of all open roll calls and delivery queries.
-    pub(crate) fn tend_calls(&mut self, env: &mut Env<'_>, now: Time) {
-        self.judge_paces(env, now);
+    pub(crate) fn poll_roll_calls(&mut self, env: &mut Env<'_>, now: Time) {
+        self.detect_slow_neighbors(env, now);
         self.end_calls_if_done(env, now);
-        self.tell_progress(env);
-        self.tend_counts(env, now);
+        self.report_progress(env);
+        self.poll_queries(env, now);
         self.resume_calls(env, now);
         if !self.roll_calls.is_empty() {
             env.cx.timers.set_by(Timer::RollCalls, now + TICK);
@@ -238,10 +243,10 @@ impl Publisher {
 
     /// Marks a neighbor as too slow if it lacks messages that this node had 10 s ago and has received less
     /// than `min_rate` since. Publishers then stop waiting for it.
-    fn judge_paces(&mut self, env: &mut Env<'_>, now: Time) {
+    fn detect_slow_neighbors(&mut self, env: &mut Env<'_>, now: Time) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let within = |span: Duration| env.cx.config.min_rate as u128 * span.as_millis() / 1000;
-        let (least, little) = (within(env.cx.config.slow_after), within(LATE) / 4);
+        let (least, little) = (within(env.cx.config.slow_after), within(PROBATION) / 4);
         let before = calls.before(now, env.cx.config.slow_after);
         // After a local pause, the neighbors' receipts may still be unread.
         let asleep = now < env.cx.suspicion_paused_until;
@@ -256,13 +261,16 @@ impl Publisher {
                     .config
                     .transfer_time_at_min_rate(next.map_or(0, |retained| retained.batch.encoded().len()));
                 let took = |after, through, least| {
-                    through > after && self.come_to(env.store, &stream, after, through, least)
+                    through > after && self.totals_at_least(env.store, &stream, after, through, least)
                 };
-                let comes_late =
-                    |before: &Before| asked.position() < before.had && !before.asked.contains(&asked.link);
+                let comes_late = |before: &EarlierCalls| {
+                    asked.position() < before.had && !before.asked.contains(&asked.link)
+                };
                 let stalls = !asleep
                     && before.is_some_and(comes_late)
-                    && asked.taken_in(now, LATE + next).is_some_and(|(from, to)| !took(from, to, little));
+                    && asked
+                        .progress_over(now, PROBATION + next)
+                        .is_some_and(|(from, to)| !took(from, to, little));
                 let pace = asked.pace(now, next.max(env.cx.config.slow_after), here);
                 let is_behind = match pace {
                     Pace::Behind(after, through) if asleep || took(after, through, least) => {
@@ -283,7 +291,7 @@ impl Publisher {
 
     /// Returns whether the messages in `(after, through]` total at least `least` bytes. Evicted messages are
     /// assumed to have the average size.
-    fn come_to(
+    fn totals_at_least(
         &self,
         store: &Store,
         stream: &StreamId,
@@ -308,24 +316,24 @@ impl Publisher {
 
     /// Sends partial receipts upstream for calls that have progressed. The position is reported once per
     /// stream.
-    fn tell_progress(&mut self, env: &mut Env<'_>) {
+    fn report_progress(&mut self, env: &mut Env<'_>) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let mut said: BTreeSet<(LinkId, StreamId)> = BTreeSet::new();
         for call in calls.iter_mut() {
-            let Some(asker) = call.asker else { continue };
+            let Some(upstream) = call.upstream else { continue };
             let (position, members) = self.count(env, call);
-            let first = said.insert((asker, call.messages.stream().clone()));
-            if members > call.told.1 || (first && position > call.told.0) {
-                call.told = (position, members);
+            let first = said.insert((upstream, call.messages.stream().clone()));
+            if members > call.reported.1 || (first && position > call.reported.0) {
+                call.reported = (position, members);
                 let receipt = Receipt { nonce: call.nonce, position, members, complete: false };
-                env.cx.send_control(asker, ControlFrame::Receipt(receipt));
+                env.cx.send_control(upstream, ControlFrame::Receipt(receipt));
             }
         }
         self.roll_calls = calls;
     }
 
     /// Removes a lost link from all open roll calls.
-    pub(crate) fn lose_calls(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
+    pub(crate) fn remove_link_from_calls(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         for nonce in self.roll_calls.lose(id) {
             self.roll_calls.end(nonce);
         }
