@@ -196,7 +196,7 @@ enum Scope {
 }
 
 impl Scope {
-    /// The scope of a group that follows these tokens.
+    /// Returns the scope of a group that follows these tokens.
     fn after(before: &[TokenTree]) -> Self {
         let mut head = before.iter().rev().take_while(|token| !matches!(token, TokenTree::Group(_)));
         if head.any(|token| is(token, "enum")) { Self::Variants } else { Self::Code }
@@ -283,7 +283,7 @@ impl Scan<'_> {
     }
 }
 
-/// Whether `rest` starts with `crate`, `super` or `self` as the first segment of a path.
+/// Returns whether `rest` starts with `crate`, `super` or `self` as the first segment of a path.
 fn starts_relative_path(before: &[TokenTree], rest: &[TokenTree]) -> bool {
     let [first, after @ ..] = rest else { return false };
     let is_continuation = before.last_chunk::<2>().is_some_and(|last| after_separator(last).is_some());
@@ -294,13 +294,13 @@ fn starts_relative_path(before: &[TokenTree], rest: &[TokenTree]) -> bool {
         && (is_alias || after_separator(after).is_some())
 }
 
-/// Whether the tokens end like `Key::`, so that a variant or an associated item follows.
+/// Returns whether the tokens end like `Key::`, so that a variant or an associated item follows.
 fn ends_with_type_prefix(tokens: &[TokenTree]) -> bool {
     matches!(tokens.last_chunk::<3>(), Some([TokenTree::Ident(name), separator @ ..])
         if after_separator(separator).is_some() && name.to_string().starts_with(char::is_uppercase))
 }
 
-/// The tokens after a leading `::`.
+/// Returns the tokens after a leading `::`.
 fn after_separator(tokens: &[TokenTree]) -> Option<&[TokenTree]> {
     match tokens {
         [first @ TokenTree::Punct(colon), second, rest @ ..]
@@ -312,7 +312,7 @@ fn after_separator(tokens: &[TokenTree]) -> Option<&[TokenTree]> {
     }
 }
 
-/// Whether a token is this identifier or punctuation character.
+/// Returns whether a token is this identifier or punctuation character.
 fn is(token: &TokenTree, text: &str) -> bool {
     match token {
         TokenTree::Ident(ident) => ident == text,

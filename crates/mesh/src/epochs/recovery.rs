@@ -141,7 +141,7 @@ impl Recovery {
         matches!(self.phase, Phase::Draining { .. } | Phase::Storing)
     }
 
-    /// Whether another process holds this identity.
+    /// Returns whether another process holds this identity.
     pub(crate) fn is_displaced(&self) -> bool {
         self.phase == Phase::Displaced
     }

@@ -114,7 +114,7 @@ impl Part {
         }
     }
 
-    /// Whether messages are missing that no neighbor sent or refused.
+    /// Returns whether messages are missing that no neighbor sent or refused.
     pub(super) fn has_timed_out(&self) -> bool {
         self.missing().iter().any(|(first, _)| self.reason(*first) == GapReason::TimedOut)
     }

@@ -55,7 +55,7 @@ impl Default for Receiver {
 }
 
 impl Receiver {
-    /// Whether the publish window waits for this neighbor.
+    /// Returns whether the publish window waits for this neighbor.
     pub(super) fn is_waited_for(&self) -> bool {
         !self.slow && self.keeps_up && !self.lag.is_lagging()
     }

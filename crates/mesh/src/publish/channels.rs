@@ -231,7 +231,7 @@ impl Publishing {
             .or_else(|| self.released.get(channel).map(|released| released.last))
     }
 
-    /// The last accepted message of every channel.
+    /// Returns the last accepted message of every channel.
     pub(super) fn accepted(&self) -> impl Iterator<Item = (&ChannelName, Sequence)> {
         let released = self.released.iter().map(|(channel, released)| (channel, released.last));
         self.channels.iter().map(|(channel, outgoing)| (channel, outgoing.accepted)).chain(released)
@@ -242,7 +242,7 @@ impl Publishing {
         open.or_else(|| self.released.get(channel).map(|released| released.priority)).unwrap_or_default()
     }
 
-    /// Channels with messages that are uncommitted or unconfirmed.
+    /// Returns the channels with messages that are uncommitted or unconfirmed.
     pub(super) fn busy(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.busy.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
@@ -251,7 +251,7 @@ impl Publishing {
         self.uncommitted.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
 
-    /// Channels with sent bytes that no roll call has asked about.
+    /// Returns the channels with sent bytes that no roll call has asked about.
     pub(super) fn uncalled(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.uncalled.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }

@@ -51,7 +51,7 @@ fn custodians(links: &Links) -> impl Iterator<Item = &Link> {
     links.flooding().filter(|link| link.status.is_custodian())
 }
 
-/// Whether there are custodians among the neighbors, and all of them are of release 0.1.0.
+/// Returns whether there are custodians among the neighbors, and all of them are of release 0.1.0.
 fn are_all_legacy(links: &Links) -> bool {
     custodians(links).next().is_some()
         && custodians(links).all(|link| !link.features.contains(Features::CUSTODY))

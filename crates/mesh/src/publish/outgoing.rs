@@ -117,7 +117,7 @@ pub(super) fn window_cost(batch: &Batch) -> u64 {
 }
 
 impl Outgoing {
-    /// A channel whose messages up to `last` are committed and confirmed.
+    /// Returns a channel whose messages up to `last` are committed and confirmed.
     pub(super) fn after(last: Sequence) -> Self {
         Self { accepted: last, flooded: last, committed: last, confirmed: last, ..Self::default() }
     }
@@ -174,7 +174,7 @@ impl Outgoing {
         self.gathered_bytes
     }
 
-    /// The next batch to sign, if none is being signed and something is waiting.
+    /// Returns the next batch to sign, if none is being signed and something is waiting.
     pub(super) fn next_batch(&mut self, now: Time, published_ms: u64) -> Option<&UnsignedBatch> {
         if self.signing.is_some() || self.gathering.is_empty() {
             return None;
@@ -222,7 +222,7 @@ impl Outgoing {
         Some(self.signing.insert(batch))
     }
 
-    /// Bytes of the largest message above `confirmed`.
+    /// Returns the bytes of the largest message above `confirmed`.
     pub(super) fn largest_unconfirmed(&self) -> usize {
         self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
     }

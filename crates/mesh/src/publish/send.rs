@@ -254,8 +254,8 @@ impl Publisher {
         }
     }
 
-    /// Whether the next batch of a channel waits for more messages or for the striping window. If so, a
-    /// timer signs it.
+    /// Returns whether the next batch of a channel waits for more messages or for the striping window. If so,
+    /// a timer signs it.
     pub(super) fn coalesces(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let gathers = self.publishing.channels.get(channel).and_then(|outgoing| outgoing.gather_until(now));
         let Some(until) = gathers.or_else(|| self.waits_for_window(env, now, channel)) else { return false };
@@ -360,7 +360,7 @@ impl Publisher {
         env.broadcast.restart_local(positions);
     }
 
-    /// The last message that was accepted in a channel.
+    /// Returns the last message that was accepted in a channel.
     pub(crate) fn last_accepted(&self, channel: &ChannelName) -> Sequence {
         self.publishing.position(channel, |own| own.accepted).unwrap_or_default()
     }
@@ -375,12 +375,12 @@ impl Publisher {
         self.publishing.channels.get(channel).is_some_and(|own| own.flooded < through)
     }
 
-    /// Whether a custodian has every accepted message.
+    /// Returns whether a custodian has every accepted message.
     pub(crate) fn all_committed(&self) -> bool {
         self.publishing.all_committed()
     }
 
-    /// Whether a message was sent that no custodian has acknowledged.
+    /// Returns whether a message was sent that no custodian has acknowledged.
     pub(crate) fn has_uncommitted_sent(&self) -> bool {
         self.publishing.uncommitted().any(|(_, own)| own.committed < own.flooded)
     }

@@ -105,7 +105,7 @@ impl Round {
 }
 
 impl Striping {
-    /// Whether the next batch has to wait for an acknowledgement. A stall lifts the window.
+    /// Returns whether the next batch has to wait for an acknowledgement. A stall lifts the window.
     fn is_window_full(&mut self, now: Time, round: Duration) -> bool {
         self.end_if_stalled(now, round);
         let window = WINDOW_MIN.max(2 * self.round_bytes.max(self.round.bytes));
@@ -292,8 +292,8 @@ impl Publisher {
         forwarders.get(number.checked_rem(forwarders.len())?).copied()
     }
 
-    /// The neighbors that can forward. Empty unless there are two, every member is a neighbor, and this node
-    /// is not leaving.
+    /// Returns the neighbors that can forward. Empty unless there are two, every member is a neighbor, and
+    /// this node is not leaving.
     fn forwarders(&self, env: &Env<'_>) -> Vec<LinkId> {
         let is_able = |link: &&Link| {
             link.features.contains(Features::STRIPES)

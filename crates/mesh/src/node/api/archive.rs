@@ -106,7 +106,7 @@ impl Node {
         self.links.flooding().any(|link| !link.features.contains(peerchannel_wire::Features::CUSTODY))
     }
 
-    /// Whether a filter or a ban applies to a stream.
+    /// Returns whether a filter or a ban applies to a stream.
     #[must_use]
     pub fn is_filtered(&self, stream: &StreamId) -> bool {
         !self.policy.passes_all(stream)

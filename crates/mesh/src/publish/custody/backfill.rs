@@ -77,7 +77,7 @@ impl Backfills {
         true
     }
 
-    /// Whether some of these messages were pulled from this neighbor.
+    /// Returns whether some of these messages were pulled from this neighbor.
     pub(crate) fn awaits(
         &self,
         link: LinkId,

@@ -69,7 +69,7 @@ impl Retry {
         }
     }
 
-    /// Whether the previous attempt is complete and the next one is due.
+    /// Returns whether the previous attempt is complete and the next one is due.
     pub(super) fn is_attempt_due(&self, now: Time) -> bool {
         self.unasked.is_empty() && self.due() <= now
     }
@@ -104,7 +104,7 @@ impl Retry {
         self.unasked.drain(..count).collect()
     }
 
-    /// Whether the search began before the current attempt.
+    /// Returns whether the search began before the current attempt.
     pub(super) const fn is_repeated(&self) -> bool {
         !self.elapsed.is_zero()
     }

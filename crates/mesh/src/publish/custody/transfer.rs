@@ -113,7 +113,7 @@ impl Publisher {
         ControlFrame::Ack(positions)
     }
 
-    /// The retained messages for which this leaving node has not found another custodian yet.
+    /// Returns the retained messages for which this leaving node has not found another custodian yet.
     pub(crate) fn pending_handoff(&self, cx: &Context, store: &Store) -> impl Iterator<Item = StreamRange> {
         let held = self.custody.held.iter().take_while(|_| cx.leaving != Leaving::No);
         held.filter_map(|(stream, last)| {

@@ -122,7 +122,7 @@ impl DeliveryQueries {
     }
 }
 
-/// Bytes that an origin publishes between two roll calls.
+/// Returns the bytes that an origin publishes between two roll calls.
 pub(super) fn call_interval(cx: &Context) -> u64 {
     let window = cx.config.publish_window_bytes;
     (window / CALLS_PER_WINDOW).max(CALL_INTERVAL_MIN).min(window / 4) as u64
@@ -318,7 +318,7 @@ impl Publisher {
         }
     }
 
-    /// Whether the rate limit allows another call. If not, a timer tries again.
+    /// Returns whether the rate limit allows another call. If not, a timer tries again.
     fn may_call(&mut self, env: &mut Env<'_>, now: Time, purpose: Purpose) -> bool {
         let (bucket, rate) = (&mut self.queries.calls[purpose as usize], CALLS_PER_SECOND[purpose as usize]);
         let may =
