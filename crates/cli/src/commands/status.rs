@@ -30,7 +30,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 
 /// Prints the members of the mesh.
 pub(super) async fn members(args: MembersArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let MembersArgs { join_briefly: args, all } = args;
+    let MembersArgs { look: args, all } = args;
     let json = args.json;
     let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
     let (members, size) = (mesh.members().await, mesh.size().await);
@@ -70,7 +70,7 @@ const fn rank(status: MemberStatus) -> u8 {
 
 /// Prints this node's status, once or, with `--watch`, until a signal.
 pub(super) async fn status(args: StatusArgs, settings: &Settings, mut stop: Stop) -> Result<(), Failure> {
-    let StatusArgs { join_briefly: args, watch } = args;
+    let StatusArgs { look: args, watch } = args;
     let json = args.json;
     let Some(mesh) = join_briefly(args, settings, &mut stop).await? else { return Ok(()) };
     let result = loop {

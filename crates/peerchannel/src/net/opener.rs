@@ -131,7 +131,7 @@ async fn try_admission(
                 Output::Send(frame) => {
                     timeout_at(send_until, control.send(frame.encode())).await.map_err(|_| {
                         AdmissionError::Lost("it does not read the admission handshake".to_owned())
-                    })??
+                    })??;
                 }
                 Output::Admitted(admitted) => return Ok((control, admitted.features)),
                 Output::Refused(refused) => {
