@@ -181,6 +181,7 @@ pub(crate) async fn fetch(
             Some(ended) = sources.join_next() => {
                 let Ok((holder, ended)) = ended else { continue };
                 busy.retain(|other| *other != holder);
+                let now = Instant::now();
                 let backoff = known.get(&holder).map_or(BACKOFF_MIN, |known| (known.backoff * 2).min(BACKOFF_MAX));
                 let (again, backoff) = match ended {
                     Ended::Done => (now + BACKOFF_MIN, BACKOFF_MIN),
@@ -311,4 +312,40 @@ type Reading = tokio::io::ReadHalf<MemberStream>;
 
 async fn next(reading: &mut Reading) -> (io::Result<Option<FrameBody>>, &mut Reading) {
     (frames::read(reading).await, reading)
+}
+
+#[cfg(test)]
+mod tests {
+    use peerchannel::Mesh;
+
+    use super::*;
+    use crate::offer::Offer;
+
+    #[tokio::test]
+    async fn backoff_starts_when_a_slow_source_fails() {
+        let join =
+            |resolver| Mesh::join("fetch").open().listen(([127, 0, 0, 1], 0).into()).resolver(resolver);
+        let source = join("none".to_owned()).await.unwrap();
+        let mut streams = source.channel("files").streams();
+        let receiver = join(format!("static:{}", source.local_address())).await.unwrap();
+        receiver.wait_members().await.unwrap();
+
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("file"), "content").unwrap();
+        let whole = Object::open(&folder.path().join("file")).unwrap().0;
+        let inbox = tempfile::tempdir().unwrap();
+        let object = Object::prepare(Offer::new(whole.info.clone(), whole.attributes), inbox.path()).unwrap();
+        let dialer = Dialer { channel: receiver.channel("files"), cause: watch::Sender::new(None) };
+        let holders = watch::Sender::new(vec![source.node_id()]);
+        let fetching = tokio::spawn(fetch(Arc::new(object), dialer, holders.subscribe(), None));
+
+        // The source fails only after the longest first backoff would have ended.
+        let stream = streams.next().await.unwrap();
+        tokio::time::sleep(2 * BACKOFF_MIN).await;
+        let failed = Instant::now();
+        drop(stream);
+        timeout(PIECE_TIMEOUT, streams.next()).await.unwrap().unwrap();
+        assert!(failed.elapsed() >= BACKOFF_MIN / 2, "redialed after {:?}", failed.elapsed());
+        fetching.abort();
+    }
 }
