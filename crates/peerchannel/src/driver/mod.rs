@@ -184,6 +184,11 @@ impl Driver {
             self.execute_jobs().await;
             self.poll_parts();
         }
+        if self.shutdown.is_leaving() {
+            // After a stall, the core's leave timer may be overdue. It reports the uncommitted messages.
+            self.cx.core.wake();
+            self.feed(Input::Timeout);
+        }
         self.shut_down(writer).await;
     }
 

@@ -1,8 +1,8 @@
-//! How peers learn that a member has left, over a simulated network in virtual time.
+//! Leaving a mesh: how peers learn of it, and what the leaving node reports.
 
 use std::time::Duration;
 
-use peerchannel::{Events, Identity, Incoming, MemberLoss, Mesh, MeshEvent, Node};
+use peerchannel::{Events, FilterView, Identity, Incoming, MemberLoss, Mesh, MeshEvent, Node, Role, Verdict};
 use peerchannel_simnet::{Conditions, Network};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -72,4 +72,26 @@ async fn message_sent_just_before_leave_arrives() {
         let got = timeout(LEAVE_NOTICE_MAX, inbox.next()).await;
         assert!(matches!(got, Ok(Some(Incoming::Message(_)))), "the dialed node leaves: {first_leaves}");
     }
+}
+
+/// A filter blocks the driver, as a stopped process would, until both the leave and its grace period are over.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stall_during_leave_still_reports_uncommitted_messages() {
+    const LEAVE: Duration = Duration::from_millis(500);
+    let join = || Mesh::join("home").open().role(Role::Transient).listen(([127, 0, 0, 1], 0).into());
+    let ann = join().resolver("none").await.unwrap();
+    let bob = join().resolver(format!("static:{}", ann.local_address())).await.unwrap();
+    bob.wait_members().await.unwrap();
+    ann.channel("c").publish("no custodian takes this").await.unwrap();
+    let stall = |_: &FilterView<'_>| {
+        std::thread::sleep(3 * LEAVE);
+        Verdict::LocalAndRemote
+    };
+    ann.channel("stall").set_filter(stall).await.unwrap();
+    let stall_ann = async {
+        sleep(LEAVE / 5).await;
+        bob.channel("stall").publish_hop_limited(1, "now").await.unwrap();
+    };
+    let (left, ()) = tokio::join!(ann.leave_within(LEAVE), stall_ann);
+    assert_eq!(left.unwrap_err().uncommitted, 1);
 }
