@@ -11,8 +11,8 @@ use peerchannel_wire::{MemberName, Sequence, StreamId, StreamRange};
 use super::queue::Queued as _;
 use crate::types::{Gap, Incoming, Lane, Message};
 
-/// Maximum number of entries, about 18 MiB. A range is at least one batch, and default retention holds fewer
-/// batches than this.
+/// Maximum number of entries, which then take about 18 MiB. Each range covers at least one batch, so this is
+/// enough for all the batches that retention holds by default.
 const ENTRIES_MAX: usize = 1 << 18;
 
 /// Maximum bytes of items that are not in retention: gaps and best-effort messages (a guess).
@@ -79,8 +79,8 @@ impl Backlog {
         self.missed = self.missed.saturating_add(item.lag_count());
     }
 
-    /// Removes and returns the next items. `replay` returns the first items of a range, or none if they are
-    /// not available yet.
+    /// Removes and returns the next items. `replay` reads the first items of a range back from retention, and
+    /// returns none if they are not available yet.
     pub(crate) fn pop(&mut self, replay: impl FnOnce(&StreamRange) -> Vec<PastItem>) -> Vec<Incoming> {
         match std::mem::take(&mut self.missed) {
             0 => self.pop_entry(replay),

@@ -10,17 +10,17 @@ pub(crate) type CursorKey = (NodeId, Epoch);
 
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoint {
-    /// The new coverage and the cursor's new timestamp in ms.
+    /// The cursor's new archive watermarks, and its new start time in ms since 1970.
     pub(crate) coverage: Option<(Coverage, u64)>,
     /// Positions that the cursor must list explicitly, because live delivery may repeat their messages.
     pub(crate) named: Vec<(CursorKey, Sequence)>,
-    /// Streams that the coverage accounts for. They leave the cursor unless they were read past this
-    /// position.
+    /// The positions that the new watermarks replace. The cursor drops each stream, unless the application
+    /// has since read past the given position.
     pub(crate) covered: HashMap<CursorKey, Sequence>,
     pub(crate) purge: Option<Purge>,
 }
 
-/// A request to remove old streams that no source has any more from the cursor.
+/// A request to drop from a cursor the old streams that are no longer available anywhere.
 #[derive(Debug)]
 pub(crate) struct Purge {
     pub(crate) available: HashSet<CursorKey>,
@@ -47,7 +47,7 @@ impl Checkpoint {
             || self.purge.as_ref().is_some_and(is_purged)
     }
 
-    /// Whether a later checkpoint makes this one unnecessary.
+    /// Returns whether this checkpoint only updates watermarks, so that a later one can replace it.
     pub(super) fn is_replaceable(&self) -> bool {
         self.named.is_empty() && self.covered.is_empty() && self.purge.is_none()
     }

@@ -34,7 +34,8 @@ impl<T: Queued> Sink<T> for QueueSender<T> {
 pub(crate) struct Feed {
     inlet: Arc<Inlet>,
     backlog: Backlog,
-    // Keeps the feed open while a strong reference exists, even after the queue has closed.
+    // Records live deliveries for a replay. While the replay holds it, the feed stays open even if its queue
+    // has closed.
     arrivals: Weak<Arrivals>,
 }
 

@@ -20,7 +20,8 @@ use super::queue::Queued as _;
 use crate::platform::WallClock;
 use crate::types::Incoming;
 
-/// Maximum number of tracked streams, about 10 MiB. Above it, the least recently active half is evicted.
+/// Maximum number of tracked streams, which then take about 10 MiB. Above it, the gate evicts the less
+/// recently active half.
 const STREAMS_MAX: usize = 1 << 16;
 
 /// Maximum number of parked streams, equal to the core's default stream limit. Further gaps are reported
@@ -30,21 +31,25 @@ const PARKED_MAX: usize = 1 << 14;
 /// Size at which `deferred` is pruned. It exceeds the number of streams that a backlog can hold.
 const DEFERRED_MAX: usize = 1 << 19;
 
-/// The position of one subscription in each stream.
+/// Tracks one subscription's position in each stream, to drop duplicates and to hold back messages after a
+/// hole.
 #[derive(Debug)]
 pub(super) struct Gate {
     streams: HashMap<StreamId, Track>,
     parked: BTreeMap<StreamId, Parked>,
     /// Per stream, the last sequence that went into the subscription's backlog and will reach the gate later.
     deferred: HashMap<StreamId, Sequence>,
-    /// Remaining budget for held items, in bytes.
+    /// Remaining capacity for buffering the live items of parked streams, in bytes.
     room: usize,
-    /// Whether a gap parks its stream, because an archive may fill it.
+    /// Whether to park a stream at a gap instead of reporting the gap. Set if an archive may have the
+    /// messages.
     parks: bool,
-    /// The streams being replayed, each up to the given sequence or else up to its first live item. `Some` if
-    /// the subscription has a history, which a stream's first live item may not be contiguous with.
+    /// Maps each stream that the history covers to the sequence at which its history ends, or to `None` if
+    /// the history continues up to the first live item. The field is `None` for a subscription without
+    /// history.
     replayed: Option<HashMap<StreamId, Option<Sequence>>>,
-    /// Streams from before this time may have been read, although they have no position here.
+    /// The time up to which positions were dropped, in ms since 1970. An older stream may have been read even
+    /// if the gate has no position for it.
     horizon_ms: u64,
     /// The streams whose position has changed since catch-up last collected the positions.
     changed: HashSet<StreamId>,
@@ -54,23 +59,24 @@ pub(super) struct Gate {
 
 #[derive(Debug, Default)]
 struct Track {
-    /// The end of the last message or gap that passed.
+    /// The last sequence that the gate has let through, as a message or as part of a gap.
     passed: Sequence,
-    /// The last message that passed. A message that arrives after it was reported lost is still delivered.
+    /// The last message that the gate has let through. It is tracked apart from `passed`, so that a message
+    /// is still delivered after it was reported lost.
     delivered: Sequence,
-    /// Whether a live item has arrived. From then on, the core has delivered or filtered everything up to its
-    /// own position; before, it may have skipped messages as history.
+    /// Whether a live item of the stream has arrived. Until then, the core may skip messages as history.
+    /// Afterwards, it delivers or filters every message up to its own position.
     is_live: bool,
-    /// When an item last passed, in ms since 1970.
+    /// When the stream was last active, in ms since 1970.
     active_ms: u64,
 }
 
 #[derive(Debug, Default)]
 struct Parked {
-    /// The end of the hole.
+    /// The last sequence of the hole.
     through: Sequence,
     held: Vec<Incoming>,
-    /// The sequence before the first live item, while the stream's read position is unknown.
+    /// The sequence just before the first live item. `Some` only while the stream's read position is unknown.
     unplaced: Option<Sequence>,
 }
 
@@ -81,11 +87,13 @@ pub(crate) struct Standing {
     pub(crate) read: HashMap<StreamId, Sequence>,
     /// The end of the hole in each parked stream.
     pub(crate) holes: HashMap<StreamId, Sequence>,
-    /// The parked streams without a position, with the message before their first live item.
+    /// Maps each parked stream whose read position is unknown to the sequence just before its first live
+    /// item.
     pub(crate) unplaced: HashMap<StreamId, Sequence>,
-    /// The parked streams of which no message has passed.
+    /// The parked streams that have not delivered any message yet.
     pub(crate) undelivered: HashSet<StreamId>,
-    /// Streams that have been idle since this time, in ms since 1970, may lack a position.
+    /// The time up to which the gate has evicted positions, in ms since 1970. A stream last active by then
+    /// may be missing from `read`.
     pub(crate) forgotten_ms: u64,
 }
 
@@ -107,22 +115,23 @@ impl Gate {
         }
     }
 
-    /// Records that the subscription has a history, which replays these streams up to their first live item.
+    /// Records the streams that the subscription's history covers up to their first live item, and the time
+    /// up to which the cursor has dropped positions.
     pub(super) fn follow_history(&mut self, replayed: HashSet<StreamId>, horizon_ms: u64) {
         self.replayed = Some(replayed.into_iter().map(|stream| (stream, None)).collect());
         self.horizon_ms = horizon_ms;
     }
 
-    /// Sets the positions at which the history ends. The core may still skip later messages that predate its
-    /// join.
+    /// Sets the position at which the history ends in each stream. A first live item that leaves a hole after
+    /// that position parks its stream, because the core may skip messages that predate its join.
     pub(super) fn end_history_at(&mut self, cut: &HashMap<StreamId, Sequence>) {
         for (stream, end) in self.replayed.iter_mut().flatten() {
             *end = cut.get(stream).copied();
         }
     }
 
-    /// Adopts positions that catch-up is about to drop. From then on, only the gate deduplicates their
-    /// messages.
+    /// Stores the positions that a checkpoint is about to drop, so that the gate can still detect duplicates
+    /// in those streams.
     pub(super) fn take_over(&mut self, positions: Vec<(StreamId, Sequence)>, horizon_ms: u64) {
         self.horizon_ms = horizon_ms;
         positions.into_iter().for_each(|(stream, position)| self.place(&stream, position));
@@ -132,7 +141,8 @@ impl Gate {
         self.parks = parks;
     }
 
-    /// Admits a live item, and returns the part of it that can be delivered now.
+    /// Processes a live item, and returns the part to deliver now. Returns `None` if the item is a duplicate
+    /// or its stream is parked.
     pub(super) fn admit(&mut self, item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
         let published_ms = if let Incoming::Message(message) = &item { message.published_ms() } else { 0 };
@@ -180,7 +190,7 @@ impl Gate {
         is_new
     }
 
-    /// Advances a stream past its next item, and returns the part of the item that is not a duplicate.
+    /// Advances a stream's position past `item`, and returns the part of the item that is not a duplicate.
     pub(super) fn pass(&mut self, mut item: Incoming) -> Option<Incoming> {
         let Some((stream, first, last)) = item.span() else { return Some(item) };
         let track = self.track(&stream);
@@ -215,7 +225,8 @@ impl Gate {
         self.deferred = HashMap::new();
     }
 
-    /// Parks a stream before its first message, unless its predecessor has passed.
+    /// Parks a new stream until catch-up has delivered its predecessor, unless the predecessor was already
+    /// delivered.
     pub(super) fn order_after(&mut self, stream: &StreamId, predecessor: &Position) {
         let is_next =
             self.streams.get(&predecessor.stream).is_some_and(|track| track.passed >= predecessor.contiguous);
@@ -233,7 +244,8 @@ impl Gate {
         }
     }
 
-    /// Parks a stream that was read up to a hole. Returns `false` if a later item has already passed.
+    /// Parks a stream at position `read` until catch-up has filled the hole up to `through`. Returns `false`
+    /// if an item after `read` was already delivered.
     pub(super) fn park(&mut self, stream: &StreamId, read: Sequence, through: Sequence) -> bool {
         let track = self.track(stream);
         if track.passed > read {
@@ -261,8 +273,10 @@ impl Gate {
         held.into_iter().filter_map(|item| self.pass(item)).collect()
     }
 
-    /// Takes a snapshot for catch-up. `delivered` holds the core's recent positions. Messages between a
-    /// flowing stream's last item and that position were filtered, and count as read.
+    /// Returns a snapshot of the read positions and holes, for catch-up.
+    ///
+    /// `delivered` holds the core's recent positions. If a stream is neither parked nor backlogged, messages
+    /// up to that position that never reached the gate were filtered out, and count as read.
     pub(super) fn standing(&mut self, delivered: &HashMap<StreamId, Sequence>) -> Standing {
         let changed = std::mem::take(&mut self.changed);
         let read = |stream: &StreamId| {
@@ -297,7 +311,8 @@ impl Gate {
         self.changed.len()
     }
 
-    /// Returns whether catch-up must determine if a stream's first live item is the next one to read.
+    /// Returns whether a stream must be parked until catch-up finds its read position. That is the case if
+    /// its first live item may be a duplicate or may follow unread messages.
     fn needs_position(&self, stream: &StreamId, first: Sequence, published_ms: u64) -> bool {
         if self.streams.contains_key(stream)
             || self.parked.contains_key(stream)
@@ -312,8 +327,8 @@ impl Gate {
         may_repeat || (self.parks && self.replayed.is_some() && first.get() > 1)
     }
 
-    /// Returns the position that catch-up has reached, if the stream's first live item leaves a hole after
-    /// it.
+    /// Returns a stream's current position if its first live item, `first`, would leave a hole after it, so
+    /// that the stream must be parked.
     fn skips_from(&self, stream: &StreamId, first: Sequence) -> Option<Sequence> {
         let track = self.streams.get(stream).filter(|track| !track.is_live && first > track.passed.next())?;
         (self.parks && !self.parked.contains_key(stream) && self.parked.len() < PARKED_MAX)
@@ -394,7 +409,8 @@ mod tests {
         Incoming::Gap(Gap::new(stream(1), MemberName::default(), seq(first), seq(last), GapReason::Gone))
     }
 
-    /// Returns a gate that can hold two messages and has a hole from 2 to 3.
+    /// Returns a gate with a buffer for two messages, and one stream parked because messages 2 and 3 are
+    /// missing.
     fn parked() -> Gate {
         let mut gate = Gate::new(
             2 * message(1).size(),

@@ -17,7 +17,7 @@ use super::queue::QueueSender;
 use crate::platform::{SleepClock, WallClock};
 use crate::types::{Incoming, Incomplete};
 
-/// Number of advanced streams at which catch-up is woken to compact the cursor.
+/// Number of streams with a changed position at which the catch-up task is woken to shrink the cursor.
 const CHANGED_MAX: usize = 512;
 
 /// A queue behind a [`Gate`]. The gate stays locked while items enter the queue, which preserves their order.
@@ -34,7 +34,7 @@ pub(crate) struct Inlet {
 
 impl Inlet {
     pub(super) fn new(queue: QueueSender<Incoming>, channels: Channels, clock: WallClock) -> Self {
-        // Catch-up fills up to half of the queue, and the held items must fit in right behind it.
+        // Catch-up fills up to half of the queue. The items that the gate buffers must fit in behind those.
         let limits = queue.limits();
         let room = limits.bytes.min(limits.entries.saturating_mul(ITEM_OVERHEAD)) / 4;
         Self {
@@ -74,7 +74,8 @@ impl Inlet {
         self.queue.caught_up();
     }
 
-    /// Appends the next item of a stream from catch-up. Returns whether it was new.
+    /// Appends an item that catch-up has fetched. Returns `false` if it is a duplicate or the queue is
+    /// closed.
     pub(crate) fn recover(&self, item: Incoming) -> bool {
         self.with_gate(|gate| gate.pass(item).is_some_and(|item| self.queue.push_paced(item)))
     }
@@ -87,7 +88,8 @@ impl Inlet {
         }
     }
 
-    /// Sets whether a gap parks its stream. Parking requires a task that waits on [`due`](Self::due).
+    /// Sets whether a gap parks its stream instead of being reported. Enable this only if a catch-up task
+    /// waits on [`due`](Self::due).
     pub(crate) fn set_parks(&self, parks: bool) {
         self.lock().set_parks(parks);
     }
@@ -157,7 +159,8 @@ impl Inlet {
         &self.channels
     }
 
-    /// Returns the time since creation, including system suspend in whole seconds (less is clock noise).
+    /// Returns the time since the inlet was created, including time in system suspend. Suspend counts only in
+    /// whole seconds, because smaller amounts are clock noise.
     pub(crate) fn age(&self) -> Duration {
         self.began.elapsed() + Duration::from_secs(self.sleep.peek().as_secs())
     }

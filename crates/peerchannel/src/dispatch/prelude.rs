@@ -14,8 +14,8 @@ const STEPS_MAX: usize = 4;
 /// One step of a prelude.
 #[derive(Debug)]
 pub(crate) enum Step<T> {
-    /// The subscription's starting position, with the last of the latest values. The cursor becomes available
-    /// only when this step is read.
+    /// The subscription's starting cursor, and the final item of its latest values, if any. The application
+    /// gets a cursor only once it has read this step.
     Start(Reader, Vec<T>),
     Items(Vec<T>),
     Checkpoint(Checkpoint),

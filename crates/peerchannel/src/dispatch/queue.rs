@@ -26,7 +26,7 @@ pub(crate) trait Queued: Send + 'static {
     /// Returns the item's approximate memory use in bytes: payload plus fixed overhead.
     fn size(&self) -> usize;
 
-    /// Returns how much dropping this item adds to the reader's lag count.
+    /// Returns the number of messages to report as missed if this item is dropped.
     fn lag_count(&self) -> u64 {
         1
     }
@@ -60,14 +60,14 @@ impl QueueLimits {
         Self { entries: config.subscription_items, bytes: config.subscription_bytes, largest: usize::MAX }
     }
 
-    /// Returns the bytes charged for an item. One larger than the whole queue is charged half of it, so that
-    /// it stays deliverable and leaves space for other items.
+    /// Returns the bytes that an item of `size` counts against the queue's limit. An item larger than the
+    /// whole queue counts as half the limit, so that it can be delivered and leaves space for others.
     const fn cost(self, size: usize) -> usize {
         if size > self.bytes { self.bytes.div_ceil(2) } else { size }
     }
 }
 
-/// The backlog of one or more queues.
+/// The fill level and drop count of one or more queues.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Load {
     /// Queued bytes.
@@ -140,17 +140,17 @@ struct State<T> {
     behind: bool,
     // Whether the reader accepts only items that were offered before it began draining.
     draining: bool,
-    // Yielded if the queue ends while it is held.
+    // The item that the reader receives if the queue closes before reads were unblocked.
     fallback: Option<T>,
-    // Yielded when the queue ends.
+    // The item that the reader receives after all others when the queue ends.
     last: Option<T>,
-    // The cost of paced items, minus what the reader has taken since.
+    // Bytes added by `push_paced`, minus the bytes that the reader has taken since.
     unpaid: usize,
     awaits_room: Option<Waker>,
     awaits_close: Option<Waker>,
 }
 
-/// The driver's end.
+/// The sending end of a subscription's queue, held by the driver.
 #[derive(Debug)]
 pub(crate) struct QueueSender<T: Queued> {
     shared: Arc<Mutex<State<T>>>,
@@ -165,9 +165,10 @@ impl<T: Queued> QueueSender<T> {
         self.update(|state| items.into_iter().for_each(|item| state.append(item, self.limits))).is_some()
     }
 
-    /// Appends new items, and returns those that do not fit in a lossless queue, or `None` if the queue is
-    /// closed. After one refusal, all offers are refused until [`caught_up`](Self::caught_up). `admit`
-    /// filters the items that are not refused.
+    /// Appends items until a lossless queue is full, and returns the rest, or `None` if the queue is closed.
+    ///
+    /// After refusing an item, the queue refuses all items until [`caught_up`](Self::caught_up) is called.
+    /// `admit` may drop or trim each item before it is appended.
     pub(crate) fn offer_with(
         &self,
         items: Vec<T>,
@@ -187,8 +188,8 @@ impl<T: Queued> QueueSender<T> {
         })
     }
 
-    /// Appends a run as one entry if all of it fits and is admitted. Otherwise returns the run, to be offered
-    /// item by item.
+    /// Appends a batch of items as one entry, if all of it fits and `admit` returns `true`. Otherwise returns
+    /// the batch, which the caller can offer item by item.
     pub(crate) fn offer_run_if<R: Run<T> + 'static>(
         &self,
         run: R,
@@ -320,8 +321,10 @@ impl<T: Queued> QueueSender<T> {
 }
 
 impl<T> State<T> {
-    /// Returns whether a paced producer may push. Half of the queue is reserved for live items. A backlog can
-    /// keep a lossless queue full, so there a paced item may also replace one that was read.
+    /// Returns whether catch-up may push another item.
+    ///
+    /// Catch-up may fill half of the queue; the rest is reserved for live items. A backlog can keep a
+    /// lossless queue full indefinitely, so there catch-up may also push as many bytes as the reader takes.
     fn has_paced_room(&self, limits: QueueLimits) -> bool {
         (self.items.len() <= limits.entries / 2 && self.bytes <= limits.bytes / 2)
             || (self.lossless.is_some() && self.unpaid == 0)
@@ -363,7 +366,7 @@ impl<T: Queued> State<T> {
     }
 }
 
-/// A handle that supplies the initial items of a held queue.
+/// A handle that prepends a queue's initial items. Reads are blocked until it has done so.
 #[derive(Debug)]
 pub(crate) struct Beginning<T: Queued> {
     shared: Arc<Mutex<State<T>>>,
@@ -371,7 +374,7 @@ pub(crate) struct Beginning<T: Queued> {
 }
 
 impl<T: Queued> Beginning<T> {
-    /// Sets the item that the reader receives if the queue closes while it is still held.
+    /// Sets the item that the reader receives if the queue closes before its initial items are supplied.
     pub(crate) fn set_fallback(&self, item: T) {
         lock(&self.shared).fallback = Some(item);
     }
@@ -417,7 +420,7 @@ impl<T: Queued> Drop for QueueSender<T> {
     }
 }
 
-/// The subscription's end.
+/// The receiving end of a subscription's queue.
 #[derive(Debug)]
 pub(crate) struct QueueReceiver<T> {
     shared: Arc<Mutex<State<T>>>,
@@ -451,7 +454,7 @@ impl<T> QueueReceiver<T> {
         self.limits.largest
     }
 
-    /// Makes the queue lossless. `driver` is notified when it can catch up.
+    /// Makes the queue lossless. `driver` is notified when the queue has space for items that it refused.
     pub(crate) fn set_lossless(&self, driver: Arc<Notify>) {
         lock(&self.shared).lossless = Some(driver);
     }
@@ -499,7 +502,7 @@ impl<T> QueueReceiver<T> {
     }
 
     fn take(&self, state: &mut State<T>) -> Option<T> {
-        // Even after closing: the held items would follow a hole that no gap or cursor records.
+        // Withhold the items even after closing: they would follow a hole that no gap or cursor records.
         if state.held {
             return state.fallback.take_if(|_| state.closed);
         }

@@ -28,11 +28,12 @@ use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 /// never reads events (a guess).
 const EARLY_EVENTS_MAX: usize = 4096;
 
-/// How long after the join messages are buffered for their first subscription.
+/// How long the registry buffers messages that have no subscriber yet, counted from the moment the node
+/// joins.
 const EARLY_FOR: Duration = Duration::from_secs(1);
 
-/// Maximum bytes of messages buffered after the join (a guess: more than a neighbor sends to a new node
-/// within `EARLY_FOR`).
+/// Maximum bytes buffered for a first subscription that does not exist yet (a guess: more than a neighbor
+/// sends to a new node within `EARLY_FOR`).
 const EARLY_BYTES_MAX: usize = 4 << 20;
 
 /// Minimum interval between reports of rejected peers, so that unauthenticated peers cannot flood the event
@@ -125,7 +126,7 @@ impl Registry {
         self.lock().unfollowed.drain(..).filter_map(|inlet| inlet.upgrade()).collect()
     }
 
-    /// Claims a subscription for a catch-up task. Returns `false` if it already has one.
+    /// Marks a subscription as having a catch-up task. Returns `false` if it already has one.
     pub(crate) fn claim(&self, inlet: &Arc<Inlet>) -> bool {
         self.lock().unfollowed.extract_if(.., |other| other.as_ptr() == Arc::as_ptr(inlet)).count() > 0
     }
@@ -205,7 +206,7 @@ impl Registry {
         receiver.set_lossless(self.catch_up.clone());
     }
 
-    /// Wakes the driver to report the consumers' backlog to the core.
+    /// Wakes the driver, so that it reports to the core how far the subscriptions and the store are behind.
     pub(crate) fn request_catch_up(&self) {
         self.catch_up.notify_one();
     }
@@ -262,24 +263,24 @@ impl Registry {
         self.lock().patterns.iter().map(|(pattern, _)| pattern.clone()).collect()
     }
 
-    /// Returns whether the interest may have changed since the last call.
+    /// Returns whether the set of subscribed channels may have changed since the last call.
     pub(crate) fn take_interest_change(&self) -> bool {
         self.interest_changed.load(Ordering::Acquire) && self.interest_changed.swap(false, Ordering::AcqRel)
     }
 
-    /// Waits until the interest may have changed. Cancel safe.
+    /// Waits until the set of subscribed channels may have changed. Cancel safe.
     pub(crate) async fn interest_changes(&self) {
         self.interest.notified().await;
     }
 
-    /// Wakes the driver to update the node's interest and role.
+    /// Wakes the driver to update the channels that the node subscribes to, and whether it is a custodian.
     pub(crate) fn note_interest_change(&self) {
         self.interest_changed.store(true, Ordering::Release);
         self.interest.notify_one();
     }
 
-    /// Parks a new stream in the subscriptions that have not read its predecessor, so that catch-up delivers
-    /// both in order.
+    /// Parks a new stream in every subscription that has not read the stream's predecessor. Catch-up then
+    /// delivers both in order.
     pub(crate) fn order_after(&self, stream: &StreamId, predecessor: Option<&Position>) {
         if let Some(predecessor) = predecessor {
             self.lock().deliver(&stream.channel, |feed| {
@@ -326,7 +327,7 @@ impl Registry {
         }
     }
 
-    /// Returns the combined backlog of all message subscriptions.
+    /// Returns the combined fill level and drop count of all message queues.
     pub(crate) fn load(&self) -> Load {
         self.lock().feeds().map(|feed| feed.load()).fold(Load::default(), Load::plus)
     }
@@ -401,7 +402,7 @@ impl Subscribers {
         }
     }
 
-    /// Returns a summary that changes whenever a delivery changes the node's interest.
+    /// Returns a value to compare before and after a delivery, to detect a change in the subscribed channels.
     fn interest_summary(&self) -> impl PartialEq + use<> {
         (self.channels.len(), self.patterns.len(), self.all.is_empty(), self.early.is_some())
     }
@@ -437,8 +438,9 @@ impl Subscribers {
     }
 }
 
-/// Messages delivered right after the join. Even a program that subscribes immediately may be descheduled
-/// long enough for a neighbor to connect and start sending.
+/// A buffer for messages that arrive right after the join, before the application has subscribed. Even a
+/// program that subscribes immediately may be descheduled long enough for a neighbor to connect and start
+/// sending.
 #[derive(Debug)]
 struct Early {
     until: Instant,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-/// Items that are built one by one as the reader takes them.
+/// A batch of items that is queued as one entry. Each item is built only when the reader takes it.
 pub(crate) trait Run<T>: ExactSizeIterator<Item = T> + fmt::Debug + Send {
     /// Returns the sum of the items' [sizes](super::queue::Queued::size), before any was taken.
     fn total_size(&self) -> usize;
@@ -12,7 +12,7 @@ pub(crate) trait Run<T>: ExactSizeIterator<Item = T> + fmt::Debug + Send {
     fn largest(&self) -> usize;
 }
 
-/// A queue of items and runs of items.
+/// A queue whose entries are single items or batches of items (`Run`).
 #[derive(Debug)]
 pub(super) struct Items<T> {
     // Invariant: no run is empty.

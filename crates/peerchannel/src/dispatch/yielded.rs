@@ -1,7 +1,7 @@
-//! The timestamps of the newest values that a subscription has yielded, which its cursor carries to the next
-//! run.
+//! Remembers the timestamp of the newest value that a subscription has yielded for each key.
 //!
-//! The next run may reach only archives that lack those values, and would otherwise regress to older ones.
+//! The cursor carries these timestamps to the program's next run. That run may reach only archives that lack
+//! the values, and would otherwise yield older ones.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,11 @@ use peerchannel_wire::{ChannelName, ValueDates};
 
 use crate::types::Message;
 
-/// Maximum number of keys, which take 36 kB in a cursor.
+/// Maximum number of keys whose timestamps are remembered. At this limit they take 36 kB in a cursor.
 const KEYS_MAX: usize = 512;
 
-/// A reserved key, present while the timestamps cover every value that any run of the cursor has yielded.
+/// A reserved key hash used as a flag. It is present if every value yielded with this cursor, in any run, was
+/// recorded.
 const COMPLETE: u64 = 0;
 
 #[derive(Debug)]
@@ -32,8 +33,10 @@ impl Default for Yielded {
 }
 
 impl Yielded {
-    /// Restores the timestamps, except future ones: if such a value is lost, writers cannot know that they
-    /// must supersede it.
+    /// Restores the timestamps from a cursor, except those in the future.
+    ///
+    /// If a value with a future timestamp is lost, writers cannot know that they must exceed it. Keeping its
+    /// timestamp would hide their writes.
     pub(crate) fn new(mut dates: ValueDates, now_ms: u64) -> Self {
         let count = dates.keys.len();
         dates.keys.retain(|_, (published_ms, _)| *published_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS));
@@ -44,8 +47,8 @@ impl Yielded {
         Self { order: keys.map(|(key, (published_ms, _))| (*published_ms, *key)).collect(), dates }
     }
 
-    /// Records a value, or returns `false` if a newer value of its key was yielded. Within one stream, the
-    /// cursor's position decides instead.
+    /// Records a value's timestamp. Returns `false` instead if a newer value of the key was yielded from
+    /// another stream. Values of the same stream are ordered by the cursor's position.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
         let (key, published_ms) = (key_hash(&message.channel, &message.key), message.published_ms());
         let stream = hash(&[message.from.as_bytes(), &message.epoch.get().to_be_bytes()]);
@@ -66,12 +69,13 @@ impl Yielded {
         true
     }
 
-    /// Returns whether a newer value of a key may have been yielded and its timestamp evicted since.
+    /// Returns whether a newer value of a key may have been yielded, although its timestamp is no longer
+    /// remembered.
     pub(crate) fn may_supersede(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         published_ms < self.dates.forgotten_ms && !self.dates.keys.contains_key(&key_hash(channel, key))
     }
 
-    /// Returns whether the timestamps prove that neither this value nor a newer one of its key was yielded.
+    /// Returns whether this value is certainly unread: neither it nor a newer value of its key was yielded.
     pub(crate) fn lacks(&self, channel: &ChannelName, key: &[u8], published_ms: u64) -> bool {
         match self.dates.keys.get(&key_hash(channel, key)) {
             Some((known_ms, _)) => *known_ms < published_ms,

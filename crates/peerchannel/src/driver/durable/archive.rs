@@ -1,4 +1,5 @@
-//! The archive side of a receipt session, which reports the synced parts of a publisher's streams.
+//! The archive's side of a receipt session, in which it reports to a publisher which messages it has synced
+//! to disk.
 
 use std::time::Duration;
 

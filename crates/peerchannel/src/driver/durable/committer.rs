@@ -13,11 +13,12 @@ use crate::dispatch::Registry;
 use crate::platform::{SleepClock, millis};
 use crate::types::MeshEvent;
 
-/// Maximum time that a batch waits for its sync. Also the maintenance interval, and the retry delay after a
-/// failure.
+/// Maximum time that a batch is buffered before it is committed. Also the interval of store maintenance, and
+/// the retry delay after a failed commit.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Read rate of a scrub: a fifth of an SD card's throughput.
+/// Rate at which the background verification (scrub) reads the store. It is a fifth of an SD card's
+/// throughput.
 const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Interval between scrubs. ZFS and Btrfs are commonly scrubbed once a week or month.
@@ -142,7 +143,7 @@ impl Committer {
     }
 }
 
-/// Verifies the whole store after its start, and then periodically.
+/// Verifies the whole store in the background, once after startup and then every `SCRUB_INTERVAL`.
 pub(super) async fn scrub(writer: Arc<Writer>) {
     let mut delay = TICK;
     loop {

@@ -51,14 +51,16 @@ use crate::types::{JoinError, StartError, StoreId, StoreOptions, StoreStatus};
 /// Maximum number of this node's replays with open sessions. Each has at most two sessions per member.
 const REPLAYS_MAX: usize = 4;
 
-/// Maximum age of a batch that is stored as live. Readers can date younger batches themselves, because the
-/// baseline that they receive on joining reaches back two minutes.
+/// Maximum age at which an archive records a batch as received live.
+///
+/// Subscribers take such a batch to be new. They can recognize a younger batch as history themselves, because
+/// the baseline that they receive on joining reaches back two minutes.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A task that runs until the mesh is left.
 pub(super) type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// An open store, before the mesh runs.
+/// This node's open store and outbox. They are created before the mesh starts.
 pub(super) struct Local {
     writer: Arc<Writer>,
     outbox: Arc<Outbox>,
@@ -89,8 +91,8 @@ impl Local {
         ))
     }
 
-    /// Returns the lowest epoch that this run may use. Epochs order an outbox's runs, regardless of identity
-    /// and clock.
+    /// Returns the lowest epoch that this run may use. It exceeds the epoch of the outbox's previous run, so
+    /// that runs stay ordered even if the identity or the clock changes.
     pub(super) const fn epoch_min(&self) -> u64 {
         self.last_epoch.saturating_add(1)
     }
@@ -110,7 +112,7 @@ pub(crate) struct Durable {
     host: Arc<Host>,
     local: Option<Local>,
     receipts: Arc<Receipts>,
-    /// `None` without a store.
+    /// Decides when sent messages leave the outbox. `None` without a store.
     settler: Option<Arc<Settler>>,
     replay_turns: Arc<Semaphore>,
     writes: Arc<KeyedWrites>,
@@ -248,7 +250,8 @@ impl Durable {
         self.local.as_ref().map(|local| local.monitor.status(local.writer.store()))
     }
 
-    /// Commits what the archive has received, so that a listing includes it. Cancel safe.
+    /// Commits the batches that the archive has buffered, so that its next listing includes them. Cancel
+    /// safe.
     pub(super) async fn flush(&self) {
         if let Some(local) = &self.local {
             local.writer.flush().await;

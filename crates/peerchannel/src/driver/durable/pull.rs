@@ -18,7 +18,8 @@ use crate::driver::replay::Source;
 /// Maximum number of queued pull requests. Publishers whose request is dropped retry.
 const PULLS_MAX: usize = 1024;
 
-/// Triggers for an archive to fetch messages immediately.
+/// Signals that make this node's archive fetch messages immediately: missed messages, and requests from
+/// publishers.
 #[derive(Default)]
 pub(super) struct Demands {
     missed: watch::Sender<()>,
@@ -36,8 +37,8 @@ impl Demands {
         self.missed.subscribe()
     }
 
-    /// Queues a pull from a member that is waiting for receipts, covering its own messages and those of the
-    /// `offered` origins.
+    /// Queues a fetch from the memory of `member`, which is waiting for receipts. The fetch covers the
+    /// member's own messages and those of the publishers in `offered`.
     pub(super) fn pull_from(&self, member: NodeId, offered: Vec<NodeId>) {
         let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, waiting)) = pulls.iter_mut().find(|(other, _)| *other == member) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use peerchannel_wire::NodeId;
 use tokio::time::Instant;
 
-/// Duration of the sweep that queries each neighbor once after messages were missed.
+/// Time limit for a sweep, in which an archive that has missed messages reads each neighbor's memory once.
 const SWEEP_FOR: Duration = Duration::from_secs(30);
 
 /// Maximum number of attempts per neighbor in one sweep.
@@ -18,9 +18,9 @@ const FETCHES_MAX: usize = 8;
 /// One fetch from memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Pull {
-    /// Everything that a neighbor retains, or this node if `None`.
+    /// Fetches everything that a neighbor retains. `None` stands for this node's own memory.
     Sweep(Option<NodeId>),
-    /// The messages for which a publisher awaits a receipt.
+    /// Fetches the messages for which a publisher awaits a receipt.
     Publisher(NodeId),
 }
 
@@ -28,18 +28,18 @@ pub(super) enum Pull {
 pub(super) struct PullPlan {
     attempts: HashMap<Option<NodeId>, u32>,
     running: HashSet<Pull>,
-    /// The end of the current sweep. `None` until the sweep has begun.
+    /// The deadline of the current sweep over the neighbors. `None` until the sweep has begun.
     sweep_until: Option<Instant>,
 }
 
 impl PullPlan {
-    /// Restarts the sweep, because the store has missed messages.
+    /// Starts reading every neighbor's memory again, because the store has missed messages.
     pub(super) fn on_missed(&mut self) {
         (self.attempts, self.sweep_until) = (HashMap::new(), None);
     }
 
-    /// Starts the sweep's next fetch, if one is due. Only one runs at a time, because neighbors retain mostly
-    /// the same messages.
+    /// Returns the next member's memory to read for missed messages, if a read is due. Only one read runs at
+    /// a time, because neighbors retain mostly the same messages.
     pub(super) fn start_sweep(&mut self, now: Instant, neighbors: &[NodeId]) -> Option<Pull> {
         let until = *self.sweep_until.get_or_insert(now + SWEEP_FOR);
         if now >= until || self.running.iter().any(|pull| matches!(pull, Pull::Sweep(_))) {

@@ -32,14 +32,16 @@ use crate::types::{Left, PublishError, StoredError};
 /// Maximum number of streams that one session watches, equal to the default limit on active streams.
 pub(super) const WATCHED_MAX: usize = 16_384;
 
-/// Maximum number of origins, besides the requesting member, that one pull fetches. Each costs the archive a
-/// listing.
+/// Maximum number of other publishers whose messages a member can ask an archive to fetch in one pull. Each
+/// costs the archive one listing request.
 pub(super) const OFFERED_MAX: usize = 256;
 
-/// Maximum number of ranges remembered per stream and store. Above it, only the store's latest report counts.
+/// Maximum number of synced ranges remembered per stream and store. Above it, the ranges are replaced by
+/// those in the store's latest report.
 const RANGES_MAX: usize = 4096;
 
-/// Interval at which waiters renew their request. Sessions end after [`IDLE`] without a request.
+/// Interval at which a caller that waits for a receipt registers its interest again. The sessions with
+/// archives end after [`IDLE`] without any interest.
 pub(super) const REFRESH: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(60);
 
@@ -59,7 +61,8 @@ pub(super) enum Custody {
     Stored(NonZeroU64),
     /// No live archive stores the message's channel.
     NoArchive,
-    /// All live archives run older releases, which cannot fetch another origin's stream from this node.
+    /// All live archives run older releases, which fetch only a member's own streams from it. The message has
+    /// another origin.
     Unsupported,
     /// A live archive has reported on the stream, lacks the message, and would fetch it.
     Lacking,
@@ -91,7 +94,8 @@ struct Watched {
     wanted: (Sequence, Sequence),
     stores: HashMap<NonZeroU64, Held>,
     declined: HashSet<NodeId>,
-    /// Archives that cannot be queried, because they do not support streams of another origin.
+    /// The archives that cannot report on this stream, because its origin is not this node and they run an
+    /// older release.
     unsupported: HashSet<NodeId>,
 }
 
@@ -103,13 +107,13 @@ struct Held {
     member: Option<NodeId>,
 }
 
-/// The two ends of a session.
+/// The identities and capabilities of a receipt session between this node and one archive.
 #[derive(Clone, Copy)]
 struct Session {
     own: NodeId,
     archive: NodeId,
     store: NonZeroU64,
-    /// Whether the archive watches and fetches streams of other origins.
+    /// Whether the archive also reports on and fetches streams that this node did not publish.
     takes_offers: bool,
 }
 
@@ -123,7 +127,7 @@ impl Watched {
 }
 
 impl Receipts {
-    /// Waits until `wanted` stores have synced a message, including this node's archive. Cancel safe.
+    /// Waits until `wanted` stores have synced a message. This node's own archive counts as one. Cancel safe.
     pub(crate) async fn stored(
         &self,
         host: &Host,
@@ -252,8 +256,8 @@ impl Receipts {
         self.reported.subscribe()
     }
 
-    /// Registers interest in a message's receipt, and applies the closure to its stream's state. Returns
-    /// `None` if the table of watched streams is full.
+    /// Registers interest in a message's receipt, and returns the result of calling `inspect` on its stream's
+    /// state. Returns `None` if the table of watched streams is full.
     fn register_wait<T>(
         &self,
         stream: &StreamId,
@@ -422,7 +426,8 @@ impl Receipts {
         }
     }
 
-    /// Asks the archive to watch each new stream, and to fetch messages that live delivery does not bring.
+    /// Sends an archive a watch request for each new stream. Also asks it to fetch any awaited message that
+    /// it has not received live in time.
     async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
         let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
         let (mut missing, mut backoff, mut due) = (HashMap::new(), BACKOFF_MIN, Instant::now());
@@ -452,8 +457,8 @@ impl Receipts {
         }
     }
 
-    /// Returns watch requests for the streams after the first `named`, skipping those that the archive does
-    /// not support.
+    /// Returns watch requests for the streams added since the last call, except those that the archive does
+    /// not support. `named` counts the streams handled so far.
     fn watch_new(&self, session: Session, named: &mut usize) -> Vec<ReplayRequest> {
         let (mut requests, mut is_unsupported) = (Vec::new(), false);
         {

@@ -34,13 +34,14 @@ pub(super) const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Delay before a failed source is retried.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
 
-/// Maximum number of missing ranges per listing (8 MiB). Further ranges need another listing.
+/// Maximum number of missing ranges collected from one listing, which then take 8 MiB. If more are missing,
+/// the source is listed again.
 const MISSING_MAX: usize = 1 << 16;
 
 /// Number of streams compared with the store in one blocking call.
 const COMPARED_AT_ONCE: usize = 1024;
 
-/// Maximum bytes submitted before their commit is awaited.
+/// Maximum bytes that a copy submits to the writer before it waits for them to be synced.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes that a damage report counts towards `UNSYNCED_BYTES_MAX`: roughly its maximum size in memory.
@@ -49,12 +50,12 @@ const REPORT_BYTES: usize = 2048;
 /// Timeout for fetching from one source before moving to the next. Data received so far is kept.
 const FETCH_MAX: Duration = Duration::from_secs(120);
 
-/// The end of a listing.
+/// The summary of a source's listing, available once all of it was read.
 struct ListingEnd {
-    /// Set if the listing was a scan.
+    /// The next watermark and paging state, if the source answered with a scan.
     page: Option<ScanEnd>,
     end: ReplayEnd,
-    /// See [`is_missed`].
+    /// Whether a stream expired at the source before this archive had copied all of it. See [`is_missed`].
     has_missed: bool,
     doubts: Vec<Doubt>,
 }
@@ -148,7 +149,8 @@ impl Fetch<'_> {
         timeout(FETCH_MAX, fetch).await.unwrap_or_else(|elapsed| Err(elapsed.into())).inspect_err(log).ok()
     }
 
-    /// Copies the missing messages of a listing, and returns its end once they are all on disk.
+    /// Requests a listing from the source, and copies the messages that this store lacks. Returns the
+    /// listing's summary once they are all on disk.
     async fn messages(
         &self,
         query: &ReplayQuery,
@@ -184,7 +186,8 @@ impl Fetch<'_> {
         self.copy(self.source.ask(self.host, request).await?, &query, Kind::Values).await
     }
 
-    /// Requests this store's damaged batches in some streams, to learn whether the source lacks them too.
+    /// Asks the source for the batches that this store has lost to damage in the streams of `doubts`. The
+    /// reply shows whether the source has lost them too.
     async fn compare_damage(&self, query: &ReplayQuery, doubts: &[Doubt]) -> Result<(), SessionError> {
         for stream in doubts.iter().map(|doubt| doubt.stream().clone()) {
             let damaged = self.writer.read(move |store| {
@@ -210,8 +213,8 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Returns the ranges that the source has and the store lacks, the source's newest publish time, and the
-    /// end of the listing if it was reached.
+    /// Compares the source's listing with the store. Returns the ranges that only the source has, its newest
+    /// publish time, and the listing's summary, which is `None` if `MISSING_MAX` cut the listing short.
     async fn missing(
         &self,
         query: &ReplayQuery,
@@ -330,7 +333,7 @@ async fn synced(receipt: &Receipt) -> Result<(), SessionError> {
 
 #[derive(Clone, Copy)]
 enum Kind {
-    /// Messages published at or after `live_from_ms` are stored as live.
+    /// Ordinary messages. Those published at or after `live_from_ms` are recorded as received live.
     Messages {
         live_from_ms: Option<u64>,
     },

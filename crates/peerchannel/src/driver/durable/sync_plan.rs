@@ -13,8 +13,8 @@ use peerchannel_wire::{
     Watermark,
 };
 
-/// Maximum number of streams with a [`Doubt`] in one listing, and in the plan (a guess). On overflow, the
-/// plan clears its comparisons.
+/// Maximum number of streams with a [`Doubt`] that are collected from one listing, or remembered as compared
+/// (a guess). When the remembered ones exceed it, they are all forgotten.
 pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
 /// Another archive, identified by its store, or by its node if it advertises no store.
@@ -24,15 +24,16 @@ pub(super) enum Peer {
     Node(NodeId),
 }
 
-/// The channels of one rule in one archive.
+/// The unit of copying: another archive, and the channels of one of this node's archive rules.
 pub(super) type Share = (Peer, Channels);
 
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
-    /// Per source and stream, the fingerprint of the source's doubtful ranges when damage was last compared.
+    /// For each source and stream, a hash of the source's possibly damaged ranges when they were last
+    /// compared with this store's.
     compared: HashMap<(Peer, StreamId), u64>,
-    /// The local store's damage count when the current copy progress began.
+    /// The local store's damage count when `copied` was last reset.
     damage_count: u64,
     /// Whether the store started empty and has not finished its first copy of the other archives.
     is_new: bool,
@@ -40,12 +41,13 @@ pub(super) struct SyncPlan {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Copied {
-    /// All messages before this watermark have been copied.
+    /// The source's watermark up to which all messages have been copied.
     watermark: Option<Watermark>,
-    /// The source's store and the revision up to which all values have been copied, and all messages too if
-    /// the source cannot scan.
+    /// The source's store id, and its revision up to which all values have been copied. If the source does
+    /// not support scans, the revision also covers the messages.
     revision: Option<(NonZeroU64, u64)>,
-    /// The revision at the last page, until its values have been copied too.
+    /// The source's store id and revision as of its last page of messages. It becomes `revision` once the
+    /// values have been copied too.
     pending: Option<(NonZeroU64, u64)>,
     /// Whether a stream expired at the source before it was copied. This archive then cannot determine
     /// whether a cursor has read that stream.
@@ -65,8 +67,9 @@ impl SyncPlan {
         Self { is_new: messages == 0, ..Self::default() }
     }
 
-    /// Returns whether a new store inherits an unidentified loss that a page reports in its source. An older
-    /// store has received those records itself.
+    /// Returns whether this store must record that its source has lost messages that it cannot identify.
+    ///
+    /// Only a new store inherits such a loss. An older store has received those messages itself.
     pub(super) const fn inherits_loss(&self, page: &ScanEnd) -> bool {
         self.is_new && page.is_truncated && !page.is_resumed
     }
@@ -84,14 +87,14 @@ impl SyncPlan {
         }
     }
 
-    /// Returns the first step of a round.
+    /// Returns the first request for copying `share`, which resumes where the previous round ended.
     pub(super) fn begin(&self, share: &Share) -> Step {
         let copied = self.copied.get(share).copied().unwrap_or_default();
         Step::Messages(Box::new(Scan::new(copied.query(share), copied.watermark)))
     }
 
-    /// Records that all messages of a page are on disk, and returns the next step. `page` is `None` if the
-    /// archive answered with a plain listing.
+    /// Records that all messages of a scan page are on disk, and returns the next request. `page` is `None`
+    /// if the source does not support scans.
     pub(super) fn on_messages(&mut self, share: &Share, page: Option<ScanEnd>, end: ReplayEnd) -> Step {
         let copied = self.copied.entry(share.clone()).or_default();
         // Revisions are not comparable if the store was replaced or restored from a backup.
@@ -111,7 +114,7 @@ impl SyncPlan {
         self.copied.entry(share.clone()).and_modify(|copied| copied.revision = copied.pending.take());
     }
 
-    /// Records that a listing had a stream for which [`is_missed`] holds.
+    /// Records that a stream expired at the source before it was fully copied (see [`is_missed`]).
     pub(super) fn on_missed_stream(&mut self, share: &Share) {
         self.copied.entry(share.clone()).or_default().is_partial = true;
     }
@@ -128,7 +131,7 @@ impl SyncPlan {
         self.compared.extend(doubts.into_iter().map(|doubt| ((*peer, doubt.stream), doubt.fingerprint)));
     }
 
-    /// Returns the watermark up to which each share has been copied completely.
+    /// Returns, per source and set of channels, the watermark up to which this archive has a complete copy.
     pub(super) fn watermarks(&self) -> impl Iterator<Item = (Channels, Watermark)> {
         self.copied
             .iter()
@@ -136,8 +139,10 @@ impl SyncPlan {
             .filter_map(|((_, channels), copied)| Some((channels.clone(), copied.watermark?)))
     }
 
-    /// Drops the progress of departed archives. An absent archive's progress is kept only with a watermark,
-    /// without which a restore from backup would go undetected.
+    /// Drops the copy progress of archives that are neither live nor absent.
+    ///
+    /// An absent archive's progress is kept only if it has a watermark. Without one, this node could not
+    /// detect that the archive was restored from a backup.
     pub(super) fn retain(&mut self, live: &[Peer], absent: &[Peer]) {
         self.copied.retain(|(peer, _), copied| {
             live.contains(peer) || (absent.contains(peer) && copied.watermark.is_some())
@@ -154,7 +159,8 @@ impl Copied {
     }
 }
 
-/// A stream in which both archives have doubtful ranges, so that they may have lost the same batch.
+/// A stream in which both this archive and the source may lack messages that they list. They may have lost
+/// the same batch.
 #[derive(Debug, Clone)]
 pub(super) struct Doubt {
     stream: StreamId,
@@ -197,7 +203,7 @@ pub(super) fn lacking(offered: &Listed, own: &Listed, filtering: Filtering) -> S
     lacking
 }
 
-/// Whether a stream has expired in the other archive before its end was copied.
+/// Returns whether a stream has expired entirely at the source before this archive had copied all of it.
 pub(super) fn is_missed(offered: &Listed, own: &Listed) -> bool {
     offered.held.last().is_none() && own.end() < offered.expired
 }
@@ -221,7 +227,8 @@ mod tests {
         Some(page)
     }
 
-    /// Returns a step's scan offset (`None` for values) and its revision.
+    /// Returns what a step requests: the scan offset (`None` if it requests values), and the revision to
+    /// start after.
     fn asked(step: Step) -> (Option<u64>, u64) {
         match step {
             Step::Messages(scan) => {

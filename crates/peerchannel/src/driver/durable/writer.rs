@@ -19,12 +19,12 @@ use crate::types::{Left, PublishError};
 /// write.
 const GROUP_BYTES_MAX: usize = 256 << 10;
 
-/// Unwritten bytes above which publishers get backpressure, as from a slow subscriber (a guess: a few syncs'
-/// worth).
+/// Number of unwritten bytes above which the store applies backpressure to publishers, as a slow subscriber
+/// does (a guess: the data of a few syncs).
 const BEHIND_BYTES: usize = 8 << 20;
 
-/// Unwritten bytes above which batches are dropped, to be fetched again later. Equal to the default retention
-/// size.
+/// Number of unwritten bytes above which new batches are dropped, to be fetched again later. It equals the
+/// default retention size.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// Number of commits that a receipt session may lag before it falls back to reading the store.
@@ -34,7 +34,8 @@ const COMMITS_MAX: usize = 64;
 #[derive(Debug, Clone)]
 pub(crate) struct Receipt(watch::Receiver<Option<Result<(), StoreError>>>);
 
-/// The sending half of a [`Receipt`], resolved by the commit that it is submitted with.
+/// The sending half of a [`Receipt`]. The writer resolves it with the outcome of the commit that contains its
+/// changes.
 pub(super) struct Promise(watch::Sender<Option<Result<(), StoreError>>>);
 
 impl Receipt {
@@ -82,7 +83,8 @@ struct State {
     changes: Changes,
     outcome: watch::Sender<Option<Result<(), StoreError>>>,
     promises: Vec<Promise>,
-    /// The live batches in `changes`. `writing` holds those of the commit in progress.
+    /// The size and stream positions of the live batches in `changes`. `writing` has the same for the commit
+    /// in progress.
     waiting: Load,
     writing: Load,
     /// How many [`Watchlist`]s have each stream.
@@ -103,14 +105,15 @@ impl State {
     }
 }
 
-/// The changes of one commit, and the promises that it resolves.
+/// The changes to write in one commit, and the senders to notify of its outcome.
 pub(super) struct Group {
     pub(super) changes: Arc<Changes>,
     pub(super) is_last: bool,
     promises: Vec<Promise>,
 }
 
-/// Streams with a waiter for receipts. Their batches are committed immediately until this guard is dropped.
+/// A guard that lists the streams for which a publisher awaits receipts. While it exists, their batches are
+/// committed without delay.
 pub(super) struct Watchlist<'a> {
     writer: &'a Writer,
     streams: HashSet<StreamId>,
@@ -227,7 +230,7 @@ impl Writer {
         self.commits.subscribe()
     }
 
-    /// Subscribes to whether the last commit failed.
+    /// Returns a watch channel that is `true` while the most recent commit has failed.
     pub(super) fn failing(&self) -> watch::Receiver<bool> {
         self.failing.subscribe()
     }
@@ -245,7 +248,7 @@ impl Writer {
         Watchlist { writer: self, streams: HashSet::new() }
     }
 
-    /// Commits the batches that wait for the next tick. Cancel safe.
+    /// Commits the buffered batches now, instead of at the next periodic commit. Cancel safe.
     pub(super) async fn flush(&self) {
         if self.lock().waiting.bytes > 0 {
             // A failure is reported as an event, and the batches are fetched again.

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use peerchannel_wire::limits::DAMAGED_STORES_MAX;
 use peerchannel_wire::{ChannelName, Channels, DamagedBatch, Sequence};
 
-/// The channels of the archives that did not answer, each with its store if that is known.
+/// The archives that did not answer, as pairs of archived channels and store id (`None` if unknown).
 #[derive(Debug, Clone, Default)]
 pub(super) struct Awaited(Vec<(Channels, Option<NonZeroU64>)>);
 
@@ -20,7 +20,8 @@ impl Awaited {
         self.0.extend(kept.into_iter().map(|channels| (channels, store)));
     }
 
-    /// Returns how far a hole ending at `last` is certainly lost, because none of these archives can fill it.
+    /// Returns the sequence up to which a hole is lost for good, because every archive that did not answer is
+    /// known to lack those messages. `last` is the end of the hole.
     pub(super) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
         let lacks_through = |store: Option<NonZeroU64>| damage.stores.get(&store?).copied();
         self.stores(channel).map(|store| lacks_through(store).unwrap_or_default()).fold(last, Sequence::min)
@@ -43,7 +44,7 @@ impl Awaited {
     }
 }
 
-/// The damage that archives have reported directly after the read position of one stream.
+/// The messages that archives report as lost to disk damage, directly after one stream's read position.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     last: Sequence,
@@ -52,7 +53,8 @@ pub(super) struct Damage {
 }
 
 impl Damage {
-    /// Records a report if it is contiguous with `read` or the known damage. Returns whether it was recorded.
+    /// Records a damage report, unless it leaves a hole after the position `read` and the known damage.
+    /// Returns whether the report was recorded.
     pub(super) fn extend(
         &mut self,
         read: Sequence,
@@ -91,8 +93,8 @@ mod tests {
         Sequence::new(number).unwrap()
     }
 
-    /// Returns how much of the hole 1 to 9 is lost, given the absent stores (0 is unknown) and the reported
-    /// ranges.
+    /// Returns the sequence up to which the hole `1..=9` is lost. `absent` lists the stores that did not
+    /// answer (0 for an unknown store). Each report is `(first, last, stores that lack the range)`.
     fn lost_through(absent: &[u64], reports: &[(u64, u64, &[u64])]) -> u64 {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() };

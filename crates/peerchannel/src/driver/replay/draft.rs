@@ -15,17 +15,16 @@ use crate::dispatch::{Checkpoint, Standing};
 
 /// The state of a running subscription, against which a survey is compared.
 pub(super) struct Live<'a> {
-    /// The core's positions just before `standing` was taken.
+    /// The core's stream positions just before the gate's snapshot `standing` was taken.
     pub(super) cut: &'a Cut,
     pub(super) standing: &'a Standing,
-    /// A publisher whose messages are not wanted.
+    /// The publisher whose messages are skipped: this node, if `echo` is off.
     pub(super) silent: Option<NodeId>,
     /// The age of the subscription.
     pub(super) age_ms: u64,
 }
 
-/// The streams that a plan adds to the cursor, each with its position and whether that position is
-/// unverified.
+/// The streams that a plan adds to the cursor, as `(stream, position, is_unverified)`.
 #[derive(Debug, Default)]
 pub(super) struct CursorAdditions {
     pub(super) streams: Vec<(StreamId, Sequence, bool)>,
@@ -50,21 +49,22 @@ impl CursorAdditions {
     }
 }
 
-/// A plan that is not adopted yet.
+/// A proposed plan. It changes no position until `Progress` adopts it.
 #[derive(Debug)]
 pub(super) struct Draft {
     parts: Vec<Part>,
-    /// The publish time that the window begins at.
+    /// The publish time at which the requested history starts, in ms since 1970.
     since_ms: u64,
-    /// The scan progress that this plan makes. `None` if streams were omitted, so that the next scan must
-    /// list them again.
+    /// The watermarks that the archives' scans reach with this plan. `None` if the plan omits streams, so
+    /// that the next scan lists them again.
     advance: Option<Advance>,
-    /// Messages up to this time may already have been read, but only an absent archive can confirm it.
+    /// The time up to which only an absent archive knows whether a message was already read, in ms since
+    /// 1970.
     doubt_ms: u64,
     outlook: Outlook,
     is_doubted: bool,
-    /// Per source, the time up to which its archive cannot determine what was read, or 0 if that is before
-    /// the floor.
+    /// Per source index, the time up to which that archive cannot determine which messages the subscription
+    /// has read. Zero if no wanted message is that old.
     blind: Vec<u64>,
 }
 
@@ -91,7 +91,8 @@ impl Draft {
     pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
         let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
         if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
-            // Only an archive that still holds the message and was not blind at the time can decide.
+            // To decide, an archive must still hold the message, and the message must be newer than its
+            // `blind` time.
             let holders = offers.iter().filter(|offer| offer.held.contains(read.next()));
             let blind_ms = holders.map(|offer| self.blind[offer.source]).min().unwrap_or_default();
             is_doubted = blind_ms > 0 && placement::may_predate(stream, read, offers, blind_ms);
@@ -127,30 +128,32 @@ impl Draft {
         self.doubt_ms
     }
 
-    /// Returns whether the absent archive may come back, if streams were omitted because of one.
+    /// Returns `Some` if the plan omits streams because an archive is absent. The value indicates whether
+    /// that archive may come back.
     pub(super) fn doubt(&self) -> Option<Outlook> {
         self.is_doubted.then_some(self.outlook)
     }
 
-    /// Cancels the scan progress, because the plan omits the current page.
+    /// Leaves the watermarks where they are, so that the next scan lists the current page again.
     pub(super) fn repeat_page(&mut self) {
         self.advance = None;
     }
 
-    /// Returns whether this plan advances the scans.
+    /// Returns whether adopting this plan advances the archives' watermarks.
     pub(super) const fn advances(&self) -> bool {
         self.advance.is_some()
     }
 
-    /// Returns the publishers of wanted messages that no source holds or has expired. Such messages may be in
-    /// flight.
+    /// Returns the publishers whose wanted messages no source holds, not counting messages that an archive
+    /// has expired. The missing messages may still be in flight.
     pub(super) fn holes(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| {
             part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max)
         })
     }
 
-    /// Like [`holes`](Self::holes), including what archives have evicted: members may still have it in memory.
+    /// Like [`holes`](Self::holes), but also counts messages that archives have expired, because members may
+    /// still have them in memory.
     pub(super) fn unavailable(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| part.read)
     }

@@ -50,7 +50,8 @@ pub(crate) struct Follower {
     output: Output,
     latest: Option<Latest>,
     schedule: Schedule,
-    /// The disruptions that the last round covered, or `None` if a round is due.
+    /// The disruption counts at the start of the last round. A round is due if they have changed since, or if
+    /// this is `None`.
     covered: Option<Disruptions>,
 }
 
@@ -79,8 +80,8 @@ impl Follower {
         }
     }
 
-    /// Creates a follower for a subscription whose history the core has gathered. `cursor` is the position
-    /// after that history.
+    /// Creates a follower for a subscription whose history came from the core instead of a replay. `cursor`
+    /// is the position after that history.
     pub(crate) fn after_gathered(
         host: Arc<Host>,
         turns: Arc<Semaphore>,
@@ -101,7 +102,8 @@ impl Follower {
         latest: Option<Latest>,
         covered: Option<Disruptions>,
     ) -> Self {
-        // Values are listed again when an archive returns, so they need not wait for the archive.
+        // A new latest-value subscription need not wait indefinitely for an archive, because it lists the
+        // values again when the archive returns.
         let schedule = Schedule::new(latest.as_ref().is_none_or(Latest::is_resumed));
         Self { host, inlet, progress, output, latest, schedule, covered }
     }
@@ -258,7 +260,8 @@ impl Follower {
         survey
     }
 
-    /// Drops the positions that no archive covers and no source needs, once there are too many.
+    /// Drops the positions of old streams that no source has any more, if too many positions have
+    /// accumulated.
     async fn purge(&mut self) -> Result<(), Left> {
         if self.progress.wants_purge() {
             let survey = self.survey(Recall::All(BTreeSet::new()), &Cut::new()).await;

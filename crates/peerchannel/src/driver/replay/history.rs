@@ -45,8 +45,8 @@ const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(250), Duration::from_
 /// Number of consecutive passes without output after which missing messages are reported as gaps.
 const IDLE_PASSES_MAX: u32 = 3;
 
-/// Maximum number of extra passes that look up earlier runs of outboxes. The [`Follower`] does any further
-/// lookups.
+/// Maximum number of extra passes that ask the archives about a stream's predecessor. The [`Follower`] does
+/// any further lookups.
 const LOOKUP_PASSES_MAX: u32 = 3;
 
 /// The parameters of a subscription at the time it began.
@@ -75,14 +75,15 @@ pub(crate) struct Replay {
     /// Set if the subscription requested latest values.
     latest: Option<Latest>,
     started: bool,
-    /// Whether reading the backlog is blocked, because only an absent archive knows which of its messages
-    /// were read.
+    /// Whether paging through the archives has stopped, because only an absent archive knows which messages
+    /// the subscription has already read.
     is_blocked: bool,
-    /// The disruption counters before the last survey, if every live archive answered that survey.
+    /// The disruption counts at the start of the last survey. `None` if that survey was incomplete, for
+    /// example because a live archive did not answer.
     surveyed: Option<Disruptions>,
 }
 
-/// A plan, with the sources that its offers refer to.
+/// The ranges to read in one pass, and the sources to read them from.
 struct Plan {
     sources: Vec<Source>,
     parts: Vec<Part>,
@@ -223,8 +224,8 @@ impl Replay {
         })
     }
 
-    /// Parks the streams whose hole waits for an archive. Returns `false` if live delivery has already passed
-    /// such a hole.
+    /// Parks each stream that the last pass could not finish, so that its live messages wait for catch-up.
+    /// Returns `false` if live delivery has already skipped the hole of such a stream.
     fn park_unfinished(&self, inlet: &Inlet) -> bool {
         self.progress.unfinished().all(|(stream, read, end)| inlet.park(stream, read, end))
     }
@@ -248,7 +249,7 @@ impl Replay {
         self.list_expired_values().await
     }
 
-    /// Reads the archives page by page until none has more.
+    /// Reads the archives' messages one page of streams at a time, until no archive has another page.
     async fn read_backlog(&mut self, missing: Missing) -> Result<(), Left> {
         let (cut, mut recall, mut stalls) = (Cut::new(), Recall::Nothing, Stalls::default());
         // Set when the next pass only finishes the previous one, so that a checkpoint can follow.
@@ -277,7 +278,8 @@ impl Replay {
                 draft.repeat_page();
             }
             let has_more = survey.more_since_ms().is_some() || is_finishing;
-            // A finishing pass cannot read a predecessor, so it does not count towards the wait for one.
+            // A pass that only finishes the previous one cannot read a predecessor, so no stream times out in
+            // it.
             let overdue = if is_finishing { HashSet::new() } else { stalls.overdue() };
             let missing =
                 if missing == Missing::Retry && !overdue.is_empty() { Missing::Gap } else { missing };
@@ -293,7 +295,8 @@ impl Replay {
         }
     }
 
-    /// Runs a pass without a live queue. Returns whether a stream waits for the lookup of its predecessor.
+    /// Reads a draft's messages without a live queue. Returns whether a stream is waiting for a predecessor
+    /// that the archives must be asked about.
     async fn read_stored(
         &mut self,
         survey: &Survey,
@@ -327,8 +330,8 @@ impl Replay {
         Ok(needs_lookup)
     }
 
-    /// Plans a pass, or returns `None` if a backlog must be read first. The first plan also yields the latest
-    /// values and the starting position.
+    /// Surveys the sources and plans a pass. Returns `None` if an archive has several pages, which the caller
+    /// must read first. The first plan also sends the reader the latest values and its starting cursor.
     async fn plan(&mut self, cut: &Cut) -> Result<Option<Plan>, Left> {
         let (mut delays, mut recall) = (RETRY_DELAYS.into_iter(), None);
         let (survey, is_unanswered, value_sources, draft) = loop {
@@ -340,8 +343,8 @@ impl Replay {
                 self.progress.begin_backlog(since_ms);
                 return Ok(None);
             }
-            // Matches how the core gathers histories. Skipped with archives, because listing them twice is
-            // costly.
+            // End the history at the cut, as the core does. This needs a second survey, which is too costly
+            // with archives.
             let ends_at_cut = self.channels.name().is_some() && !survey.may_be_archived();
             if ends_at_cut && self.progress.widen(&survey, cut, &self.arrivals.beginnings()) {
                 continue;
@@ -389,7 +392,8 @@ impl Replay {
         }))
     }
 
-    /// Extends the arrivals from before a survey with the later ones whose position needs no archive lookup.
+    /// Returns the positions at which live delivery began: `earlier`, taken before a survey, plus the streams
+    /// that have arrived since and need no lookup in an archive.
     fn arrivals_since(&self, mut earlier: Cut) -> Cut {
         let later = self.arrivals.beginnings().into_iter();
         earlier.extend(later.filter(|(stream, before)| {
@@ -403,8 +407,8 @@ impl Replay {
         self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
     }
 
-    /// Yields the latest values if the replay has not started yet. Returns the last value instead of sending
-    /// it.
+    /// Sends the latest values to the reader, unless the replay has already started. The last value is
+    /// returned instead, so that the caller can send it together with the starting cursor.
     async fn list_values(&mut self, sources: Vec<Source>) -> Result<Vec<Incoming>, Left> {
         let Some(latest) = self.latest.as_mut().filter(|_| !self.started) else { return Ok(Vec::new()) };
         let comes_later = |stream: &StreamId, sequence: Sequence| {
@@ -430,7 +434,8 @@ impl Replay {
         self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
     }
 
-    /// Surveys the sources. `known` holds the ends of streams that the sources may not list.
+    /// Asks the sources which streams they hold. `known` has the last sequences of further streams to look
+    /// up.
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
         let _turn = self.output.turn().await;
         let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);

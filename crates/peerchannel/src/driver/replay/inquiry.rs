@@ -26,17 +26,18 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::StreamError;
 
-/// How long to wait for silent sources once an archive or custodian has answered. A crashed member takes some
-/// seconds to be detected.
+/// How long to wait for the remaining sources once an archive or custodian has answered. Detecting a crashed
+/// member takes some seconds.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// Capacity of the frame channel from the sources to the survey.
 const FRAMES_MAX: usize = 256;
 
-/// Delay after an empty page that announces more pages, so that an archive cannot make a reader spin.
+/// Delay before the next page is requested after an empty one, so that an archive cannot make this node
+/// busy-loop.
 const IDLE_PAGE_DELAY: Duration = Duration::from_millis(250);
 
-/// Maximum number of publishers that are asked for their own messages (a guess).
+/// Maximum number of publishers that one survey asks directly for their messages (a guess).
 const PUBLISHERS_MAX: usize = 8;
 
 /// The parameters of a survey.
@@ -46,21 +47,23 @@ pub(super) struct Inquiry {
     pub(super) recall: Recall,
     /// The watermark at which each store's scan resumes. `None` requests a listing of all streams.
     pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
-    /// The stores that may omit unchanged streams. `None` means all stores.
+    /// The stores whose scans may omit unchanged streams, because they have answered before. `None` allows
+    /// all stores to do so.
     pub(super) known: Option<BTreeSet<NonZeroU64>>,
-    /// Replaces the query's window in scans of archives.
+    /// The window to request in archive scans, instead of the one in `query`.
     pub(super) scan_window: Window,
     /// See [`Scan::age_ms`], as of the start of [`run`](Self::run).
     pub(super) age_ms: Option<u64>,
 }
 
-/// The messages to list from members' memory, as opposed to archives.
+/// Which messages a survey asks members to list from memory. It always asks the archives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Recall {
     Nothing,
-    /// Only this window if an archive stores all of the channels; otherwise everything.
+    /// Only the messages in this window, if a live archive stores all of the channels. Otherwise all
+    /// messages.
     Recent(Window),
-    /// Everything. These publishers are also queried directly if they are alive.
+    /// All messages. The survey also asks the given publishers directly, if they are alive.
     All(BTreeSet<NodeId>),
 }
 
@@ -86,7 +89,8 @@ impl Survey {
     }
 }
 
-/// Surveys the sources of a subscription. `known` holds the ends of streams that the sources may not list.
+/// Asks the sources which of a subscription's streams they hold. `known` has the last sequences of further
+/// streams to look up, which the sources may not list by themselves.
 pub(super) async fn survey(
     host: &Arc<Host>,
     progress: &mut Progress,
@@ -99,7 +103,7 @@ pub(super) async fn survey(
             .run(host, |listed| progress.is_relevant(listed), |survey| progress.wanted(survey, known))
             .await;
         progress.review(&survey, host.now_ms());
-        // The first archive's clock may shift the cursor's start, which requires one more survey.
+        // The first reading of an archive's clock may move the cursor's start time. If so, survey again.
         if progress.window() == inquiry.query.window {
             return survey;
         }
@@ -187,8 +191,8 @@ impl Inquiry {
         ReplayRequest::Scan(tier, Box::new(scan))
     }
 
-    /// Treats an archive as silent if its page belongs to another store or makes no progress. Returns whether
-    /// the next pages should be requested without delay.
+    /// Discards an archive's answer if its page belongs to another store or does not advance the watermark.
+    /// Returns whether the next pages may be requested without delay.
     fn check_pages(&self, survey: &mut Survey, store_of: impl Fn(Source) -> Option<NonZeroU64>) -> bool {
         let mut is_productive = true;
         for source in 0..survey.sources.len() {
@@ -221,8 +225,8 @@ impl Inquiry {
         unlisted.chunks(SCAN_STREAMS_MAX).map(lookup).collect()
     }
 
-    /// Sends each source's requests in sequence and records the answers. A source that does not answer all of
-    /// them counts as silent.
+    /// Sends each source its requests, one after another, and records the answers in `survey`. A source
+    /// counts as having answered only if it answers all of them.
     async fn gather(
         &self,
         host: &Arc<Host>,
@@ -287,8 +291,8 @@ pub(super) fn store_of(host: &Host, archives: &Archives, member: Option<NodeId>)
     }
 }
 
-/// Forwards the frames of a source's listings, with only the final `End` frame. The requests were built at
-/// `began`.
+/// Sends `requests` to a source and forwards its replies to `frames`, omitting every `End` frame but the
+/// last. `began` is when the requests were built.
 async fn list(
     host: &Arc<Host>,
     (index, source): (usize, Source),

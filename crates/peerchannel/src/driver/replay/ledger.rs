@@ -20,64 +20,69 @@ use peerchannel_wire::{Channels, Coverage, NodeId, Sequence, StreamId, Watermark
 
 use super::survey::Survey;
 
-/// Maximum number of streams that keep their position although every archive covers them. A cursor that has
-/// dropped no position does not depend on particular archives.
+/// Number of streams up to which a cursor keeps all positions, even if watermarks could replace them. Such a
+/// cursor does not depend on any particular archive.
 pub(super) const NAMED_MAX: usize = 256;
 
-/// Maximum number of streams that keep their position until all archives have stored them.
+/// Maximum number of positions that are kept because an archive has not stored their stream yet. Above it,
+/// one archive's watermark is enough to drop a position.
 const UNSETTLED_MAX: usize = 1024;
 
-/// Maximum number of watermarks, which take 7 kB in a cursor.
+/// Maximum number of watermarks in a cursor. At this limit they take 7 kB.
 pub(super) const ARCHIVES_MAX: usize = 96;
 
-/// Minimum lifetime of a stream that keeps its position while its publisher is a member.
+/// Time span in ms from which a stream counts as long-lived. A long-lived stream keeps its position while its
+/// publisher is alive.
 const LONG_LIVED_MS: u64 = 60_000;
 
-/// Upper bound for reported times. Later ones are bogus and could overflow a cursor.
+/// Upper bound for the timestamps that archives report. Later ones are bogus and could overflow a cursor.
 const TIME_MAX_MS: u64 = 1 << 52;
 
-/// Placeholder id for the stores whose watermarks were lost. No archive answers under it.
+/// A reserved store id that stands for all stores whose watermarks were lost. No archive has this id.
 const LOST: NonZeroU64 = NonZeroU64::MAX;
 
 type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The watermarks of the cursor, with their blind times.
+    /// The watermark that the cursor holds for each store, with the time up to which that store cannot
+    /// determine which messages were read (its blind time).
     saved: Marks,
     /// The watermarks at which the next scans begin. All earlier messages were read or are in a plan.
     scanned: BTreeMap<NonZeroU64, Watermark>,
     /// The channels of the stores that answered the last survey.
     answering: BTreeMap<NonZeroU64, Vec<Channels>>,
-    /// The channels of the archives that cannot scan. Such an archive would offer a dropped stream for as
-    /// long as it holds the stream.
+    /// The channels of the archives that do not support scans. Positions in these channels are never dropped,
+    /// because such an archive would keep offering the stream as unread.
     unscanned: Vec<Channels>,
     /// The stores that have answered in this run.
     known: BTreeSet<NonZeroU64>,
-    /// Per blind store, the saved watermarks from when it last fell behind. Once it has copied another store
-    /// up to that store's watermark, it is no blinder than that store.
+    /// For each store that lacked a dropped stream, a snapshot of `saved` from when it last fell behind. Once
+    /// the store has copied another store up to the snapshot's watermark, its blind time drops to the other
+    /// store's.
     owed: BTreeMap<NonZeroU64, Arc<Marks>>,
-    /// Pairs of a store and the watermark up to which it had copied another store, as of its own scanned
-    /// watermark.
+    /// How far the archives had copied each other at their last scan, as pairs of the copying store and its
+    /// watermark in the copied store.
     copies: Vec<(NonZeroU64, Watermark)>,
     streams: HashMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
-    /// Whether an archive has too many streams to list them all. A later run would then not learn that a
-    /// position is covered.
+    /// Whether an archive has too many streams to list them all. Positions are then dropped as early as
+    /// possible, because a later run would not learn that a watermark covers them.
     is_crowded: bool,
-    /// The earliest current time reported by an archive, in ms since 1970.
+    /// The earliest clock reading among the archives of the last survey, in ms since 1970.
     now_ms: u64,
 }
 
-/// The end of one stream at the scanned watermarks.
+/// One stream's last sequence in each store as of that store's scanned watermark, and the stream's newest
+/// time.
 #[derive(Debug, Default)]
 struct Ends {
     stores: Vec<(NonZeroU64, Sequence)>,
     time_ms: u64,
 }
 
-/// The scan progress from a survey, which the ledger applies when the plan is adopted.
+/// The watermarks and stream ends that a survey reported. The ledger applies them when the plan is adopted.
 #[derive(Debug, Default)]
 pub(super) struct Advance {
     watermarks: Vec<Watermark>,
@@ -85,18 +90,19 @@ pub(super) struct Advance {
     ends: Vec<(StreamId, NonZeroU64, Sequence, u64)>,
 }
 
-/// The messages that the answering archives cannot classify as read or unread.
+/// The old messages for which only an absent archive knows whether the subscription has read them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Doubt {
-    /// The time of the newest such message, in ms since 1970, or zero if there are none.
+    /// The time of the newest message in doubt, in ms since 1970, or zero if there is none.
     pub(super) until_ms: u64,
     pub(super) outlook: Outlook,
 }
 
-/// Whether an archive that could resolve a doubt may come back.
+/// Whether an absent archive, which alone knows if some messages were read, may come back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outlook {
-    /// The archive's store was restored from a backup, or its node runs a release that cannot scan.
+    /// The archive's watermark is unusable: its store was restored from a backup, or its node runs a release
+    /// without scans.
     #[default]
     Lost,
     /// The archive is not in the member table.
@@ -130,7 +136,8 @@ impl Ledger {
         self.unscanned = survey.unscanned().to_vec();
     }
 
-    /// Returns the messages that the archives of the [reviewed](Self::review) survey cannot classify.
+    /// Returns the messages for which no archive that answered knows whether they were read. Call
+    /// [`review`](Self::review) with the survey first.
     pub(super) fn doubt(&self, survey: &Survey) -> Doubt {
         let outlook = |store: &NonZeroU64| match *store {
             LOST => Outlook::Lost,
@@ -144,7 +151,7 @@ impl Ledger {
         Doubt { until_ms: blind.map(|(_, (_, blind_ms))| *blind_ms).fold(self.horizon_ms, u64::min), outlook }
     }
 
-    /// Returns the time up to which a store cannot determine what was read.
+    /// Returns the time up to which a store cannot determine which messages the subscription has read.
     pub(super) fn blind_ms(&self, store: NonZeroU64) -> u64 {
         self.saved.get(&store).map_or(self.horizon_ms, |(_, blind_ms)| *blind_ms)
     }
@@ -165,8 +172,8 @@ impl Ledger {
         advance
     }
 
-    /// Advances the scans once everything in a survey is read or planned. Tracks only the streams selected by
-    /// `has_position`.
+    /// Moves the next scans to the watermarks in `advance`. Call only when every message of the survey is
+    /// read or in a plan. Records the ends of only the streams for which `has_position` returns `true`.
     pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
         self.copies = advance.copies;
         for watermark in advance.watermarks {
@@ -184,8 +191,10 @@ impl Ledger {
         }
     }
 
-    /// Saves the scanned watermarks. Call only when all plans have been read. Returns the positions that the
-    /// watermarks replace, once more than `named_max` are covered. `now_ms` is this node's clock.
+    /// Saves the scanned watermarks for the cursor, and returns the positions that they make redundant.
+    ///
+    /// Call only when all plans have been read. No position is dropped while at most `named_max` streams are
+    /// tracked. `now_ms` is this node's clock.
     pub(super) fn commit(
         &mut self,
         position: impl Fn(&StreamId) -> Option<Sequence>,
@@ -250,8 +259,8 @@ impl Ledger {
         }
     }
 
-    /// Returns whether a position can be dropped without making an answering archive blind or moving the
-    /// horizon past `latest_ms`.
+    /// Returns whether a position is safe to drop: every answering archive of its channel has stored the
+    /// stream up to `read`, and the stream is no newer than `latest_ms`.
     fn is_settled(&self, stream: &StreamId, read: Sequence, latest_ms: u64) -> bool {
         let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
         self.streams.get(stream).is_some_and(|ends| {
@@ -291,7 +300,8 @@ impl Ledger {
         }
     }
 
-    /// Records that streams up to `time_ms` were dropped without a watermark known to cover them.
+    /// Records that positions of streams as new as `time_ms` were dropped, although no watermark may cover
+    /// them.
     pub(super) fn raise_horizon(&mut self, time_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(time_ms);
     }
@@ -316,7 +326,7 @@ impl Ledger {
         &self.known
     }
 
-    /// Returns the streams whose position may still be dropped.
+    /// Returns the streams that an archive has scanned and that still have a position.
     pub(super) fn streams(&self) -> impl ExactSizeIterator<Item = &StreamId> {
         self.streams.keys()
     }

@@ -12,7 +12,8 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::platform::wall_ms;
 
-/// Maximum number of entries read per acquisition of the core's lock: well under a millisecond (a guess).
+/// Maximum number of entries read while holding the core's lock. Reading them takes well under a millisecond
+/// (a guess).
 const PAGE_ENTRIES: usize = 256;
 
 /// Size in bytes at which a page of values ends, as in the store.
@@ -21,7 +22,8 @@ const PAGE_BYTES: usize = 512 << 10;
 pub(super) struct Memory<'a>(pub(super) &'a SharedCore, pub(super) &'a Host);
 
 impl Memory<'_> {
-    /// Returns the retained or offered batch that contains a message, or else the next batch.
+    /// Returns the batch that contains `sequence`, or else the next one, from retention or the outbox's
+    /// offers.
     fn next_batch(&self, stream: &StreamId, sequence: Sequence) -> Option<Arc<Batch>> {
         self.0.with_offers(|core, offers| {
             let batches =
@@ -84,8 +86,8 @@ impl Log for Memory<'_> {
     }
 
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError> {
-        // Writers of values compare this time with storage times, but certificates are checked against the
-        // system clock.
+        // Writers of values compare `seen_ms` with storage times, which use the mesh's clock. With
+        // certificates it must be the system clock, against which they are checked.
         let seen_ms = if self.1.certification.is_some() { wall_ms() } else { self.1.now_ms() };
         let publisher = self.0.with(|core, _| record_of(core, stream.origin));
         let dated = publisher.map(|publisher| PublisherRecord { seen_ms, ..publisher });

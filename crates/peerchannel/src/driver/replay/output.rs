@@ -17,8 +17,8 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::{Gap, Incoming, Incomplete, Message};
 
-/// While other replays wait for a turn, a replay may wait at most `STALL_MAX` for its reader, and keep its
-/// turn for at most `TURN_MAX`.
+/// Limits that apply while other replays wait for a turn. A replay gives up its turn if its reader blocks it
+/// for `STALL_MAX`, or once it has held the turn for `TURN_MAX`.
 const STALL_MAX: Duration = Duration::from_millis(100);
 const TURN_MAX: Duration = Duration::from_secs(2);
 
@@ -60,7 +60,7 @@ impl Output {
         self.put(items).await;
     }
 
-    /// Sends latest values, which bypass the ordering of their streams.
+    /// Sends latest values to the subscription without advancing any stream position.
     pub(super) async fn send_values(&mut self, values: Vec<Incoming>) {
         match &self.target {
             Target::Prelude(_) => self.send(values).await,
@@ -90,18 +90,18 @@ impl Output {
         self.target = Target::Live { inlet, has_history: true };
     }
 
-    /// Allows a reason to be reported again.
+    /// Lets the next `report` of `reason` reach the subscription, even if it was reported before.
     pub(super) fn rearm(&mut self, reason: IncompleteReason) {
         self.reported.retain(|other| *other != reason);
     }
 
-    /// Reports a reason, even if it was reported before.
+    /// Notifies the subscription that it may be incomplete, even if `reason` was reported before.
     pub(super) async fn report_again(&mut self, channels: &Channels, reason: IncompleteReason) {
         self.rearm(reason);
         self.report(channels, reason).await;
     }
 
-    /// Reports a reason, unless it was already reported.
+    /// Notifies the subscription that it may be incomplete, unless `reason` was already reported.
     pub(super) async fn report(&mut self, channels: &Channels, reason: IncompleteReason) {
         if !self.reported.contains(&reason) {
             self.reported.push(reason);
@@ -135,8 +135,8 @@ impl Output {
         }
     }
 
-    /// Waits until the reader has capacity. Returns `false` if the replay should close its sessions and give
-    /// up its turn.
+    /// Waits until the reader has capacity, and returns whether the replay may keep the turn that it took at
+    /// `began`. If not, the caller must close its sessions.
     pub(super) async fn keeps_turn(&mut self, began: Instant) -> bool {
         let stalled_since = Instant::now();
         loop {

@@ -16,8 +16,7 @@ pub(super) struct Part {
     /// The last sequence that is known to exist, or that an archive lists.
     pub(super) proven: Sequence,
     pub(super) offers: Vec<Offer>,
-    /// Batches from before this time, in ms since 1970, are skipped. Cleared at the first batch that is not
-    /// skipped.
+    /// The time before which batches are skipped, in ms since 1970. Cleared once a newer batch is read.
     pub(super) floor_ms: Option<u64>,
     /// Messages after this sequence are not marked as history.
     pub(super) live_after: Option<Sequence>,
@@ -27,7 +26,8 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// Creates a part for `span`. `known` is the last sequence that is known to exist.
+    /// Creates a part that reads the messages after `span.start`, up to and including `span.end`. `known` is
+    /// the last sequence that is known to exist.
     pub(super) fn new(
         stream: StreamId,
         span: Range<Sequence>,
@@ -86,7 +86,7 @@ impl Part {
     }
 }
 
-/// Removes from each offer the doubtful ranges that another offer holds for certain.
+/// Removes a source's doubtful ranges from its offer wherever another source has the messages intact.
 pub(super) fn prefer_certain(offers: &mut [Offer]) {
     if offers.iter().any(|offer| offer.doubtful.first().is_some()) {
         let certain: SequenceSet = offers

@@ -1,8 +1,8 @@
-//! Derives the read position of a stream that has none from the sources' listings. No I/O.
+//! Decides from the sources' listings where to start reading a stream that has no position. No I/O.
 //!
-//! Watermarks show which messages were read. Any other message is skipped only if it predates the
-//! subscription by its publisher's clock and by every archive's, and no archive has received it live since
-//! then.
+//! Watermarks show which messages were read. Any other message is skipped only if its publisher's clock and
+//! every archive's clock date it before the subscription, and no archive has received it live since the
+//! subscription began.
 
 use std::collections::HashMap;
 
@@ -12,14 +12,15 @@ use peerchannel_wire::{Growth, Sequence, StreamId, Window};
 use super::plan::Cut;
 use super::survey::{Offer, Survey};
 
-/// The placement rule for a subscription with a cursor.
+/// The inputs that decide where a subscription with a cursor starts a stream that has no position.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resumption {
-    /// Messages from this time on are wanted, in ms since 1970.
+    /// The time from which messages are wanted, in ms since 1970.
     pub(super) floor_ms: u64,
     /// See [`Coverage::history_ms`](peerchannel_wire::Coverage::history_ms).
     pub(super) history_ms: u64,
-    /// Whether positions were dropped, so that a watermark may be the only record of a position.
+    /// Whether the cursor has dropped positions. A watermark may then be the only record of how far a stream
+    /// was read.
     pub(super) is_compacted: bool,
 }
 
@@ -70,8 +71,8 @@ impl Resumption {
     }
 }
 
-/// Converts the start time of a cursor that no archive has seen from this node's clock to an archive's.
-/// `now_ms` and `archive_ms` are current readings of the two clocks.
+/// Returns `began_ms`, the start time of a new cursor, corrected for the skew between this node's clock and
+/// an archive's. `now_ms` and `archive_ms` are current readings of the two clocks.
 pub(super) const fn calibrated(began_ms: u64, now_ms: u64, archive_ms: u64) -> u64 {
     if began_ms > now_ms.saturating_add(CLOCKS_DIFFER_MS) {
         // The clock was set back after the cursor was created, so any message may be new.
@@ -91,13 +92,13 @@ pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     live.map_or(covered, |live| covered.min(live.previous()))
 }
 
-/// Returns whether a stream expired past an archive's watermark, so that the archive cannot determine how far
-/// it was read.
+/// Returns whether an archive has expired messages of a stream and no longer knows where the stream stood at
+/// the watermark. It then cannot determine how far the subscription has read.
 pub(super) fn is_forgotten(offer: &Offer) -> bool {
     offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
 }
 
-/// Returns whether the message after `read` may date from `time_ms` or earlier.
+/// Returns whether the message after position `read` may have been published at or before `time_ms`.
 pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], time_ms: u64) -> bool {
     let is_newer = |offer: &Offer| {
         offer.growth.is_some_and(|growth| growth.before == read && growth.first_ms > time_ms)
@@ -106,12 +107,13 @@ pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], t
     stream.epoch.get() <= time_ms && !offers.iter().any(is_newer)
 }
 
-/// Returns the last message before the start of a subscription without history, according to the archives
-/// that scanned the stream. Returns `None` if all messages predate the start.
+/// Returns the position from which a subscription without history reads a stream, according to the archives'
+/// scans. Returns `None` if every message is older than the subscription.
 ///
-/// A message is new if an archive received it live after the start. It is also new if its timestamp is after
-/// the start and is corroborated, either by an archive that stored it after the start or by a final timestamp
-/// that is not in the future. A single wrong clock therefore loses no message.
+/// A message is new if an archive received it live after the subscription began. A timestamp after that
+/// moment also makes it new, but only with a second piece of evidence: an archive stored the message after
+/// that moment, or the stream's last timestamp is not in the future. A single wrong clock therefore loses no
+/// message.
 pub(super) fn before_start(
     offers: &[Offer],
     survey: &Survey,
@@ -138,16 +140,18 @@ pub(super) fn before_start(
     offers.iter().filter_map(first).min().map(Sequence::previous)
 }
 
-/// Returns whether an archive has held its first message of a stream for longer than the scan's age, and so
-/// is no longer fetching earlier ones.
+/// Returns whether an archive has finished fetching the start of a stream. This is assumed if it stored its
+/// first message of the stream before the period that the scan asked about (`Scan::age_ms`).
 pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
     let is_settled =
         |offer: &Offer| offer.growth.is_none_or(|growth| growth.stored_since != offer.held.first());
     offers.iter().any(|offer| survey.is_archive(offer.source) && is_settled(offer))
 }
 
-/// Picks the source whose selection of the last `count` messages is used, and returns it with the time of the
-/// oldest selected message. No source is picked if none has `count` messages.
+/// Picks the source that defines the last `count` messages, because each source selects its own.
+///
+/// Returns the source's index and the time of its oldest selected message. The index is `None` if no source
+/// has `count` messages.
 pub(super) fn choose_leader(
     streams: &HashMap<StreamId, Vec<Offer>>,
     sources: usize,
@@ -172,7 +176,8 @@ pub(super) fn choose_leader(
     best.map_or((None, 0), |(source, (.., oldest))| (Some(source), oldest))
 }
 
-/// Returns the last message before the window, or `None` if the stream has no message in the window.
+/// Returns the position just before a stream's first message in the requested history, or `None` if it has no
+/// such message. The listing of `leader` takes priority.
 pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> Option<Sequence> {
     if let Some(offer) = offers.iter().find(|offer| Some(offer.source) == leader) {
         return Some(offer.start.map_or(offer.end(), |(first, _)| first.previous()));
@@ -181,8 +186,8 @@ pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> O
     starts.map(|(first, _)| first.previous()).min()
 }
 
-/// Returns the last message of a stream that is certainly before the window, whatever an archive offers
-/// later.
+/// Returns the earliest position at which the requested history can start in a stream, whichever messages an
+/// archive offers later.
 pub(super) fn earliest(
     window: Window,
     stream: &StreamId,
@@ -203,12 +208,12 @@ pub(super) fn expired(offers: &[Offer], survey: &Survey) -> Sequence {
     stored.map(|offer| offer.expired).min().filter(|_| !survey.has_silent_archive()).unwrap_or_default()
 }
 
-/// Whether every archive that offers a stream has scanned it.
+/// Returns whether every archive's offer of a stream comes from a scan, not from a plain listing.
 pub(super) fn has_scans(offers: &[Offer], survey: &Survey) -> bool {
     offers.iter().all(|offer| offer.growth.is_some() || !survey.is_archive(offer.source))
 }
 
-/// Returns the last message of a stream before live delivery to the subscription began.
+/// Returns the position in a stream at which live delivery to the subscription began.
 pub(super) fn live_after(stream: &StreamId, cut: &Cut, arrivals: &Cut) -> Option<Sequence> {
     cut.get(stream).into_iter().chain(arrivals.get(stream)).min().copied()
 }

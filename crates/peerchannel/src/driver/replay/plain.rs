@@ -1,4 +1,4 @@
-//! Finds where a subscription without history starts in the streams that it catches up on. No I/O.
+//! Decides where catch-up starts in each stream for a subscription that requested no history. No I/O.
 
 use std::collections::HashSet;
 
@@ -15,15 +15,15 @@ use super::survey::{Offer, Survey};
 #[derive(Debug)]
 pub(super) struct Plain {
     began_ms: u64,
-    /// Streams without a position are read only from this time on, in ms since 1970.
+    /// The time from which streams without a position are read, in ms since 1970.
     floor_ms: u64,
-    /// The streams in which catch-up may not have reached `floor_ms` yet.
+    /// The streams in which catch-up may still be skipping batches older than `floor_ms`.
     approaching: HashSet<StreamId>,
-    /// The streams with a hole whose next message an archive received live after the start. Remembered
-    /// because only one scan reports it.
+    /// The streams whose hole is known to be new, because an archive received its first message live after
+    /// the subscription began. Only one scan reports this fact, so it is remembered.
     dated: HashSet<StreamId>,
-    /// The core's stream positions at the start, if known. Later positions may skip messages that the core
-    /// cannot date.
+    /// The core's stream positions when the subscription began, if known. Its later positions are not used,
+    /// because the core may have skipped messages of unknown age.
     start: Cut,
 }
 
@@ -32,9 +32,11 @@ impl Plain {
         Self { began_ms, floor_ms: began_ms, approaching: HashSet::new(), dated: HashSet::new(), start }
     }
 
-    /// Returns the sequence before the first wanted message of a stream that has not been delivered live,
-    /// based on the archives' offers. If an archive cannot scan, also returns the time before which batches
-    /// must be skipped.
+    /// Returns the position from which to read a stream that has not been delivered live, or `None` if no
+    /// message is wanted.
+    ///
+    /// If an archive does not support scans, the second value is a time in ms. The caller must skip older
+    /// batches.
     pub(super) fn start(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -56,8 +58,10 @@ impl Plain {
         Some((if is_whole { Sequence::ZERO } else { start }.max(known.unwrap_or_default()), None))
     }
 
-    /// Returns how far a stream with a hole and no delivered message counts as read. The hole may be history:
-    /// the core mistakes old messages for new ones if its neighbors learned of them late.
+    /// Returns the position after skipping the part of a hole that is older than the subscription.
+    ///
+    /// Applies to a stream that has delivered no message yet. Its hole may be history, because the core
+    /// mistakes old messages for new ones if its neighbors learned of them late.
     pub(super) fn skip_history(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -87,15 +91,16 @@ impl Plain {
         start.map_or(old, |start| start.min(old)).max(read)
     }
 
-    /// Records that the core dates a stream up to `through` before the node's join. This overrides an archive
-    /// that received those messages late, for example after a pause.
+    /// Records that, according to the core, a stream's messages up to `through` predate this node's join.
+    /// They are skipped even if an archive received them later, for example because it was paused.
     pub(super) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
         if through > self.position_at_start(stream) && self.start.len() < WIDE_CURSOR_STREAMS_MAX {
             self.start.insert(stream.clone(), through);
         }
     }
 
-    /// Moves the start to `began_ms` after a step of this node's clock. Returns the new floor.
+    /// Moves the subscription's start time to `began_ms` after this node's clock has jumped. Returns
+    /// `floor_ms`, which moves by the same amount.
     pub(super) const fn redate(&mut self, began_ms: u64) -> u64 {
         self.floor_ms = began_ms.saturating_add(self.floor_ms.saturating_sub(self.began_ms));
         self.began_ms = began_ms;
@@ -106,13 +111,13 @@ impl Plain {
         self.floor_ms
     }
 
-    /// Converts the subscription's age into the time elapsed since the floor.
+    /// Returns the ms elapsed since `floor_ms`, given the subscription's age.
     pub(super) const fn age_ms(&self, age_ms: u64) -> u64 {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
     }
 
-    /// Raises the floor after the gate evicted the positions of streams idle since `forgotten_ms`. Returns
-    /// the new floor if it moved.
+    /// Raises `floor_ms` past `forgotten_ms`, and returns it if it changed. The gate has evicted the
+    /// positions of streams last active by that time, so they would otherwise be delivered again.
     pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
         // An archive stores a message a little after its delivery.
         let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);

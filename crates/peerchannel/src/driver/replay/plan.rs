@@ -25,10 +25,10 @@ use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
 
-/// Maximum number of covered positions kept for a subscription without a cursor. They cost only memory.
+/// Number of positions above which a subscription without a cursor drops those that watermarks cover.
 const PLAIN_NAMED_MAX: usize = 4096;
 
-/// Minimum age at which a stream that no source has loses its position (a guess: partitions heal sooner).
+/// Minimum age of an unavailable stream before its position is dropped (a guess: partitions heal sooner).
 const PURGE_AFTER_MS: u64 = 24 * 3600 * 1000;
 
 /// The core's stream positions when the live queue was attached. Later messages arrive in that queue.
@@ -41,26 +41,26 @@ pub(super) struct Progress {
     window: Option<Window>,
     positions: Positions,
     ledger: Ledger,
-    /// A publisher whose messages are not wanted.
+    /// The publisher whose messages are skipped: this node, if `echo` is off.
     silent: Option<NodeId>,
     /// Set for a subscription without history.
     plain: Option<Plain>,
     predecessors: Predecessors,
     is_widened: bool,
-    /// A last-N window that the sources could not fill. Kept until an archive has answered.
+    /// A request for the last N messages that the sources had too few for. Kept until an archive answers.
     unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
-    /// Whether the history expects an archive and none has answered yet.
+    /// Whether an archive is expected to supply history, but none has answered yet.
     is_unsurveyed: bool,
     /// Whether `began_ms` was checked against an archive's clock.
     is_calibrated: bool,
-    /// Number of positions not covered by an archive above which a purge is due.
+    /// Threshold for a purge, as a number of positions that no watermark covers.
     purge_above: usize,
 }
 
 impl Progress {
-    /// `name` is the channel or the pattern. A cursor skips the messages of `silent`.
+    /// Creates the state for a channel or pattern `name`. A resumed cursor skips messages from `silent`.
     pub(super) fn new(name: ChannelName, history: History, now_ms: u64, silent: Option<NodeId>) -> Self {
         let new = Cursor { channel: name, since_ms: now_ms, positions: BTreeMap::new() };
         let (window, cursor) = match history {
@@ -85,7 +85,7 @@ impl Progress {
         }
     }
 
-    /// Creates the state of a subscription without history that began at `began_ms` and the cut `start`.
+    /// Creates the state of a subscription without history. `start` is the core's positions at `began_ms`.
     pub(super) fn live(began_ms: u64, start: Cut) -> Self {
         let name = ChannelName::new("#").expect("a valid name");
         let plain = Some(Plain::new(began_ms, start));
@@ -107,7 +107,7 @@ impl Progress {
         }
     }
 
-    /// Builds the inquiry for the next survey. `age_ms` is the subscription's age.
+    /// Builds the parameters of the next survey. `age_ms` is the subscription's age.
     pub(super) fn inquiry(&self, channels: &Channels, recall: Recall, age_ms: u64) -> Inquiry {
         Inquiry {
             query: ReplayQuery { window: self.window(), ..ReplayQuery::new(channels.clone()) },
@@ -136,7 +136,7 @@ impl Progress {
         self.positions.cursor().since_ms.saturating_sub(CLOCKS_DIFFER_MS)
     }
 
-    /// Returns the time from which streams without a position are unread regardless of watermarks.
+    /// Returns the time after which a stream without a position is unread, whatever the watermarks show.
     pub(super) fn live_since_ms(&self) -> u64 {
         self.unread_since_ms().max(self.ledger.horizon_ms())
     }
@@ -163,7 +163,7 @@ impl Progress {
         self.positions.cursor_mut().rely_on_archive();
     }
 
-    /// Whether a listed stream may have something to read.
+    /// Returns whether a listed stream may have unread messages.
     pub(super) fn is_relevant(&self, listed: &Listed) -> bool {
         match self.position(&listed.stream) {
             Some(read) => read < listed.end(),
@@ -192,12 +192,12 @@ impl Progress {
         self.positions.get(stream)
     }
 
-    /// Whether a plan will give a stream a position, whichever archives answer.
+    /// Returns whether a stream's read position can be determined without a particular archive's answer.
     pub(super) fn can_place(&self, stream: &StreamId) -> bool {
         stream.epoch.get() > self.horizon_ms() || self.position(stream).is_some()
     }
 
-    /// Whether a stream may have been read although it has no position, and no survey was asked about it yet.
+    /// Returns whether a stream's position may have been dropped, and is not being looked up yet.
     pub(super) fn needs_lookup(&self, stream: &StreamId) -> bool {
         !self.can_place(stream) && !self.predecessors.contains(stream)
     }
@@ -213,7 +213,7 @@ impl Progress {
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
-    /// Returns a batch's predecessor unless it is known to be read, and registers it for later plans.
+    /// Returns a batch's predecessor if it must be read first, and has later surveys look it up.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
@@ -272,7 +272,7 @@ impl Progress {
         self.is_calibrated = true;
     }
 
-    /// Replaces a window that spans several pages with its start time.
+    /// Converts the requested history to a start time, because an archive needs several pages to list it.
     pub(super) fn begin_backlog(&mut self, since_ms: u64) {
         if self.window.take().is_some() {
             self.positions.cursor_mut().since_ms =
@@ -283,8 +283,8 @@ impl Progress {
         }
     }
 
-    /// Extends a last-N window by the messages published since the subscription began, which would otherwise
-    /// displace history. Returns whether to survey again, which happens at most once.
+    /// Adds the number of messages published since the subscription began to a request for the last N, so
+    /// that they displace no history. Returns `true`, at most once, if the caller must survey again.
     pub(super) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
         let Some(Window::Last(count @ 1..)) = self.window.filter(|_| !self.is_widened) else {
             return false;
@@ -377,7 +377,7 @@ impl Progress {
         (parts, additions)
     }
 
-    /// Whether a stream would get the same position again if the cursor left it out.
+    /// Returns whether the cursor can omit a stream, because a resume would derive the same position.
     fn implies(&self, Part { stream, read, end, offers, .. }: &Part, cut: &Cut) -> bool {
         let is_new = stream.epoch.get() >= self.unread_since_ms();
         let is_covered = *read > Sequence::ZERO && placement::covered(offers, self.horizon_ms() > 0) == *read;
@@ -395,7 +395,7 @@ impl Progress {
         additions.checkpoint(&self.positions)
     }
 
-    /// Limits the old streams of a late-appearing archive to the requested number of messages.
+    /// Applies a request for the last N messages to an archive that answered only after the first plan.
     pub(super) fn fill_window(&mut self, survey: &Survey) {
         if self.unfilled.is_some() && survey.more_since_ms().is_some() {
             self.unfilled = None;
@@ -524,13 +524,14 @@ impl Progress {
         }
     }
 
-    /// Stops waiting for the archives that could resolve a doubt, and counts the doubted messages as read.
+    /// Stops waiting for an absent archive, and skips the messages that only it could show to be unread.
     pub(super) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
-    /// Advances the watermarks if every plan was read. Returns the checkpoint and the dropped positions.
+    /// Returns a checkpoint and the positions that it drops, or `None` if a plan is unfinished or no scan
+    /// ran.
     pub(super) fn checkpoint(
         &mut self,
         now_ms: u64,
@@ -556,8 +557,8 @@ impl Progress {
         self.positions.len().saturating_sub(self.ledger.streams().len()) > self.purge_above
     }
 
-    /// Drops the positions of old streams that neither the core nor a complete survey of memory knows. The
-    /// cursor's time is unchanged, so no message is skipped.
+    /// Drops the positions of old streams that neither the core nor any source in `survey` has. The survey
+    /// must be complete. The cursor's start time is unchanged, so no message is skipped.
     pub(super) fn purge(&mut self, survey: &Survey, cut: &Cut, now_ms: u64) -> Checkpoint {
         let before_ms = now_ms.saturating_sub(PURGE_AFTER_MS);
         let unfinished = self.positions.unfinished().map(|(stream, ..)| stream);
@@ -575,7 +576,7 @@ impl Progress {
         checkpoint
     }
 
-    /// Returns the archives to wait for before a message that no source has becomes a gap.
+    /// Returns the archives that must answer before a missing message is reported as a gap.
     pub(super) fn awaited(&self, survey: &Survey) -> Awaited {
         if self.misses_archive(survey) { Awaited::everything() } else { survey.unanswered().clone() }
     }

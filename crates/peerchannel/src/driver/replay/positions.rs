@@ -12,9 +12,9 @@ pub(super) struct Positions {
     /// The cursor that the subscription began with. A pattern's cursor has only hashes of its streams.
     cursor: Cursor,
     read: HashMap<StreamId, Sequence>,
-    /// The stream ends of the last plan. Their sources may have disappeared since.
+    /// The sequence up to which the last plan reads each stream. The sources may have disappeared since.
     ends: HashMap<StreamId, Sequence>,
-    /// For streams whose end rests only on a neighbor's listing: the last sequence known to exist.
+    /// The last sequence known to exist, for each stream whose end only a neighbor has claimed.
     certain: HashMap<StreamId, Sequence>,
 }
 
@@ -35,8 +35,8 @@ impl Positions {
         self.read.insert(stream.clone(), through);
     }
 
-    /// Adopts a position from live delivery. Unverified progress is discarded, so that a false listing cannot
-    /// hide later holes.
+    /// Advances a stream to the position that live delivery has reached. First rolls back any progress that
+    /// rests only on a neighbor's claim, so that a false listing cannot hide later holes.
     pub(super) fn follow(&mut self, stream: &StreamId, delivered: Sequence) {
         let position = self.get(stream).unwrap_or_default();
         self.advance(
@@ -93,14 +93,16 @@ impl Positions {
         self.cursor.positions.retain(|key, read| !Cursor::is_stream(key) || !checkpoint.drops(key, *read));
     }
 
-    /// Drops the positions of this run, except those of unfinished streams.
+    /// Drops the positions recorded since the subscription began, except in streams with planned messages
+    /// left.
     pub(super) fn drop_finished(&mut self) {
         self.read = self.unfinished().map(|(stream, read, _)| (stream.clone(), read)).collect();
         self.certain.retain(|stream, _| self.read.contains_key(stream));
         self.ends.retain(|stream, _| self.read.contains_key(stream));
     }
 
-    /// Returns the larger of the two position counts, in this run and in the initial cursor.
+    /// Returns the number of positions recorded in this run, or the number in the initial cursor if that is
+    /// larger.
     pub(super) fn len(&self) -> usize {
         self.read.len().max(self.cursor.positions.len())
     }

@@ -11,7 +11,7 @@ use super::placement;
 use super::positions::Positions;
 use super::survey::Survey;
 
-/// Maximum number of predecessors awaited at once, which fit in one lookup.
+/// Maximum number of predecessors awaited at once. One lookup request can name them all.
 const AWAITED_MAX: usize = 1024;
 
 /// The current time by this node's wall clock and monotonic clock.
@@ -24,8 +24,8 @@ pub(super) struct Now {
 }
 
 impl Now {
-    /// Returns the ms since a subscription began. With a cursor this includes earlier runs, which only the
-    /// wall clock can measure.
+    /// Returns the ms elapsed since a subscription began. For a subscription with a cursor this includes
+    /// earlier runs of the program, so the wall clock is used too.
     pub(super) fn since(self, began_ms: u64, has_cursor: bool) -> u64 {
         self.age_ms.max(if has_cursor { self.wall_ms.saturating_sub(began_ms) } else { 0 })
     }
@@ -33,17 +33,18 @@ impl Now {
 
 #[derive(Debug, Default)]
 pub(super) struct Predecessors {
-    /// Each awaited stream, with the start of the subscription by its publisher's clock, in ms since 1970.
+    /// Maps each awaited stream to the subscription's start time by that publisher's clock, in ms since 1970.
     awaited: HashMap<StreamId, u64>,
-    /// The most recently dropped positions, and those looked up since. In a backlog, the next page refers to
-    /// them as predecessors.
+    /// The positions that the last checkpoint dropped, and those looked up since. They are kept because
+    /// streams in an archive's next page may name these streams as predecessors.
     dropped: HashMap<StreamId, Sequence>,
 }
 
 impl Predecessors {
-    /// Returns the start time of a subscription of this age by the clock of a batch's publisher. The batch is
-    /// assumed to be new unless it was itself awaited; otherwise each run would make its predecessor look
-    /// recent.
+    /// Estimates when the subscription began by the clock of a batch's publisher: `age_ms` before the batch.
+    ///
+    /// This assumes that the batch was just published. If its stream is itself an awaited predecessor, the
+    /// earlier estimate is a lower bound. Otherwise each run would make the run before it look recent.
     pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
         let inherited = self.awaited.get(&logged.stream).copied().unwrap_or_default();
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)
@@ -67,7 +68,8 @@ impl Predecessors {
         }
     }
 
-    /// Records how far the watermarks cover the awaited streams that have no position.
+    /// Records how far each awaited stream without a position was read, according to the archives'
+    /// watermarks.
     pub(super) fn note_lookups(&mut self, survey: &Survey, positions: &Positions) {
         for stream in self.awaited.keys().filter(|stream| positions.get(stream).is_none()) {
             let covered = survey.streams.get(stream).map(|offers| placement::covered(offers, true));
@@ -75,7 +77,7 @@ impl Predecessors {
         }
     }
 
-    /// Returns how far a stream without a position is known to be read.
+    /// Returns the position of a stream that was dropped from the cursor, if it is still known.
     pub(super) fn dropped(&self, stream: &StreamId) -> Option<Sequence> {
         self.dropped.get(stream).copied()
     }

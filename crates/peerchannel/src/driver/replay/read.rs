@@ -23,12 +23,12 @@ use crate::types::{Gap, Incoming, Left};
 /// How a pass handles messages that no source has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Missing {
-    /// Report a gap, unless a source supplied less than it listed: then end the pass and survey again.
+    /// End the pass and survey again if a source supplied less than it listed. Otherwise report a gap.
     Retry,
     Gap,
     /// Report a gap, even if an archive that did not answer may have the messages.
     Abandon,
-    /// Stop the stream at the hole, because no other member was queried yet.
+    /// Stop reading the stream at the hole, because only this node's own sources were queried.
     Stop,
 }
 
@@ -39,10 +39,12 @@ pub(super) struct Pass<'a> {
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Awaited,
-    /// Streams that wait for their predecessor, each with the predecessor and the last skipped sequence.
+    /// Maps each stream that waits for its predecessor to that predecessor and the last sequence skipped
+    /// meanwhile.
     deferred: HashMap<StreamId, (Position, Sequence)>,
     needs_lookup: bool,
-    /// Set if another backlog pass follows. Streams outside this set keep waiting for their predecessor.
+    /// The streams that have waited too long for their predecessor. If `Some`, all other streams keep
+    /// waiting, because a later page may contain the predecessor.
     overdue: Option<HashSet<StreamId>>,
 }
 
@@ -65,12 +67,13 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Makes a stream stop at the first hole that one of these archives may be able to fill.
+    /// Sets the archives that did not answer. A stream stops at the first hole that one of them may fill.
     pub(super) fn awaiting(self, awaited: Awaited) -> Self {
         Self { awaited, ..self }
     }
 
-    /// Makes every stream but the overdue ones wait for its predecessor, which a later pass may find.
+    /// Sets the streams that have waited too long for their predecessor. All other streams keep waiting,
+    /// because a later pass may find the predecessor.
     pub(super) fn in_backlog(self, overdue: Option<HashSet<StreamId>>) -> Self {
         Self { overdue, ..self }
     }
@@ -131,8 +134,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Reports a gap for each part that is at a hole, or stops the part there. Returns whether a gap was
-    /// reported, which may cover only the start of its hole.
+    /// Handles each part whose next message no source has, by reporting a gap or by ending the part there.
+    /// Returns whether any gap was reported. A gap may cover only the start of a hole.
     async fn pass_holes(&mut self, parts: &mut [Part], missing: Missing) -> Result<bool, Left> {
         let mut gaps = Vec::new();
         for part in parts {
@@ -164,9 +167,10 @@ impl<'a> Pass<'a> {
         Ok(true)
     }
 
-    /// Returns the message of an earlier run that must be delivered before a batch, if the batch has to wait.
-    /// Only the publisher claims that this message exists, so it delays no other stream and never becomes a
-    /// gap.
+    /// Returns the predecessor that a batch must wait for, if any.
+    ///
+    /// Only the publisher claims that the predecessor exists. It therefore delays no other stream, and is
+    /// never reported as a gap.
     fn awaited_predecessor(&mut self, logged: &LoggedBatch, missing: Missing) -> Option<Position> {
         let needs_lookup = self.progress.needs_lookup(&logged.batch.follows()?.stream);
         let predecessor = self.progress.await_predecessor(logged, self.output.now())?;
@@ -189,12 +193,14 @@ impl<'a> Pass<'a> {
         !self.awaited.is_empty()
     }
 
-    /// Whether a stream waits for a predecessor that the next survey may show to be read.
+    /// Returns whether a stream waits for a predecessor that the archives have not been asked about. The next
+    /// survey may show that the predecessor was already read.
     pub(super) const fn needs_lookup(&self) -> bool {
         self.needs_lookup
     }
 
-    /// Reads the parts from one source for one turn. Returns whether the source supplied less than it listed.
+    /// Reads parts from one source until the reply ends or the replay must give up its turn. Returns whether
+    /// the source supplied less than it listed.
     async fn read_turn(
         &mut self,
         (index, source): (usize, Source),

@@ -10,32 +10,34 @@ use super::read::Missing;
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// How long an archive may be missing before the subscription is notified. After a partition, an archive
-/// takes some seconds to be listed as alive again.
+/// How long catch-up waits for a missing archive before it notifies the subscription. After a partition, an
+/// archive takes some seconds to be listed as alive again.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a stream waits for a missing archive unless `is_patient` is set (a guess: a reboot).
+/// How long a stream waits for a missing archive before it reports a gap, unless `is_patient` is set (a
+/// guess: the duration of a reboot).
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
-/// Number of rounds without progress after which messages that a source lists but does not send become a gap.
+/// Number of rounds without progress after which catch-up reports a gap for messages that a source lists but
+/// never sends.
 const IDLE_ROUNDS_MAX: u32 = 3;
 
 /// The outcome of a catch-up round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Round {
-    /// An archive has another page.
+    /// Whether an archive has more streams to list, so that another round is needed.
     pub(super) has_more: bool,
-    /// A hole got smaller.
+    /// Whether the round filled at least part of a hole.
     pub(super) progressed: bool,
-    /// Messages are known to be missing.
+    /// Whether messages are still known to be missing.
     pub(super) has_holes: bool,
-    /// An archive that may have the missing messages did not answer.
+    /// Whether an archive that may have the missing messages failed to answer.
     pub(super) awaits_archive: bool,
-    /// No archive answered for some of the channels.
+    /// Whether some archived channels got no answer from any of their archives.
     pub(super) lacks_archive: bool,
-    /// A live archive did not answer.
+    /// Whether a live archive failed to answer.
     pub(super) has_silent_archive: bool,
-    /// A stream waits for a predecessor that no archive was asked about yet.
+    /// Whether a stream waits for a predecessor that no archive was asked about yet.
     pub(super) needs_lookup: bool,
 }
 
@@ -46,10 +48,11 @@ pub(super) struct Schedule {
     /// Whether this node was offline and no archive has answered since.
     was_offline: bool,
     waiting_since: Option<Instant>,
-    /// Whether the last round needed a lookup.
+    /// The last round's `Round::needs_lookup`.
     needed_lookup: bool,
     idle_rounds: u32,
-    /// Number of consecutive idle rounds that left holes although every archive answered.
+    /// Number of consecutive rounds that filled no part of any hole, although no archive was being waited
+    /// for.
     fruitless_rounds: u32,
 }
 

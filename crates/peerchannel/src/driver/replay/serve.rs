@@ -16,7 +16,8 @@ use super::source::{LocalAnswer, SESSION_TIMEOUT};
 use crate::driver::durable::Durable;
 use crate::net::MemberStream;
 
-/// Maximum number of sessions: one receipt session per connection of the node, which costs little while idle.
+/// Maximum number of sessions served at once. It allows one receipt session per connection of the node, and
+/// an idle session costs little.
 const SESSIONS_MAX: usize = 1024;
 
 /// Maximum number of sessions per member: enough for its concurrent replays, archive sync and receipts.
@@ -25,12 +26,13 @@ const SESSIONS_PER_MEMBER_MAX: usize = 16;
 /// Maximum number of requests answered concurrently. Each holds a page and up to 8 MiB of positions.
 const ANSWERS_MAX: usize = 64;
 
-/// Maximum number of pages being read, or being written if larger than [`SMALL_PAGE`]. One page may hold a 64
-/// MiB message.
+/// Maximum number of reply pages in progress, which bounds memory: one page may hold a 64 MiB message. A page
+/// counts while it is read, and also while it is sent if it is larger than [`SMALL_PAGE`].
 const PAGES_MAX: usize = 4;
 const SMALL_PAGE: usize = 2 << 20;
 
-/// How long a listing waits for recent batches to be synced. Readers time out a silent archive after 3 s.
+/// Maximum time to wait for recent batches to be synced before answering a listing request. The requester
+/// gives up on an archive after 3 s.
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 struct Server {

@@ -19,7 +19,8 @@ use crate::types::{Left, Printable, StreamError};
 /// Timeout for a write that makes no progress. A reader that stalls for longer opens a new session.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Minimum rate at which a frame must arrive, in bytes per second: a tenth of the rate that links require.
+/// Minimum rate at which a frame must arrive, in bytes per second. It is a tenth of the minimum rate of a
+/// link.
 const RATE_MIN: usize = 8 << 10;
 
 /// Read buffer size for replies: a full batch. The request buffer is smaller, because requests are small and
@@ -58,7 +59,7 @@ pub(crate) async fn connect(
     connect_with(host, member, |_| request.encode()).await
 }
 
-/// Like [`connect`], but builds the request once the session is open, from the measured round-trip time.
+/// Like [`connect`], but calls `request` with the measured round-trip time once the session is open.
 pub(super) async fn connect_with<T: AsRef<[u8]>>(
     host: &Host,
     member: NodeId,

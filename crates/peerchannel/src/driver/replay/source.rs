@@ -19,7 +19,7 @@ use crate::platform::blocking_if;
 /// Connect and idle timeout of a replay session. Hole punching takes some seconds.
 pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a source may search its streams or values (a guess).
+/// Maximum time that a source may take to find its next stream or value for a listing (a guess).
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(120);
 
 /// The memory or the archive of a member.
@@ -66,7 +66,7 @@ impl Source {
         self.ask_when_open(host, |_| request(self.tier)).await
     }
 
-    /// Sends a request that is built once the session is open, from the measured round-trip time.
+    /// Opens a session, calls `request` with the measured round-trip time, and sends the result.
     pub(super) async fn ask_when_open(
         self,
         host: &Arc<Host>,
@@ -94,7 +94,7 @@ pub(crate) struct Reading(Inner);
 
 enum Inner {
     Local(Box<LocalAnswer>, std::vec::IntoIter<ReplayReply>),
-    /// A remote reply, with the time that the source may search for its next frame.
+    /// A remote member's replies, and how long the member may send only keepalives before the next reply.
     Remote(Box<FrameReader<MemberStream>>, Duration),
 }
 
@@ -121,7 +121,7 @@ pub(super) struct LocalAnswer {
     tier: Tier,
     /// Frames that precede the first page.
     preamble: Vec<ReplayReply>,
-    // `None` while a page is being made, and after a failure.
+    // The state that produces the reply pages. `None` while a page is being built, and after a failure.
     answer: Option<Answer>,
 }
 

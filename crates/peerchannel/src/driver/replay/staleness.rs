@@ -1,8 +1,7 @@
-//! Detects when a listing of latest values has become incomplete. No I/O.
+//! Detects when a subscription must list the latest values again. No I/O.
 //!
-//! A latest-value subscription skips older messages, because the listing replaces them. If an archive
-//! receives such a message after the listing, it may hold a value that neither the listing nor a stream
-//! delivers.
+//! A latest-value subscription skips older messages, because its listing of values replaces them. If an
+//! archive receives such a message only after the listing, the subscription would never get its value.
 
 use std::collections::HashMap;
 
@@ -12,15 +11,16 @@ use super::plan::Cut;
 use super::source::Source;
 use super::survey::{Offer, Survey};
 
-/// Maximum number of tracked streams with holes. After a reset, later surveys list the growing streams again,
-/// and `note_survey` detects the others.
+/// Maximum number of entries in `holes`, which is cleared when full. Later surveys list growing streams
+/// again, and `note_survey` detects new messages in the other streams.
 const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Staleness {
     /// The core's stream positions when the subscription began.
     skipped: Cut,
-    /// The holes in each archive's copy of a stream. Tracked because filling a hole does not show as growth.
+    /// The holes in each archive's copy of a stream. They are tracked because filling a hole does not move
+    /// the end of the stream.
     holes: HashMap<(Source, StreamId), SequenceSet>,
     is_stale: bool,
 }
@@ -63,8 +63,9 @@ impl Staleness {
         std::mem::take(&mut self.is_stale)
     }
 
-    /// Returns whether an archive's new messages may be ones that the subscription skipped. Those that it
-    /// received live follow the subscription's start, unless the core already knew of them.
+    /// Returns whether an archive has newly stored messages that the subscription may have skipped as old.
+    /// Messages that the archive received live are not old, unless the core had them when the subscription
+    /// began.
     fn may_be_skipped(&self, stream: &StreamId, growth: Growth) -> bool {
         let is_live = growth.live_since == Some(growth.before.next());
         let precedes_start = self.skipped.get(stream).is_some_and(|skipped| growth.before < *skipped);
@@ -98,7 +99,8 @@ mod tests {
         StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
     }
 
-    /// Returns a survey in which one archive holds the ranges with these bounds.
+    /// Returns a survey in which one archive holds the ranges `held`, and the stream grew from `before` to
+    /// `through`.
     fn survey(held: &[u64], before: u64, through: u64, live_since: Option<u64>) -> Survey {
         let (mut listed, mut growth) = (Listed::new(stream()), Growth::default());
         listed.held = SequenceSet::from_bounds(held).unwrap();
@@ -109,8 +111,8 @@ mod tests {
         survey
     }
 
-    /// Returns whether an archive's growth requires a new listing, for a subscription that began after
-    /// message 3.
+    /// Returns whether the values must be listed again after an archive's stream grew from `before` to
+    /// `through`. The subscription began after message 3.
     fn is_stale(before: u64, through: u64, live_since: Option<u64>) -> bool {
         let mut staleness = Staleness::default();
         staleness.note_start(&[(stream(), Sequence::ZERO.plus(3))].into());

@@ -1,10 +1,10 @@
-//! Counts the consecutive backlog passes that left each stream unfinished. No I/O.
+//! Counts how many consecutive passes over the archives' pages have left each stream unfinished. No I/O.
 
 use std::collections::{HashMap, HashSet};
 
 use peerchannel_wire::StreamId;
 
-/// Maximum number of passes that a stream waits for a predecessor that no source offers.
+/// Maximum number of passes that a stream waits for its predecessor to turn up at a source.
 const PASSES_MAX: u32 = 3;
 
 /// One count for each unfinished stream, so that a stalled stream does not shorten the wait of another.

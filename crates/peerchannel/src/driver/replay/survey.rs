@@ -1,4 +1,4 @@
-//! The streams that each source holds, according to its answer to an inquiry. No I/O.
+//! The result of asking all sources which streams they hold. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU64;
@@ -13,7 +13,7 @@ use super::awaited::Awaited;
 use super::ledger::ARCHIVES_MAX;
 use super::source::Source;
 
-/// Maximum number of ranges across all listings: 32 MiB.
+/// Maximum number of sequence ranges in one survey. At this limit they take 32 MiB.
 const RANGES_MAX: usize = 1 << 21;
 
 /// The combined listings of all sources.
@@ -24,18 +24,18 @@ pub(crate) struct Survey {
     pub(super) streams: HashMap<StreamId, Vec<Offer>>,
     /// Whether relevant streams were dropped at a limit.
     pub(super) truncated: bool,
-    /// The end of each archive's scan page, by source index.
+    /// The frame that ended each archive's scan page, by source index. It carries the next watermark.
     pages: BTreeMap<usize, ScanEnd>,
     /// The stores in the member table, with their channels.
     stores: BTreeMap<NonZeroU64, Vec<Channels>>,
-    /// The channels of the archives that cannot scan.
+    /// The channels of the archives that do not support scans.
     unscanned: Vec<Channels>,
     /// Per source index, the watermarks up to which the source has copied other archives.
     copied: BTreeMap<usize, Vec<Watermark>>,
     ranges: usize,
     /// The indices of the sources that are a custodian's memory.
     custodians: Vec<usize>,
-    /// Whether a custodian runs a release without replay sessions.
+    /// Whether a custodian refused the request, because its release does not support replay sessions.
     is_refused: bool,
     /// The channels of the archives that answered.
     answered: Vec<Channels>,
@@ -50,13 +50,13 @@ pub(super) struct Offer {
     pub(super) source: usize,
     pub(super) expired: Sequence,
     pub(super) held: SequenceSet,
-    /// The part of `held` that may lack messages.
+    /// The ranges of `held` in which the source may lack messages, for example because of damage.
     pub(super) doubtful: SequenceSet,
     pub(super) last_ms: u64,
     pub(super) start: Option<(Sequence, u64)>,
     /// Set if the offer comes from an archive's scan.
     pub(super) growth: Option<Growth>,
-    /// Whether the offer comes from a lookup instead of the source's page.
+    /// Whether the source listed this stream only on request (a lookup), not in its scan page.
     pub(super) is_lookup: bool,
 }
 
@@ -75,7 +75,8 @@ impl Survey {
         }
     }
 
-    /// Records the end of a source's first page. Later ones only terminate lookups, and are ignored.
+    /// Records the frame that ends an archive's scan page. Further such frames come from lookups, and are
+    /// ignored.
     pub(super) fn note_page(&mut self, source: usize, page: ScanEnd) {
         if self.is_archive(source) {
             self.pages.entry(source).or_insert(page);
@@ -171,8 +172,9 @@ impl Survey {
         });
     }
 
-    /// Truncates the streams to the ranges that the archives' pages cover, so that a backlog is read in
-    /// arrival order. Streams selected by `is_exempt` stay whole.
+    /// Removes the messages that lie beyond the archives' current pages, so that the subscription reads
+    /// messages in the order in which they were stored. Streams for which `is_exempt` returns `true` are left
+    /// unchanged.
     pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
         let partial =
             |offer: &&Offer| self.pages.get(&offer.source).is_some_and(|page| page.more_since_ms.is_some());
@@ -189,7 +191,7 @@ impl Survey {
         });
     }
 
-    /// Returns a source's page, if the source answered completely.
+    /// Returns the frame that ended a source's scan page, if the source answered completely.
     pub(super) fn page(&self, source: usize) -> Option<&ScanEnd> {
         self.pages.get(&source).filter(|_| self.sources[source].1.is_some())
     }
@@ -198,7 +200,8 @@ impl Survey {
         self.pages.keys().filter_map(|source| self.page(*source))
     }
 
-    /// Returns the time from which further pages list streams, if any archive has more pages.
+    /// Returns `Some` if any archive has more pages, with the earliest time from which those pages list
+    /// streams.
     pub(super) fn more_since_ms(&self) -> Option<u64> {
         self.pages().filter_map(|page| page.more_since_ms).min()
     }
@@ -228,8 +231,8 @@ impl Survey {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_some())
     }
 
-    /// Returns the stores that sent their last page, each with a watermark up to which it had copied another
-    /// store.
+    /// Returns how far the archives have copied each other, as pairs of the copying store and its watermark
+    /// in the copied store. Includes only archives that have sent their last page.
     pub(super) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
         let complete = |source| self.page(source).filter(|page| page.more_since_ms.is_none());
         let copies = self
@@ -282,23 +285,23 @@ impl Survey {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_none())
     }
 
-    /// Returns whether some channels have archives of which none answered.
+    /// Returns whether some archived channels got no answer from any of their archives.
     pub(super) fn lacks_archive(&self) -> bool {
         let is_covered = |channels| self.answered.iter().any(|kept| kept.covers(channels));
         !self.is_archived() && !self.unanswered.channels().all(is_covered)
     }
 
-    /// Returns whether the most authoritative sources (archives, or else custodians) may have failed to
-    /// answer.
+    /// Returns whether the history may be incomplete because its best sources did not answer. These are the
+    /// archives or, without archives, the custodians.
     pub(super) fn is_unanswered(&self) -> bool {
-        // Short-lived neighbors that hold nothing know no more than this node.
+        // Transient neighbors that hold no messages know no more than this node.
         let has_neighbors = self.sources.iter().any(|(source, _)| source.member.is_some());
         let needs_custodian = !self.custodians.is_empty() || (has_neighbors && self.streams.is_empty());
         !self.is_archived()
             && (self.lacks_archive() || self.is_refused || (needs_custodian && !self.has_custodian()))
     }
 
-    /// Returns whether a source of a tier holds a message, or held it until it expired.
+    /// Returns whether any source in `tier` (memory or archive) holds a message, or held it until it expired.
     pub(crate) fn has(&self, tier: Tier, stream: &StreamId, sequence: Sequence) -> bool {
         let holds = |offer: &Offer| offer.held.contains(sequence) && !offer.doubtful.contains(sequence);
         let has = |offer: &Offer| {

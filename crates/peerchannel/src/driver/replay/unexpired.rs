@@ -16,8 +16,8 @@ pub(super) struct Unexpired<'a> {
 }
 
 impl Unexpired<'_> {
-    /// Returns a stream's last expired sequence, or zero on error, so that an unreadable store does not break
-    /// replay from memory.
+    /// Returns the last sequence of a stream that the store has expired. Returns zero on error, so that an
+    /// unreadable store does not break replay from memory.
     fn expired(&self, stream: &StreamId) -> Sequence {
         self.store.stream(stream).map_or(Sequence::ZERO, |listed| listed.expired)
     }

@@ -24,13 +24,16 @@ use crate::dispatch::Yielded;
 use crate::driver::host::Host;
 use crate::types::{Baseline, Incoming, Left, Message};
 
-/// Maximum number of neighbors whose latest values are merged with the archives'. Each may send 8 MiB.
+/// Maximum number of neighbors that are asked for latest values in addition to the archives. Each may send 8
+/// MiB.
 const NEIGHBORS_MAX: usize = 2;
 
-/// A listing of the latest values, including deletions. The subscription discards values that it already has.
+/// Fetches the latest value of each key for a subscription, including deletions. The subscription discards
+/// values that it already has.
 pub(super) struct Latest {
     query: ReplayQuery,
-    /// The sources of the last listing. `steps` is the output's step count after that listing.
+    /// The sources that the values were last fetched from. `steps` is the result of `Output::steps` after
+    /// that fetch.
     listed: Vec<Source>,
     steps: u64,
     staleness: Staleness,
@@ -39,22 +42,24 @@ pub(super) struct Latest {
     resumed: Option<Resumed>,
 }
 
-/// The state of a subscription that resumes a cursor. Its first listing is a [`Baseline`]: the unread values
-/// follow in their streams, where they advance the cursor.
+/// The state of a latest-value subscription that resumes from a cursor.
+///
+/// Its first listing delivers no values, and only marks each as read or unread (a [`Baseline`]). The unread
+/// values then arrive as ordinary messages, which advance the cursor.
 struct Resumed {
     /// The time from which the cursor counts values as unread.
     since_ms: u64,
     has_baseline: bool,
-    /// The earliest publish time of the unread values. Cleared when they are listed again.
+    /// The earliest publish time among the values marked as unread. `list_unread` clears it.
     unread_ms: Option<u64>,
     yielded: Yielded,
-    /// The archives that earlier runs have read.
+    /// The store ids of the archives that earlier runs with this cursor have read from.
     stores: Vec<NonZeroU64>,
 }
 
 impl Resumed {
-    /// Returns whether an earlier run may have read a newer value from an archive that is not among the
-    /// sources.
+    /// Returns whether a value may be older than one that an earlier run yielded. That can happen if the
+    /// earlier run read from an archive that is not in `sources`.
     fn may_be_outdated(
         &self,
         host: &Host,
@@ -92,8 +97,8 @@ impl Resumed {
     }
 }
 
-/// Returns whether a value will arrive as an ordinary message, so that a listing omits it, or `None` if its
-/// stream is unknown.
+/// A callback that returns whether a value will still arrive as an ordinary message, or `None` if its stream
+/// is unknown. A listing omits the values that will.
 pub(super) type ComesLater<'a> = &'a (dyn Fn(&StreamId, Sequence) -> Option<bool> + Sync);
 
 impl Latest {
@@ -130,8 +135,8 @@ impl Latest {
         self.resumed.is_some()
     }
 
-    /// Returns the sources to list: the archives that answered, this node's memory, and the neighbors with
-    /// the most streams.
+    /// Returns the sources to fetch values from: the archives that answered, this node's memory, and the
+    /// neighbors with the most streams.
     pub(super) fn sources(survey: &Survey) -> Vec<Source> {
         let mut listed = vec![0_usize; survey.sources.len()];
         survey.streams.values().flatten().for_each(|offer| listed[offer.source] += 1);
@@ -143,8 +148,8 @@ impl Latest {
         others.into_iter().chain(neighbors).map(|((source, _), _)| *source).collect()
     }
 
-    /// Returns whether the best sources have evicted values. Always `false` for a resumed cursor, where gaps
-    /// report the loss instead.
+    /// Returns whether values may be missing because the sources have evicted some. Always `false` for a
+    /// resumed cursor, where gaps report the loss instead.
     pub(super) fn is_truncated(&self, survey: &Survey) -> bool {
         if self.is_resumed() {
             return false;
@@ -179,7 +184,8 @@ impl Latest {
         Ok(())
     }
 
-    /// Lists the baseline's unread values again, to deliver those whose messages have expired.
+    /// Fetches the values that the first listing marked as unread. This delivers those that did not arrive as
+    /// ordinary messages, because the messages had expired.
     pub(super) async fn list_unread(
         &mut self,
         host: &Arc<Host>,
@@ -196,7 +202,7 @@ impl Latest {
         Ok(())
     }
 
-    /// Lists the latest values, and sends all but the last, which is returned.
+    /// Fetches the latest values and sends them to `output`, except for the last one, which it returns.
     pub(super) async fn list(
         &mut self,
         host: &Arc<Host>,
@@ -238,7 +244,8 @@ impl Latest {
         }
     }
 
-    /// Yields values for one turn. Returns `true` if the listing is complete.
+    /// Sends values to `output` until the replay must give up its turn. Returns `true` if all values were
+    /// sent.
     async fn take_turn(
         &mut self,
         host: &Arc<Host>,
@@ -292,7 +299,8 @@ impl Latest {
     }
 }
 
-/// Loads the selected values of one source into the core, up to the key `through` if given.
+/// Fetches one source's values in key order, and passes those that `select` accepts to the core. Stops at the
+/// key `through`, if given.
 pub(crate) async fn learn(
     host: &Arc<Host>,
     source: Source,
@@ -312,8 +320,8 @@ pub(crate) async fn learn(
     Ok(())
 }
 
-/// Passes a verified value to the core. If the core may not retain the value, it gets only the timestamp,
-/// which later writes must exceed.
+/// Passes a verified value to the core. If this node must not retain the value, the core gets only its
+/// timestamp, so that later writes can supersede it.
 fn keep(
     host: &Host,
     Value { key: (channel, key), logged, .. }: &Value,
@@ -328,7 +336,7 @@ fn keep(
     })
 }
 
-/// Returns the key and sequence of the only message with a payload in a value's batch.
+/// Returns the key and sequence of a value. Its batch has exactly one message with a payload.
 pub(super) fn key_of(value: &LoggedBatch) -> Option<(ValueKey, Sequence)> {
     let (sequence, key) =
         value.batch.keys().find(|(sequence, _)| value.batch.payload_of(*sequence).is_some())?;

@@ -12,21 +12,21 @@ use super::session::SessionError;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
 
-/// Number of publishers per cache generation. Sources repeat the records in each page, and a page has fewer
-/// publishers than this.
+/// Size at which the cache of publisher records is rotated: `current` replaces `previous`. No needed record
+/// is evicted, because sources repeat the records in each page and a page has fewer publishers than this.
 const GENERATION_MAX: usize = 4096;
 
 /// Verifies the batches of one replay, and caches their publishers' records.
 #[derive(Default)]
 pub(crate) struct Verifier {
-    // Each record, with whether the mesh admits it.
+    // Each publisher's record, and whether the mesh admits that publisher.
     current: HashMap<NodeId, (PublisherRecord, bool)>,
     previous: HashMap<NodeId, (PublisherRecord, bool)>,
     /// Whether a batch without a publisher record is accepted on its signature alone.
     accepts_departed: bool,
 }
 
-/// An authentic batch.
+/// The result of checking a batch that proved authentic.
 pub(crate) struct Checked {
     pub(crate) publisher: Option<PublisherRecord>,
     /// The filter's verdict for each message, or `None` if all pass.
@@ -47,9 +47,11 @@ impl Checked {
 }
 
 impl Verifier {
-    /// Creates a verifier for a subscription's history. Only archives store the records of departed
-    /// publishers, so without an archive, a channel's history is accepted under the core's rules
-    /// (docs/protocol.md section 2.6).
+    /// Creates a verifier for a subscription's history.
+    ///
+    /// Only archives store the records of departed publishers. In a mesh without archives, the verifier
+    /// therefore accepts a single channel's batches without a record, as the core does (docs/protocol.md
+    /// section 2.6).
     pub(super) fn for_history(host: &Host, channels: &Channels) -> Self {
         Self {
             accepts_departed: channels.name().is_some() && !host.knows_archive(&Channels::All),

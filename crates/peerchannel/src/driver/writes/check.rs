@@ -1,5 +1,5 @@
-//! The task that checks the stamps of this node's writes, and republishes those that lost to an earlier
-//! value.
+//! The task that checks whether an earlier value supersedes one of this node's writes, and if so republishes
+//! the write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,15 +22,16 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::types::{Left, PublishError};
 
-/// Maximum number of channels checked concurrently: a quarter of the sessions that a member serves to one
-/// node.
+/// Maximum number of channels checked concurrently. The checks then use a quarter of the sessions that a
+/// member allows one node.
 const CHECKS_MAX: usize = 4;
 
-/// Delay after a failed check, and the poll interval for writes without a waiter (a guess).
+/// Delay before a failed check is retried, and interval for checking writes that no caller is waiting on (a
+/// guess).
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Maximum size of a write that the sources echo back in a check. A larger write with a synced stamp is
-/// excluded from the query.
+/// Payload size above which a check avoids downloading the write itself. If the write was stamped with a
+/// synced value clock, the check then requests only later stamps.
 const ECHO_BYTES_MAX: usize = 64 << 10;
 
 /// A snapshot of a write at the start of its check.
@@ -78,7 +79,7 @@ impl KeyedWrites {
         }
     }
 
-    /// Checks all open writes of a channel. Returns whether enough sources answered.
+    /// Checks a channel's unconfirmed writes for rivals. Returns whether enough sources answered.
     async fn check(&self, channel: &ChannelName, archives_min: usize) -> Result<bool, PublishError> {
         let host = &self.host;
         if host.is_online() {
@@ -123,8 +124,8 @@ impl KeyedWrites {
         Ok(is_answered && findings.archives >= archives_min)
     }
 
-    /// Returns the latest write of each key that still needs a check, or whose check reached fewer than the
-    /// requested `archives_min` archives.
+    /// Returns the writes in a channel that need a check, at most one per key. A write is checked again if a
+    /// caller is waiting for it and fewer than `archives_min` archives answered its last check.
     fn open_writes(
         &self,
         channel: &ChannelName,
@@ -148,8 +149,8 @@ impl KeyedWrites {
         Ok((subjects, claims))
     }
 
-    /// Republishes a write, now that the core knows its rival's stamp. Returns the message that represents
-    /// the write, or `None` if the application has written the key again.
+    /// Publishes a write again, with a stamp later than its rival's. Returns the message that now carries the
+    /// write, or `None` if the application has written the key again.
     async fn republish(&self, host: &Host, subject: &Subject) -> Result<Option<Accepted>, PublishError> {
         let _order = subject.slot.order.write().await;
         let payload = {

@@ -47,7 +47,7 @@ pub(crate) struct KeyedWrites {
     driver: OnceLock<WeakHandle>,
     clock: ValueClock,
     table: Mutex<Table>,
-    /// Notified when a check is due or a write is pinned.
+    /// Wakes the check task when a check is due or a write is added to `Table::pinned`.
     wanted: Notify,
     /// Signaled when a check ends.
     checks: watch::Sender<()>,
@@ -61,7 +61,8 @@ pub(crate) struct KeyedWrite {
     number: u64,
 }
 
-/// An accepted message and its write, which is `None` if the propagation filter blocked the message.
+/// The result of a keyed write: the accepted message, and a handle to await its confirmation. The handle is
+/// `None` if the propagation filter blocked the message.
 type Written = (Accepted, Option<KeyedWrite>);
 
 impl KeyedWrites {
@@ -110,9 +111,11 @@ impl KeyedWrites {
         Ok(result?.map(|accepted| (accepted, write)))
     }
 
-    /// Waits until a write was checked against `archives` archives, or against any member if `archives` is
-    /// zero. Returns the message that must also be confirmed: the write itself, its republication, or a later
-    /// write. Cancel safe.
+    /// Waits until `archives` archives, or any member if that is zero, have answered a check of a write for
+    /// rivals.
+    ///
+    /// Returns the message whose delivery the caller must still await: the write itself, its republished
+    /// copy, or a later write of the key. Cancel safe.
     pub(crate) async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
         let (mut checks, mut readiness) = (self.checks.subscribe(), self.host.readiness.clone());
         loop {
@@ -211,7 +214,8 @@ impl KeyedWrite {
         self.slot.lock().check_of(self.number, 0).map_or(0, |checked| checked.archives)
     }
 
-    /// Returns the latest message of the write's key, if it is committed and no earlier rival is known.
+    /// Returns this node's latest message for the key, if it is committed and no earlier value is known to
+    /// supersede it.
     pub(crate) fn unopposed(&self) -> Option<Accepted> {
         let state = self.slot.lock();
         let write = state.latest.as_ref().filter(|write| !write.was_outranked && write.is_committed())?;

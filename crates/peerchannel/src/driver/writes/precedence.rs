@@ -1,15 +1,17 @@
-//! Decides whether a value that supersedes a write existed before that write was published. No I/O.
+//! Decides whether a rival (a value that supersedes this node's write) was written before or after the write.
+//! No I/O.
 //!
-//! Stamps come from different clocks, so they cannot decide this. Ages are compared instead: the value's by
-//! the clock of the archive that stored it, and the write's by this node's monotonic clock.
+//! Their stamps cannot decide this, because they come from different clocks. Their ages are compared instead.
+//! The rival's age comes from the clock of the archive that stored it, and the write's from this node's
+//! monotonic clock.
 
 use std::ops::RangeInclusive;
 
 /// How far a timestamp may be in the future before its clock is distrusted, in ms (a guess).
 const SKEW_MAX_MS: u64 = 1000;
 
-/// Maximum round-trip time, in ms, at which reading a source's clock can confirm that it agrees with this
-/// node's.
+/// Maximum uncertainty, in ms, of a reading of a source's clock. A reading with a longer round trip cannot
+/// confirm that the two clocks agree.
 const READING_ERROR_MAX_MS: u64 = 500;
 
 /// When a rival was written, relative to the write that it supersedes.
@@ -21,16 +23,17 @@ pub(super) enum Precedence {
     Earlier,
 }
 
-/// The publish time of a write.
+/// When this node published a write, by its own clock and by a source's.
 #[derive(Debug, Clone)]
 pub(super) struct Publication {
-    /// The time by this node's clock, in ms since 1970.
+    /// The publish time by this node's clock, in ms since 1970.
     pub(super) own_ms: u64,
-    /// Bounds on the time by the clock of the rival's source, if that clock could be read.
+    /// Bounds on the publish time by the clock of the source that holds the rival. `None` if that clock could
+    /// not be read.
     pub(super) source_ms: Option<RangeInclusive<u64>>,
     pub(super) age_ms: u64,
-    /// Whether a later storage time proves that a rival from a fast clock is later. True if the write was
-    /// stamped after every value that the archives had, or waited in the outbox.
+    /// Whether to trust an archive's storage time for a rival that is stamped in the future. True if the
+    /// write was stamped with a synced value clock, or waited in the outbox.
     pub(super) trusts_storage_time: bool,
 }
 

@@ -18,8 +18,8 @@ use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source, Value, learn};
 use crate::platform::millis;
 
-/// Delays before each attempt to read a source's clock. A reading needs the write, which may still be in
-/// flight.
+/// Delay before each attempt to read a member's clock. The member reports its time when it serves this node's
+/// write, which may not have reached it yet.
 const READING_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(200)];
 
@@ -30,7 +30,7 @@ pub(super) struct Claim {
     pub(super) message: Published,
     /// A lower bound on the write's stamp.
     pub(super) stamp_ms: u64,
-    /// The earliest stamp to query.
+    /// The earliest stamp of the values to request from the sources, in ms since 1970.
     pub(super) since_ms: u64,
     /// The publish time by the monotonic clock. `published_ms` is the wall-clock time, and `slept` the time
     /// spent in suspend since.
@@ -58,7 +58,7 @@ pub(super) struct Findings {
     pub(super) rivals: BTreeMap<Bytes, Rival>,
 }
 
-/// One source's values of the claimed keys.
+/// One source's values for the keys being checked, and a reading of its clock.
 #[derive(Default)]
 struct Answer {
     values: BTreeMap<Bytes, Sighting>,
@@ -87,8 +87,8 @@ impl ClockReading {
     }
 }
 
-/// Queries a channel's archives for rivals, and also the neighbors if no archive is required. The rivals are
-/// passed to the core.
+/// Asks a channel's archives for values that supersede the writes in `claims`, and passes those values to the
+/// core. Also asks neighbors if `archives_min` is zero.
 pub(super) async fn find(
     host: &Arc<Host>,
     channel: &ChannelName,

@@ -1,4 +1,4 @@
-//! This node's latest write of one key, and how far its stamp was checked. No I/O.
+//! This node's latest write of one key, and the state of its check for rivals. No I/O.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use super::rivals::Rival;
 use crate::driver::command::Accepted;
 use crate::platform::SleepClock;
 
-/// How soon after a write its confirmation must be requested for an ambiguous rival to cause a republish. A
-/// later request only asks about the past.
+/// How soon after a write the application must request confirmation for a rival of unknown age to cause a
+/// republish. A later request only asks what became of the write.
 const CONFIRM_WINDOW: Duration = Duration::from_secs(1);
 
 /// The state shared by all write handles of one key. Only the latest write may be republished.
@@ -27,8 +27,8 @@ pub(super) struct Slot {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The number of the last write that was not refused. It exceeds the number of `latest` if that write was
-    /// cancelled.
+    /// The number of the last write that was started and not refused. It exceeds the number of `latest` if
+    /// that write's future was cancelled.
     pub(super) begun: u64,
     pub(super) latest: Option<Write>,
     pub(super) checked: Option<Checked>,
@@ -44,12 +44,13 @@ pub(super) struct Write {
     pub(super) dating: Dating,
     /// Whether the application is waiting for a confirmation.
     pub(super) is_awaited: bool,
-    /// The stamp of a rival of unknown precedence, to be resolved when a confirmation is requested.
+    /// The stamp of a rival that may be older or newer than this write. It is evaluated again when the
+    /// application requests confirmation.
     pub(super) doubt: Option<ValueStamp>,
     pub(super) was_outranked: bool,
 }
 
-/// The clock state when a write was stamped.
+/// The clock readings at the moment a write was stamped.
 #[derive(Debug)]
 pub(super) struct Dating {
     /// A lower bound on the write's stamp.
@@ -68,9 +69,11 @@ pub(super) struct Checked {
     pub(super) through: u64,
     /// Number of archives that answered.
     pub(super) archives: usize,
-    /// The message that supersedes the values which existed before those writes.
+    /// The message that now carries the checked write. It supersedes every value that existed before the
+    /// write.
     pub(super) message: Accepted,
-    /// Whether the stamp was made without the value clock and no other member has checked it.
+    /// Whether the check must be repeated online: the write was stamped before the value clock was synced,
+    /// and no other member answered.
     pub(super) is_provisional: bool,
 }
 
@@ -79,7 +82,7 @@ pub(super) struct Checked {
 pub(super) enum Verdict {
     Stands,
     Republish,
-    /// The write is checked again if a confirmation is requested.
+    /// No decision yet. The write is checked again if the application requests confirmation.
     Undecided,
 }
 
@@ -129,8 +132,8 @@ impl State {
 }
 
 impl Write {
-    /// Returns whether the stamp is valid by local knowledge, which must suffice when no member can be
-    /// queried.
+    /// Returns whether the write can be confirmed even if no member answers. That requires a stamp from a
+    /// synced value clock, and that no rival has forced a republish.
     pub(super) const fn is_trusted(&self) -> bool {
         self.dating.was_synced && !self.was_outranked
     }

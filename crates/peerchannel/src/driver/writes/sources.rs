@@ -9,8 +9,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::driver::host::Host;
 use crate::driver::replay::{SessionError, Source};
 
-/// Timeout for an archive whose answer is optional. `GRACE` is the extra time that other sources get once
-/// enough have answered (guesses).
+/// How long to wait for an archive whose answer is optional. `GRACE` is how long to wait for the remaining
+/// sources once enough have answered. Both are guesses.
 pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_millis(500);
 

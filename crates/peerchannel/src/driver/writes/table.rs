@@ -1,4 +1,4 @@
-//! The keys whose writes may still need a check, and the channels in which one is due. No I/O.
+//! Tracks the keys whose writes may still need a check for rivals, and the channels with a check due. No I/O.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,19 +10,20 @@ use peerchannel_wire::ChannelName;
 
 use super::slot::{Slot, Write};
 
-/// Memory budget in bytes for pinned writes, which are checked even without a waiter. Each costs its payload
-/// plus `PINNED_OVERHEAD`. Above the budget, a write is checked only if the application awaits its
-/// confirmation.
+/// Memory budget in bytes for pinned writes, which are kept for a check even if no caller waits for them.
+/// Each costs its payload plus `PINNED_OVERHEAD`. A write that does not fit is checked only if the
+/// application awaits its confirmation.
 const PINNED_BYTES_MAX: usize = 32 << 20;
 const PINNED_OVERHEAD: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Table {
-    /// The slot of each key. A slot lives while it is pinned or the application holds a handle to one of its
-    /// writes.
+    /// The write state of each key. It lives while it is in `pinned` or the application holds a handle to a
+    /// write of the key.
     slots: BTreeMap<ValueKey, Weak<Slot>>,
     prune_at: usize,
-    /// Writes that were stamped without the value clock, with their cost.
+    /// The writes stamped before the value clock was synced, which are kept until checked. Each has its cost
+    /// in bytes.
     pinned: BTreeMap<ValueKey, (Arc<Slot>, usize)>,
     pinned_bytes: usize,
     /// The channels with a due check, each with the number of archives that must answer.

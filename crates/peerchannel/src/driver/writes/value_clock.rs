@@ -1,9 +1,9 @@
 //! Fetches the values stamped ahead of this node's clock before the node writes a key.
 //!
 //! The core stamps a write later than the value that it knows for the key. A newly connected node knows no
-//! values, so without this fetch a write from a fast clock would supersede all later ones. After the fetch,
-//! values arrive live. A writer waits for a bounded time, and the fetch continues in the background until
-//! every archive has answered.
+//! values, so without this fetch its writes would lose to an older value from a node with a fast clock. After
+//! the fetch, values arrive live. A writer waits for a bounded time, and the fetch continues in the
+//! background until every archive has answered.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::driver::host::{Disruptions, Host};
 use crate::driver::replay::{Source, learn};
 use crate::types::Left;
 
-/// How long after joining a node waits for the mesh before it writes by its own clock. LAN discovery takes up
-/// to two seconds.
+/// How long after the join a write waits for a connection to the mesh, before it is stamped by the local
+/// clock alone. LAN discovery takes up to two seconds.
 const JOIN_WAIT: Duration = Duration::from_secs(3);
 
-/// Initial retry delay of a fetch, which doubles up to the maximum below (guesses).
+/// Initial retry delay of a fetch. It doubles up to `BACKOFF_MAX`. Both are guesses.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -38,7 +38,8 @@ pub(super) struct ValueClock {
 
 #[derive(Default)]
 struct State {
-    /// The disruption counters when the current fetches began.
+    /// The disruption counts when `fetches` began. Once the counts change, the node may have missed values
+    /// and must fetch again.
     since: Disruptions,
     fetches: Vec<Fetch>,
     /// One task per fetch.
@@ -85,7 +86,8 @@ impl ValueClock {
         Ok(())
     }
 
-    /// Starts a fetch if none is current, without waiting for it.
+    /// Starts fetching a channel's values in the background, unless a fetch has begun since the last
+    /// disruption.
     pub(super) fn refresh(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
         if host.is_online() && self.fetch_of(host, channel).is_none() {
             self.start(host, channel)?;
@@ -132,8 +134,8 @@ impl ValueClock {
     }
 }
 
-/// Loads into the core this identity's values from earlier runs that are ahead of its clock, so that values
-/// from the outbox supersede them. Takes a bounded time.
+/// Fetches the values that this identity wrote in earlier runs and that are stamped ahead of its clock. The
+/// core then stamps values from the outbox later than those. Waits for a bounded time.
 pub(crate) async fn learn_own_values(host: &Arc<Host>) {
     let _ = timeout(ANSWER_WAIT, host.settled()).await;
     let (publisher, window) = (Some(host.info.node), Window::Since(host.now_ms()));

@@ -1,7 +1,8 @@
-//! Decides which on-disk entries the pump takes next. No I/O.
+//! Decides which of the outbox's stored entries are sent next. No I/O.
 //!
-//! The pump scans the entries in id order. It skips a *held* channel, and rewinds to that channel's first
-//! waiting entry when the channel is resumed. Memory use grows with the number of channels, not of entries.
+//! The pump scans the entries in id order. It skips a *held* (blocked) channel, and rewinds to that channel's
+//! first waiting entry when the channel is resumed. Memory use grows with the number of channels, not of
+//! entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,18 +13,18 @@ use peerchannel_wire::ChannelName;
 pub(super) struct Backlog {
     /// The ids that remain to be scanned.
     ahead: Range<u64>,
-    /// All ids below this one were taken, except in the channels of `passed`.
+    /// The id below which the pump has processed all entries, except those of the channels in `passed`.
     frontier: u64,
     passed: BTreeMap<ChannelName, Passed>,
     held: BTreeSet<ChannelName>,
-    /// The start and end of id ranges that are never taken.
+    /// The id ranges that the pump must not process, as a map from start to exclusive end.
     skipped: BTreeMap<u64, u64>,
 }
 
 /// A channel whose entries the scan has skipped.
 #[derive(Debug)]
 struct Passed {
-    /// The channel's entries below this id were taken.
+    /// The id below which the pump has processed all entries of the channel.
     from: u64,
     /// Whether the scan has rewound to the skipped entries.
     is_rewound: bool,
@@ -40,7 +41,7 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
     Empty,
-    /// At most this number of entries are queued, and are being sent.
+    /// Entries are queued and being sent. The value is an upper bound on their number.
     Moving(u64),
     Held,
 }
@@ -83,7 +84,8 @@ impl Backlog {
         self.held.remove(channel);
     }
 
-    /// Rewinds for resumed channels, and returns the id range to read the next page from.
+    /// Returns the range of ids that remain to be scanned, after rewinding to the skipped entries of any
+    /// resumed channel.
     pub(super) fn begin_page(&mut self) -> Range<u64> {
         for (channel, passed) in &mut self.passed {
             if !passed.is_rewound && !self.held.contains(channel) {
@@ -94,7 +96,7 @@ impl Backlog {
         self.ahead.clone()
     }
 
-    /// Returns whether the pump should process the next entry of its page. No entry is taken twice.
+    /// Returns whether the pump should process entry `id` now. Returns `true` at most once per entry.
     pub(super) fn take(&mut self, id: u64, channel: &ChannelName, kind: Kind) -> bool {
         let is_skipped = self.skipped.range(..=id).next_back().is_some_and(|(_, end)| id < *end);
         let passed = self.passed.get_mut(channel);
@@ -111,7 +113,7 @@ impl Backlog {
         true
     }
 
-    /// Advances the scan after a page that contained all entries below `next`.
+    /// Records that the pump has scanned all entries with ids below `next`.
     pub(super) fn end_page(&mut self, next: u64) {
         self.ahead.start = self.ahead.start.max(next);
         if self.ahead.start >= self.frontier {
@@ -144,7 +146,8 @@ mod tests {
         ChannelName::new(&letter.to_string()).unwrap()
     }
 
-    /// Scans one page of two entries. Each letter is the channel of an unsent entry.
+    /// Scans the next two entries, and returns the ids to send. `disk` has one letter per unsent entry,
+    /// naming its channel.
     fn page(backlog: &mut Backlog, disk: &str) -> Vec<u64> {
         let ahead = backlog.begin_page();
         let page = ahead.start..ahead.end.min(ahead.start + 2);

@@ -22,7 +22,7 @@ struct Channel {
     unsigned: VecDeque<(Sequence, EntryRef)>,
 }
 
-/// An entry's id, and its cost against the outbox's limit.
+/// An entry's id, and the bytes that it counts against the outbox's limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EntryRef {
     pub(super) id: u64,
@@ -60,8 +60,8 @@ impl InFlight {
         })
     }
 
-    /// Marks all entries unsigned, because the core signs them again after a rejoin. Returns those that were
-    /// signed.
+    /// Marks all entries as unsigned, because the core signs them again after a rejoin. Returns the entries
+    /// that had been signed.
     pub(super) fn restart(&mut self) -> Vec<EntryRef> {
         let mut unsealed = Vec::new();
         for channel in self.channels.values_mut() {

@@ -14,14 +14,16 @@ use crate::driver::durable::receipts::{Custody, Receipts};
 use crate::driver::host::Host;
 use crate::driver::replay::Survey;
 
-/// Maximum number of concurrent surveys, so that one unresponsive archive does not delay the others. Each
-/// survey has a session with every source, and a member serves 16 sessions.
+/// Maximum number of concurrent surveys.
+///
+/// Several run at once, so that one unresponsive archive does not delay the others. The number stays low
+/// because each survey opens a session to every source, and a member allows one node only 16.
 const SURVEYS_MAX: usize = 4;
 
-/// The identity of an earlier run, and one channel or all of them.
+/// What a survey asks about: the node id of an earlier run, and one channel (`None` for all).
 type Subject = (NodeId, Option<ChannelName>);
 
-/// Surveys of the messages that members hold from this outbox's earlier runs.
+/// The running and finished queries for which messages of this outbox's earlier runs other members hold.
 #[derive(Default)]
 pub(super) struct Surveys {
     done: BTreeMap<Subject, Survey>,
@@ -74,7 +76,7 @@ pub(super) struct Inquiry<'a> {
     host: &'a Arc<Host>,
     receipts: &'a Receipts,
     lineage: &'a Lineage,
-    /// `None` while the mesh is being left.
+    /// `None` if members cannot be queried, because the node is offline or leaving.
     surveys: Option<&'a mut Surveys>,
     archives: Archives,
     /// The core's stream positions, loaded on first use.

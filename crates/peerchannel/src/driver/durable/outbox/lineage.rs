@@ -1,5 +1,6 @@
-//! Outbox state that persists across runs besides the messages: the archives to wait for, and the last
-//! message of each channel, which the next run's stream names as its predecessor.
+//! The outbox's persistent metadata: the archives to wait for, and the last message of each channel.
+//!
+//! The next run names that message as its predecessor, so that subscribers receive both runs in order.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -62,13 +63,15 @@ impl Lineage {
         }
     }
 
-    /// Persists a released message of this run as its channel's tail.
+    /// Persists the last message of a channel that the outbox has released. The next run names it as its
+    /// predecessor.
     pub(super) fn note_released(&self, stream: &StreamId, contiguous: Sequence) {
         self.writer
             .submit(|changes| changes.set_outbox_tail(Position { stream: stream.clone(), contiguous }));
     }
 
-    /// Advances a channel's tail to a message from an earlier run that has reached the mesh.
+    /// Records that a message of an earlier run has reached the mesh. If it is the newest of its channel, it
+    /// becomes the predecessor of this run's stream.
     pub(super) fn note_inherited(&self, stream: &StreamId, contiguous: Sequence) {
         let mut tails = lock(&self.tails);
         if tails

@@ -45,7 +45,7 @@ use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
 use crate::types::{Left, MeshEvent, PublishError, StoreId};
 
-/// Queue length up to which an online publisher waits for the queue to drain instead of appending to it.
+/// Queue length up to which an online `publish` waits for the queue to drain, instead of appending to it.
 /// Otherwise a steady publisher would keep the queue from ever emptying.
 const SHORT_QUEUE: u64 = 256;
 
@@ -56,22 +56,24 @@ pub(crate) struct Outbox {
     inherited: u64,
     state: Mutex<State>,
     lineage: Lineage,
-    /// This and the next three wake the consumers of `backlog`, `staged`, `syncing` and `arrivals`.
+    /// Wakes the pump when `backlog` has work. `staged`, `sealed` and `arrived` likewise signal additions to
+    /// the state's `staged`, `syncing` and `arrivals`.
     queued: Notify,
     staged: Notify,
     sealed: Notify,
     arrived: Notify,
     /// Notified when the core accepts messages again.
     publish_ready: Notify,
-    /// Signaled when the queue shrinks or is held, or when nothing is pending.
+    /// Signaled when a waiting `publish` or `flushed` may be able to proceed: the queue has shrunk, a channel
+    /// was held or resumed, or no entry is pending.
     emptied: watch::Sender<()>,
 }
 
 struct State {
     next_id: u64,
-    /// The cost of all entries.
+    /// The bytes that all entries count against the outbox's limit.
     bytes: u64,
-    /// Number of entries that this run has not finished with.
+    /// Number of entries that this run has yet to remove or to postpone to a later run.
     pending: u64,
     backlog: Backlog,
     in_flight: InFlight,
@@ -81,7 +83,8 @@ struct State {
     arrivals: Vec<Sent>,
     /// Queued messages whose disk write is in progress.
     writes: VecDeque<(EntryRef, Receipt)>,
-    /// The waiters on queued messages, by id. Dropped waiters are pruned when the map grows to `prune_at`.
+    /// Per entry id, a channel that notifies the publisher when the core accepts the queued message. Closed
+    /// channels are pruned when the map grows to `prune_at`.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
     /// Whether the application was notified that the outbox is full and messages are sent without being
@@ -224,7 +227,8 @@ impl Outbox {
         Ok(Accepted { synced: Some(receipt), queued: Some(queued), ..Accepted::untracked(published) })
     }
 
-    /// Waits until this run has finished with every message and the removals are synced. Cancel safe.
+    /// Waits until every message is removed from the outbox or postponed to a later run, and the removals are
+    /// synced. Cancel safe.
     pub(crate) async fn flushed(&self, host: &Host) -> Result<(), Left> {
         let (mut emptied, mut readiness) = (self.emptied.subscribe(), host.readiness.clone());
         while self.lock().pending > 0 {
@@ -255,7 +259,8 @@ impl Outbox {
         self.lock().backlog.queue(channel)
     }
 
-    /// Returns the ids of the next page, after waiting for their writes to finish.
+    /// Returns the range of ids for the pump to read next, once the disk writes of those entries have
+    /// finished.
     async fn begin_page(&self) -> Range<u64> {
         let (ids, write) = {
             let mut state = self.lock();
@@ -274,7 +279,8 @@ impl Outbox {
         self.emptied.send_replace(());
     }
 
-    /// Passes a batch of an earlier run to the settlement, and holds its channel until the batch is settled.
+    /// Hands a batch that an earlier run sent to the settlement. Blocks later messages of its channel, so
+    /// that they cannot overtake it.
     fn inherit(&self, sent: Sent) {
         let mut state = self.lock();
         state.backlog.hold(&sent.range.stream().channel);
@@ -336,8 +342,7 @@ impl Outbox {
         &self.lineage
     }
 
-    /// Stops accepting messages, and notifies the waiters on queued messages that this run will not send
-    /// them.
+    /// Stops accepting messages. Callers waiting on a queued message learn that this run will not send it.
     pub(super) fn close(&self) {
         self.write_staged(u64::MAX);
         self.settle_writes();

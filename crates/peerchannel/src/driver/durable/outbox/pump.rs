@@ -21,12 +21,12 @@ use crate::types::Left;
 /// Retry interval when the core is busy or the store cannot be read.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
 
-/// Maximum wait for the member table before sending, so that the outbox knows which archives receive its
-/// messages.
+/// Maximum time to wait for the member table before sending. The outbox needs the table to record which
+/// archives receive its messages.
 const MEMBERS_WAIT: Duration = Duration::from_millis(250);
 
-/// One page of entries with ids below `next`. All damaged entries precede the intact ones, so entries are
-/// taken in id order.
+/// The outbox entries from one read of the store, all with ids below `next`. Every damaged entry has a lower
+/// id than the intact ones, so processing `damaged` first preserves id order.
 struct Page {
     damaged: Vec<(EntryRef, ChannelName)>,
     rows: Vec<Row>,

@@ -24,18 +24,18 @@ use crate::driver::host::Host;
 use crate::driver::replay::record_of;
 use crate::types::Left;
 
-/// Signing timeout: a message still unsigned after one to two of these periods is written without a seal.
-/// Signing takes about a millisecond unless the links are congested or the node is rejoining.
+/// How long a message waits in memory for its signature. After one to two of these periods it is written
+/// without a seal. Signing takes about a millisecond unless the links are congested or the node is rejoining.
 const STAGED_MAX: Duration = Duration::from_millis(20);
 
-/// An entry that is not submitted to the store yet.
+/// An entry that is kept in memory until its batch is signed, so that both are written in one commit.
 pub(super) struct Staged {
     entry: OutboxEntry,
     stamp_ms: Option<u64>,
     promise: Promise,
 }
 
-/// A batch that waits for the sync of its seal.
+/// A batch that must not be sent until its seal is on disk.
 pub(super) struct Syncing {
     stream: StreamId,
     first: Sequence,
@@ -44,8 +44,8 @@ pub(super) struct Syncing {
 
 /// The methods that take no `Host` are called under the core's lock, so they see its events in order.
 impl Outbox {
-    /// Stages a directly published message that the core has accepted. Returns `None` if the message was
-    /// filtered or the outbox is full or closed.
+    /// Keeps a message that bypassed the queue in memory until its batch is signed, and returns the receipt
+    /// for its later write. Returns `None` if the message was filtered or the outbox is full or closed.
     pub(crate) fn stage(
         &self,
         accepted: &Accepted,
@@ -76,7 +76,8 @@ impl Outbox {
         }
     }
 
-    /// Seals a batch whose first message is at `position`. Returns whether the batch may be sent immediately.
+    /// Stores the signature of a batch whose first message is at `position`. Returns `true` if the batch may
+    /// be sent immediately, and `false` if it must wait for the sync.
     pub(crate) fn seal(&self, core: &Node, logged: &LoggedBatch, position: Sequence) -> bool {
         let LoggedBatch { stream, batch, .. } = logged;
         let Some(range) = StreamRange::new(stream.clone(), batch.first(), batch.last()) else { return true };
@@ -128,7 +129,7 @@ impl Outbox {
         self.arrived.notify_one();
     }
 
-    /// Unseals the uncommitted messages, which the core has renumbered after a rejoin.
+    /// Removes the stored signatures of uncommitted messages, because the core renumbers them after a rejoin.
     pub(crate) fn note_rejoined(&self) {
         let signed = self.lock().in_flight.restart();
         self.unseal(&signed);
@@ -187,8 +188,8 @@ impl Outbox {
         })
     }
 
-    /// Postpones to the next run the entries that the core skipped without signing, because they were evicted
-    /// before a rejoin.
+    /// Leaves a channel's unsigned entries up to `through` on disk for the next run. The core will never sign
+    /// them, because it evicted them before a rejoin.
     fn postpone_lost(&self, state: &mut State, channel: &ChannelName, through: Sequence) {
         for kept in state.in_flight.take_unsigned(channel, through).into_values() {
             self.finish_locked(state, &[kept], Disposition::Postponed);

@@ -4,8 +4,10 @@ use std::num::NonZeroU64;
 
 use peerchannel_wire::{ArchiveScope, ChannelName, Channels};
 
-/// Maximum number of remembered stores; above it, the oldest is evicted. A store that does not advertise its
-/// channels counts as archiving all of them once it has confirmed more than `CHANNELS_MAX`.
+/// Maximum number of remembered stores. Above it, the oldest is evicted.
+///
+/// `CHANNELS_MAX` bounds the channels learned from one store's receipts. Above it, the store is assumed to
+/// archive all channels.
 const STORES_MAX: usize = 1024;
 const CHANNELS_MAX: usize = 256;
 
@@ -59,8 +61,8 @@ impl SeenArchives {
         self.scopes.iter().filter(keeps).map(|scope| scope.store)
     }
 
-    /// Retires a store, and returns whether it was known. An entry without channels remains, because the
-    /// member table may still list the store for a while.
+    /// Stops waiting for a store, and returns whether it was known. Its entry remains with no channels,
+    /// because the member table may still list the store for a while.
     pub(super) fn forget(&mut self, store: NonZeroU64) -> bool {
         let Some(scope) = self.scopes.iter_mut().find(|scope| scope.store == store) else {
             self.add(ArchiveScope::new(store, Vec::new()));
@@ -75,7 +77,8 @@ impl SeenArchives {
         self.scopes.iter().filter(|scope| scope.channels.is_empty()).map(|scope| scope.store).collect()
     }
 
-    /// Returns the scopes to persist, if they have changed since the last call.
+    /// Returns the known archives and their channels for persisting, or `None` if they are unchanged since
+    /// the last call.
     pub(super) fn take_change(&mut self) -> Option<Vec<ArchiveScope>> {
         std::mem::take(&mut self.changed).then(|| self.scopes.clone())
     }

@@ -16,7 +16,8 @@ use crate::driver::host::Host;
 use crate::driver::replay::Verifier;
 use crate::types::{Left, StoreId};
 
-/// Delay that batches releases, because each may cost a sync.
+/// Delay between settlement rounds. It groups removals from the outbox, each of which could otherwise cost a
+/// disk sync.
 const RELEASE_DELAY: Duration = Duration::from_millis(5);
 
 /// Poll interval for channels with unsettled batches.
@@ -83,7 +84,8 @@ impl Settler {
         self.decide(None).into_iter().for_each(|action| self.record(action));
     }
 
-    /// Returns the archives of the channels with unsettled batches.
+    /// Returns the archives that the outbox is waiting for: those of the channels that still have sent
+    /// batches.
     pub(in crate::driver::durable) fn awaited(&self) -> Vec<StoreId> {
         let channels: Vec<_> = self.lock().channels().cloned().collect();
         self.archives_of(&channels)
@@ -141,8 +143,8 @@ impl Settler {
         Ok(())
     }
 
-    /// Returns whether a batch would pass an archive's checks. Its certificate may have been revoked since it
-    /// was signed.
+    /// Returns whether an archive would accept a batch. The publisher's certificate may have been revoked
+    /// since the batch was signed.
     fn is_admitted(&self, sealed: &SealedBatch) -> bool {
         let mut verifier = Verifier::default();
         sealed.publisher.clone().is_none_or(|publisher| verifier.learn(&self.host, publisher).is_ok())

@@ -20,23 +20,24 @@ use tokio::time::Instant;
 use super::in_flight::EntryRef;
 use crate::driver::durable::receipts::Custody;
 
-/// Maximum number of unsettled batches evaluated per channel and round. It bounds the work per report while
-/// an archive is far behind.
+/// Maximum number of waiting batches that one round examines per channel. It bounds the work that each
+/// receipt triggers while an archive is far behind.
 const WAITING_MAX: usize = 256;
 
-/// How long a held channel waits for a live archive to store batches that the members already have (a guess:
-/// many pulls).
+/// How long new messages of a channel wait for a live archive to store an earlier run's batches, if the
+/// members already have those batches (a guess: enough for many pulls).
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a channel may be stalled before a warning is logged (a guess: longer than a restart).
 const REPORT_AFTER: Duration = Duration::from_secs(60);
 
-/// The sent messages of an outbox, bounded by the outbox's limit.
+/// The batches that were sent but are still in the outbox. The outbox's size limit bounds their number.
 #[derive(Debug)]
 pub(super) struct Settlement {
     // Invariant: every channel has at least one batch.
     channels: BTreeMap<ChannelName, Channel>,
-    /// Byte budget for offers across all channels. Each channel may always offer one batch.
+    /// Maximum bytes of batches that are offered to archives at once, across all channels. Each channel may
+    /// always offer one batch.
     offer_bytes: u64,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct Settlement {
 struct Channel {
     sent: VecDeque<Sent>,
     is_held: bool,
-    /// The highest id of this run that was released.
+    /// The highest entry id among this run's released batches.
     released: Option<u64>,
     /// When a batch of this channel was last released or resent.
     since: Instant,
@@ -74,8 +75,8 @@ pub(super) enum Proof {
 
 /// The current state of the mesh, as input to settlement decisions.
 pub(super) trait Facts {
-    /// Returns whether an archive has stored a batch. Also starts watching its stream, so that archives fetch
-    /// missing messages.
+    /// Returns whether an archive has stored a batch. Also requests receipts for its stream, which makes
+    /// archives fetch the messages that they lack.
     fn custody(&mut self, range: &StreamRange) -> Custody;
     fn expects_archive(&mut self, channel: &ChannelName) -> bool;
     fn has_live_archive(&mut self, channel: &ChannelName) -> bool;
@@ -83,11 +84,11 @@ pub(super) trait Facts {
     fn is_retained(&mut self, range: &StreamRange) -> bool;
     /// Returns whether live delivery has advanced past a batch.
     fn has_passed(&mut self, range: &StreamRange) -> bool;
-    /// Returns the survey result for a batch, or `None` until the members have answered.
+    /// Returns which members have a batch, or `None` until they have answered.
     fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
 }
 
-/// The survey result for a batch that cannot be offered to an archive.
+/// What archives and other members have answered about a batch that cannot be offered to an archive.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Trace {
     pub(super) is_stored: bool,
@@ -103,7 +104,7 @@ pub(super) struct Trace {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Release(Sent, Disposition),
-    /// Put the sealed batch with this id into retention, from where archives fetch it.
+    /// Make the sealed batch with this id available in this node's memory, for archives to fetch.
     Offer(ChannelName, u64),
     /// Publish the entries as new messages.
     Resend(Sent),
@@ -150,7 +151,8 @@ impl Settlement {
         channel.sent.push_back(sent);
     }
 
-    /// Stops offering a batch that cannot be rebuilt from its seal, or that the mesh would reject.
+    /// Marks a batch as impossible to offer to archives, because it cannot be rebuilt from its seal or the
+    /// mesh would reject it.
     pub(super) fn note_unusable(&mut self, channel: &ChannelName, id: u64) {
         let all = self.channels.get_mut(channel).into_iter().flat_map(|channel| &mut channel.sent);
         all.filter(|sent| sent.id() == id).take(1).for_each(|sent| sent.can_offer = false);
@@ -223,8 +225,8 @@ impl Channel {
         self.sent.len() < before
     }
 
-    /// Resumes a held channel once no batch of an earlier run can be overtaken. If the members have received
-    /// all those batches, live messages do not wait for a failed archive.
+    /// Unblocks a channel once new messages can no longer overtake a batch of an earlier run. If the members
+    /// have received all those batches, the channel does not wait for a failed archive.
     fn resume(
         &mut self,
         name: &ChannelName,
@@ -352,7 +354,8 @@ mod tests {
         }
     }
 
-    /// Batches of 100 bytes numbered from 1, of which two may be on offer.
+    /// Returns a settlement with one 100-byte batch per element, numbered from 1. Its budget allows two
+    /// offers at once.
     fn settlement(batches: &[(&str, Proof)]) -> (Settlement, Instant) {
         let (mut settlement, now) = (Settlement::new(200), Instant::now());
         for (id, (channel, proof)) in (1..).zip(batches) {

@@ -21,7 +21,8 @@ fn stream(origin: u8) -> StreamId {
     StreamId { origin, epoch, channel: ChannelName::new("c").unwrap() }
 }
 
-/// Source, publisher, held ranges, and the first message in the window. Message n has the time 1000 n.
+/// One listed stream: source index, publisher, bounds of the held ranges, and first message in the window.
+/// Message `n` is published at `1000 * n` ms.
 type Row<'a> = (usize, u8, &'a [u64], Option<u64>);
 
 fn draft(progress: &Progress, rows: &[Row<'_>], cut: &Cut) -> Draft {
@@ -43,7 +44,7 @@ fn survey(rows: &[Row<'_>]) -> Survey {
     survey
 }
 
-/// Returns the publisher and the first and last message of each planned range, and the starting cursor.
+/// Makes the first plan. Returns its ranges as `(publisher, first, last)`, and the starting cursor.
 fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64, u64)>, Cursor) {
     let mut progress = Progress::new(stream(0).channel, history, NOW_MS, None);
     let cut = cut.iter().map(|(origin, at)| (stream(*origin), seq(*at))).collect();
@@ -143,7 +144,7 @@ fn only_ranges_missing_from_all_sources_are_holes() {
     assert_eq!(draft.holes(), [stream(1).origin].into());
 }
 
-/// Returns the first and last message that a running subscription reads of each stream if no source answers.
+/// Returns the `(first, last)` ranges that catch-up plans for a running subscription if no source answers.
 fn missed(progress: &mut Progress, standing: &Standing) -> Vec<(u64, u64)> {
     progress.follow(standing);
     let draft = progress
@@ -195,7 +196,8 @@ fn run(epoch_ms: u64) -> StreamId {
     StreamId { epoch: Epoch::new(epoch_ms).unwrap(), ..stream(u8::try_from(epoch_ms / 1000 % 256).unwrap()) }
 }
 
-/// Returns whether the only message of the later run waits for the earlier run at `now_ms`.
+/// Returns whether, at `now_ms`, a message of one outbox run waits for the run before it. `runs` holds the
+/// start times of the earlier and the later run.
 fn awaits(progress: &mut Progress, runs: (u64, u64), now_ms: u64) -> bool {
     awaits_at(progress, runs, Now { wall_ms: now_ms, age_ms: now_ms - NOW_MS })
 }
@@ -248,7 +250,8 @@ fn history_awaits_earlier_runs_if_archive_is_absent() {
     assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
 }
 
-/// Returns the first of messages 1 to 9 that a subscription without history, begun at 5 s, reads at `now_ms`.
+/// Returns the first message that catch-up reads at `now_ms` from an archive with messages 1 to 9. The
+/// subscription began at 5 s and requested no history.
 fn plain_start(growth: Growth, start: Option<u64>, standing: &Standing, now_ms: u64) -> Option<u64> {
     let (mut progress, mut survey) = (Progress::live(5000, Cut::new()), survey(&[]));
     let (held, start) = ([(seq(1), seq(9))].into_iter().collect(), start.map(|at| (seq(at), 1000 * at)));
@@ -349,7 +352,7 @@ fn messages_evicted_by_archive_are_read_from_memory() {
     assert_eq!((part.read, part.hole()), (seq(0), None));
 }
 
-/// Returns a resumed cursor that has dropped the positions of streams up to 600 s.
+/// Returns the state of a resumed cursor that has dropped the positions of streams from the first 600 s.
 fn compacted() -> Progress {
     let mut cursor = Cursor { channel: stream(0).channel, since_ms: 100_000, positions: BTreeMap::new() };
     let mut coverage = cursor.coverage();
