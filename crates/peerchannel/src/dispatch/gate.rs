@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn held_messages_are_released_once_after_hole() {
+    fn buffered_messages_are_delivered_once_when_hole_is_filled() {
         let mut gate = parked();
         assert_eq!([4, 5].map(|number| gate.admit(message(number))), [None, None]);
         assert_eq!(gate.release(|_| Some(seq(2))), []);
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn hold_buffer_overflow_widens_the_hole() {
+    fn buffer_overflow_extends_hole_over_dropped_messages() {
         let mut gate = parked();
         assert!((4..=7).all(|number| gate.admit(message(number)).is_none()));
         let standing = gate.standing(&[(stream(1), seq(7))].into());
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn gap_is_trimmed_and_late_message_still_passes() {
+    fn message_is_delivered_even_after_a_gap_covered_it() {
         let mut gate =
             Gate::new(0, WallClock::custom(|| std::time::UNIX_EPOCH + std::time::Duration::from_millis(7)));
         let passed = [message(1), gap(1, 9), gap(2, 9), message(2)].map(|item| gate.admit(item));
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn possibly_read_stream_waits_for_its_position() {
+    fn stream_that_may_repeat_waits_until_its_position_is_known() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.take_over(Vec::new(), 1);
         assert_eq!([1, 2, 3].map(|number| gate.admit(message(number))), [None, None, None]);
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_skipped_after_history_become_a_hole() {
+    fn jump_between_history_and_live_delivery_opens_a_hole() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.follow_history([stream(1), stream(2)].into(), 0);
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn skip_after_replayed_position_becomes_a_hole() {
+    fn live_message_beyond_replayed_position_opens_a_hole() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.set_parks(true);
         gate.take_over(vec![(stream(1), seq(5))], 0);
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn position_eviction_spares_parked_streams() {
+    fn parked_stream_keeps_its_position_when_others_are_evicted() {
         let mut gate = parked();
         (2..STREAMS_MAX as u64 + 10)
             .for_each(|epoch| assert!(gate.admit_run(&stream(epoch), seq(1), seq(1))));

@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn run_is_read_and_dropped_item_by_item() {
+    fn queued_batch_is_read_and_dropped_item_by_item() {
         let (sender, receiver) = queue(limits(4, 100));
         sender.offer_run_if(run(1..5), || true).unwrap();
         sender.push([Item::Bytes(5)]);
@@ -620,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn oversized_or_overtaking_run_is_refused() {
+    fn batch_is_refused_if_too_large_or_queue_is_behind() {
         let (sender, receiver) = queue(QueueLimits { largest: 60, ..limits(4, 100) });
         for refused in [1..6, 50..52, 61..62] {
             assert!(sender.offer_run_if(run(refused), || true).is_err());
@@ -632,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_lag_report_adds_its_full_count() {
+    fn dropping_a_lag_report_preserves_its_missed_count() {
         let (sender, receiver) = queue(limits(2, 100));
         sender.push([Item::Lagged(5), Item::Bytes(1), Item::Bytes(2), Item::Bytes(3)]);
         assert_eq!(receiver.try_next(), Some(Item::Lagged(6)));
@@ -665,7 +665,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_items_are_read_before_held_items() {
+    fn prepended_items_are_read_before_those_already_queued() {
         let read =
             |receiver: &QueueReceiver<Item>| std::iter::from_fn(|| receiver.try_next()).collect::<Vec<_>>();
         let (sender, receiver) = queue(limits(4, 100));

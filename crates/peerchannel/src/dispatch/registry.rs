@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn interest_includes_channel_only_while_subscribed() {
+    async fn channel_is_wanted_only_while_it_has_a_subscription() {
         let registry = registry();
         assert_eq!(registry.interest(), Interest::Everything, "nobody could subscribe yet");
         tokio::time::sleep(EARLY_FOR).await;
@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn interest_includes_pattern_only_while_subscribed() {
+    async fn pattern_is_wanted_only_while_it_has_a_subscription() {
         let registry = registry();
         tokio::time::sleep(EARLY_FOR).await;
         let pattern = ChannelPattern::new("a/+").unwrap();
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn early_buffer_overflow_is_reported_as_lag() {
+    async fn messages_dropped_before_subscribing_are_reported_as_lag() {
         let registry = Registry::new(
             QueueLimits { entries: 1 << 20, bytes: 1 << 30, largest: usize::MAX },
             WallClock::default(),

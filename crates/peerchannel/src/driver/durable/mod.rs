@@ -53,8 +53,8 @@ const REPLAYS_MAX: usize = 4;
 
 /// Maximum age at which an archive records a batch as received live.
 ///
-/// Subscribers take such a batch to be new. They can recognize a younger batch as history themselves, because
-/// the baseline that they receive on joining reaches back two minutes.
+/// Within this age, a subscriber can recognize history by itself, because the baseline that it receives on
+/// joining reaches back two minutes.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A task that runs until the mesh is left.

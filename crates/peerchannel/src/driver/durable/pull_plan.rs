@@ -84,7 +84,7 @@ mod tests {
     const NEIGHBOR: NodeId = NodeId::from_bytes([1; 32]);
 
     #[test]
-    fn sweep_reads_each_member_once_and_retries_failures() {
+    fn member_is_read_again_only_if_its_fetch_failed() {
         let (mut plan, now) = (PullPlan::default(), Instant::now());
         assert_eq!([(); 2].map(|()| plan.start_sweep(now, &[NEIGHBOR])), [Some(Pull::Sweep(None)), None]);
         plan.on_completed(Pull::Sweep(None));

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn values_follow_pages_and_are_recopied_on_restore() {
+    fn values_are_copied_again_after_source_is_restored() {
         let mut plan = SyncPlan::default();
         assert_eq!(asked(plan.on_messages(&SHARE, page(7, false, Some(0)), end(3))), (Some(7), 0));
         assert_eq!(asked(plan.on_messages(&SHARE, page(9, true, None), end(4))), (None, 0));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn revision_rollback_relists_non_scanning_archive() {
+    fn source_is_listed_again_if_its_revision_goes_back() {
         let mut plan = SyncPlan::default();
         plan.on_messages(&SHARE, None, end(5));
         assert_eq!(asked(plan.begin(&SHARE)), (Some(0), 0), "its values are not here yet");

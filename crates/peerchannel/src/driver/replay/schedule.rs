@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn first_lookup_skips_backoff_of_silent_archive() {
+    fn first_predecessor_lookup_is_not_delayed_by_backoff() {
         let (mut schedule, now) = (Schedule::new(true), Instant::now());
         let silent = Round { has_silent_archive: true, ..Round::default() };
         assert_eq!([(); 10].map(|()| schedule.on_round(now, silent))[9], Some(BACKOFF_MAX));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn patient_subscription_never_abandons_a_hole() {
+    fn hole_waits_indefinitely_for_archive_only_if_configured() {
         for (is_patient, expected) in [(true, Missing::Retry), (false, Missing::Abandon)] {
             let (mut schedule, now) = (Schedule::new(is_patient), Instant::now());
             for _ in 0..100 {

@@ -121,14 +121,14 @@ mod tests {
     }
 
     #[test]
-    fn listing_is_stale_if_archive_gets_skipped_message() {
+    fn values_are_refetched_if_archive_stores_a_skipped_message() {
         assert!(is_stale(2, 3, Some(3)), "it is from before the start");
         assert!(is_stale(5, 6, None) && is_stale(5, 7, Some(7)), "the archive has fetched it");
         assert!(!is_stale(3, 9, Some(4)) && !is_stale(2, 2, None));
     }
 
     #[test]
-    fn listing_is_stale_if_archive_fills_a_hole() {
+    fn values_are_refetched_if_archive_fills_a_hole() {
         let mut staleness = Staleness::default();
         staleness.note_holes(&survey(&[1, 1, 3, 3], 0, 3, None));
         staleness.note_survey(&survey(&[1, 1, 3, 4], 3, 4, Some(4)));

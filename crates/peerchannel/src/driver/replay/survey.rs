@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_archive_is_ignored_if_its_store_answered() {
+    fn archive_is_not_awaited_if_its_store_answered_as_another_node() {
         assert!(!awaits(1));
         assert!(awaits(2));
         assert!(awaits(0), "an archive of release 0.2.0 names no store");

@@ -101,20 +101,20 @@ mod tests {
     }
 
     #[test]
-    fn close_rival_is_later_only_if_clocks_agree() {
+    fn nearly_simultaneous_value_is_later_only_if_clocks_agree() {
         check(&write(NOW), NOW + 1, Some(NOW + 5), Later);
         check(&write(NOW - 100), NOW + 1, Some(NOW + 5), Earlier);
     }
 
     #[test]
-    fn skewed_clocks_without_archive_give_unknown() {
+    fn write_order_is_unknown_with_clock_skew_and_no_archive() {
         check(&write(NOW), NOW + 5000, None, Later);
         check(&write(NOW), FAR, None, Unknown);
         check(&write(5), NOW - 5000, None, Unknown);
     }
 
     #[test]
-    fn untrusted_timestamps_give_unknown_precedence() {
+    fn write_order_is_unknown_if_timestamps_are_untrusted() {
         check(&write(NOW), FAR, Some(FAR), Unknown);
         check(&Publication { source_ms: None, ..write(NOW) }, NOW + 5, Some(NOW + 5), Unknown);
         check(&Publication { trusts_storage_time: false, ..write(NOW) }, FAR, Some(NOW + 5000), Unknown);

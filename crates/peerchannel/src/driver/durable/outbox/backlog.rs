@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn held_channel_is_skipped_then_sent_in_order() {
+    fn blocked_channel_is_sent_in_order_once_resumed() {
         let (disk, mut backlog) = ("abcabcabc", Backlog::new(9));
         backlog.hold(&name('a'));
         backlog.hold(&name('b'));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_resumed_mid_page_keeps_its_order() {
+    fn channel_resumed_during_a_scan_keeps_its_order() {
         let mut backlog = Backlog::new(2);
         backlog.hold(&name('a'));
         assert!(!backlog.take(0, &name('a'), Kind::Unsent));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn rewound_scan_skips_directly_sent_entries() {
+    fn rescan_skips_entries_that_were_sent_directly() {
         let (disk, mut backlog) = ("abab", Backlog::new(1));
         backlog.hold(&name('a'));
         assert!(drain(&mut backlog, disk).is_empty());

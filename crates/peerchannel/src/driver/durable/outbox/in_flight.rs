@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejoin_makes_uncommitted_batches_unsigned() {
+    fn uncommitted_batches_need_signing_again_after_rejoin() {
         let (channel, at) = (ChannelName::new("c").unwrap(), |number| Sequence::new(number).unwrap());
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let stream = StreamId { origin, epoch, channel: channel.clone() };

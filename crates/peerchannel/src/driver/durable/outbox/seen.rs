@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn archive_is_expected_until_its_channels_change() {
+    fn archive_is_awaited_only_for_channels_it_still_stores() {
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let mut seen = SeenArchives::new(Vec::new());
         seen.note_receipt(NonZeroU64::MIN, &a);

@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn offers_are_bounded() {
+    fn offers_to_archives_stay_within_the_byte_budget() {
         check(&mut settlement(&[("c", Proof::Sealed); 3]), 0, LACKING, "Offer 1, Offer 2");
     }
 
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn channel_resumes_without_archive_once_delivered() {
+    fn absent_archive_stops_blocking_once_members_have_the_batch() {
         let state = &mut settlement(&[("c", Proof::Sealed)]);
         check(state, 0, Mesh { has_passed: true, ..LACKING }, "Offer 1");
         check(state, 1, Mesh { has_passed: true, ..ABSENT }, "Follow 1, Resume c");
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn unofferable_batch_is_resent_only_if_unlisted() {
+    fn batch_that_cannot_be_offered_is_resent_only_if_no_node_has_it() {
         let silent = Trace { expects_archive: true, ..Trace::default() };
         for (trace, expected) in [
             (silent, ""),

@@ -55,18 +55,18 @@ fn plan(history: History, rows: &[Row<'_>], cut: &[(u8, u64)]) -> (Vec<(u8, u64,
 }
 
 #[test]
-fn last_n_window_uses_source_with_newest_messages() {
+fn last_n_messages_are_chosen_by_most_up_to_date_source() {
     let rows: [Row<'_>; 3] = [(0, 1, &[1, 8], Some(6)), (1, 1, &[1, 8], Some(8)), (1, 2, &[9, 10], Some(9))];
     assert_eq!(plan(History::Last(3), &rows, &[]).0, [(1, 8, 8), (2, 9, 10)]);
 }
 
 #[test]
-fn messages_after_cut_are_read_despite_empty_window() {
+fn messages_ahead_of_the_core_are_read_even_without_history() {
     assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
 }
 
 #[test]
-fn initial_cursor_resumes_with_the_same_plan() {
+fn resuming_from_the_initial_cursor_plans_the_same_ranges() {
     let rows: [Row<'_>; 3] =
         [(0, 1, &[1, 200], Some(100)), (0, 2, &[1, 50], None), (0, 3, &[300, 400], Some(300))];
     let (first, cursor) = plan(History::Since(Duration::from_secs(900)), &rows, &[]);
@@ -75,7 +75,7 @@ fn initial_cursor_resumes_with_the_same_plan() {
 }
 
 #[test]
-fn cursor_reads_new_streams_whole_and_up_to_cut() {
+fn resumed_cursor_plans_all_unread_messages_of_every_stream() {
     let positions = [((stream(1).origin, stream(1).epoch), seq(3))].into();
     let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions };
     let rows: [Row<'_>; 2] = [(0, 1, &[5, 8], None), (0, 2, &[150, 200], Some(150))];
@@ -83,7 +83,7 @@ fn cursor_reads_new_streams_whole_and_up_to_cut() {
 }
 
 #[test]
-fn live_arrivals_are_read_despite_empty_window() {
+fn messages_since_subscribing_are_read_even_without_history() {
     let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
     let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
     let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
@@ -91,7 +91,7 @@ fn live_arrivals_are_read_despite_empty_window() {
 }
 
 #[test]
-fn unlisted_stream_keeps_its_position_and_end() {
+fn unread_range_stays_planned_when_no_source_lists_it() {
     let (mut progress, cut) =
         (Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None), Cut::new());
     let rows: [Row<'_>; 2] = [(0, 1, &[1, 9], Some(1)), (0, 2, &[1, 9], Some(1))];
@@ -105,13 +105,13 @@ fn unlisted_stream_keeps_its_position_and_end() {
 }
 
 #[test]
-fn stream_known_only_to_the_core_is_unread() {
+fn stream_that_no_source_lists_is_planned_from_its_start() {
     let cursor = Cursor { channel: stream(0).channel, since_ms: 160_000, positions: BTreeMap::new() };
     assert_eq!(plan(History::From(cursor), &[], &[(1, 500)]).0, [(1, 1, 500)]);
 }
 
 #[test]
-fn withheld_body_is_read_from_another_source() {
+fn incomplete_range_is_read_from_source_that_has_it_intact() {
     let set = |bounds| SequenceSet::from_bounds(bounds).unwrap();
     let offer = |held, doubtful| Offer {
         source: 0,
@@ -169,14 +169,14 @@ fn false_listing_does_not_hide_later_holes() {
 }
 
 #[test]
-fn idle_stream_eviction_keeps_unread_streams() {
+fn evicting_idle_positions_keeps_unread_ranges_planned() {
     let mut progress = Progress::new(stream(0).channel, History::Since(Duration::MAX), NOW_MS, None);
     progress.adopt(draft(&progress, &[(0, 1, &[1, 9], Some(1))], &Cut::new()), &Cut::new());
     assert_eq!(missed(&mut progress, &Standing { forgotten_ms: NOW_MS, ..Standing::default() }), [(1, 9)]);
 }
 
 #[test]
-fn late_archive_adds_only_the_last_n_messages() {
+fn archive_that_answers_late_supplies_only_last_n_messages() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(3), NOW_MS, None), Cut::new());
     progress.adopt(draft(&progress, &[], &cut), &cut);
     assert_eq!(progress.window(), Window::Last(3));
@@ -210,7 +210,7 @@ fn awaits_at(progress: &mut Progress, (earlier_ms, later_ms): (u64, u64), now: N
 }
 
 #[test]
-fn clock_step_does_not_change_awaited_runs() {
+fn clock_jump_does_not_affect_waiting_for_a_predecessor() {
     for wall_ms in [0, 2 * NOW_MS] {
         let (mut progress, now) = (Progress::live(NOW_MS, Cut::new()), Now { wall_ms, age_ms: 25_000 });
         let runs = [(500_000, 510_000), (480_000, 510_000)];
@@ -219,14 +219,14 @@ fn clock_step_does_not_change_awaited_runs() {
 }
 
 #[test]
-fn slow_publisher_clock_awaits_only_recent_runs() {
+fn only_recent_predecessors_are_awaited_if_publisher_clock_lags() {
     let mut progress = Progress::live(NOW_MS, Cut::new());
     let runs = [(500_000, 510_000), (490_000, 500_000), (480_000, 490_000)];
     assert_eq!(runs.map(|runs| awaits(&mut progress, runs, NOW_MS + 25_000)), [true, true, false]);
 }
 
 #[test]
-fn awaited_run_from_before_start_gets_a_position() {
+fn wait_ends_if_predecessor_is_older_than_the_subscription() {
     let (earlier, standing) = (run(500_000), Standing::default());
     let mut progress = Progress::live(NOW_MS, [(earlier.clone(), seq(1))].into());
     assert!(awaits(&mut progress, (500_000, 510_000), NOW_MS + 25_000));
@@ -239,7 +239,7 @@ fn awaited_run_from_before_start_gets_a_position() {
 }
 
 #[test]
-fn history_awaits_earlier_runs_if_archive_is_absent() {
+fn old_predecessor_is_awaited_while_an_archive_is_absent() {
     let (mut progress, cut) = (Progress::new(stream(0).channel, History::Last(9), NOW_MS, None), Cut::new());
     progress.adopt(draft(&progress, &[], &cut), &cut);
     let mut survey = survey(&[]);
@@ -278,7 +278,7 @@ fn old_messages_just_fetched_by_archive_are_not_new() {
 }
 
 #[test]
-fn hole_before_first_delivery_skips_old_messages() {
+fn old_messages_in_a_hole_are_skipped_if_none_was_delivered() {
     let (read, holes) = ([(stream(1), seq(2))].into(), [(stream(1), seq(9))].into());
     let mut standing = Standing { read, holes, ..Standing::default() };
     assert_eq!(plain_start(Growth::default(), Some(5), &standing, 9000), Some(3));
@@ -287,7 +287,7 @@ fn hole_before_first_delivery_skips_old_messages() {
 }
 
 #[test]
-fn hole_stored_before_subscription_start_is_skipped() {
+fn missing_messages_archived_before_subscribing_are_skipped() {
     let (read, holes) = ([(stream(1), seq(3))].into(), [(stream(1), seq(6))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let unread = |through_ms| {
@@ -305,7 +305,7 @@ fn hole_stored_before_subscription_start_is_skipped() {
 }
 
 #[test]
-fn hole_dated_as_new_stays_new_after_clock_steps() {
+fn missing_new_message_is_still_fetched_after_a_clock_jump() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(1))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let mut progress = Progress::live(30_000, Cut::new());
@@ -327,7 +327,7 @@ fn hole_dated_as_new_stays_new_after_clock_steps() {
 }
 
 #[test]
-fn prefix_missing_from_archive_is_not_skipped() {
+fn first_messages_are_not_skipped_if_archive_lacks_them() {
     let (read, holes) = ([(stream(1), seq(0))].into(), [(stream(1), seq(9))].into());
     let standing = Standing { read, holes, undelivered: [stream(1)].into(), ..Standing::default() };
     let (mut progress, mut survey) = (Progress::live(500, Cut::new()), survey(&[]));
@@ -362,7 +362,7 @@ fn compacted() -> Progress {
 }
 
 #[test]
-fn run_before_horizon_is_awaited_until_known_read() {
+fn predecessor_dropped_from_cursor_is_awaited_only_if_unread() {
     for (before, is_unread) in [(seq(1), false), (Sequence::ZERO, true)] {
         let mut progress = compacted();
         assert!(awaits(&mut progress, (500_000, 900_000), NOW_MS));
