@@ -14,9 +14,9 @@ const CHANNEL_NAME_MAX: usize = 127;
 
 /// A `prost_build` service generator that emits a proxy and a handler trait for each protobuf service.
 ///
-/// [`compile`](crate::compile) uses this generator. In a custom `prost_build::Config`, it emits
-/// `compile_error!` instead of an unsupported service, and messages need `prost_path("::peerchannel::prost")`
-/// unless the program depends on `prost` itself.
+/// [`compile`](crate::compile) uses this generator. It also works in a custom `prost_build::Config`, where it
+/// emits `compile_error!` for an unsupported service. Such a configuration must set
+/// `prost_path("::peerchannel::prost")`, unless the program depends on `prost` itself.
 #[derive(Debug, Default)]
 pub struct ServiceGenerator {
     // Errors found in the services so far.
@@ -96,7 +96,8 @@ fn faults(service: &Service) -> Vec<String> {
     faults
 }
 
-/// Builds a doc comment from the contract's comments, followed by `ours`.
+/// Builds a doc comment from the comments in the `.proto` file, followed by the generator's own text in
+/// `ours`.
 fn docs(comments: &Comments, ours: &str) -> String {
     let mut text = String::new();
     let comments = Comments { leading_detached: Vec::new(), ..comments.clone() };

@@ -12,7 +12,8 @@ const BLOCK_MAX: usize = 8 * 1024;
 /// block is wasted.
 const PAYLOAD_MAX: usize = BLOCK_MAX / 8;
 
-/// The block being filled. It serves one channel, whose payloads are released in order.
+/// The block that payloads are currently copied into. An arena serves one channel, so its payloads are freed
+/// in order.
 #[derive(Default)]
 pub(crate) struct Arena {
     block: BytesMut,

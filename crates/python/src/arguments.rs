@@ -58,7 +58,7 @@ impl FromPyObject<'_, '_> for Payload {
 pub(crate) struct Seconds(pub(crate) Duration);
 
 impl Seconds {
-    /// Upper bound to which longer durations, including `math.inf`, are clamped, so that computing a deadline
+    /// Maximum duration. Longer ones, including `math.inf`, are clamped to it so that computing a deadline
     /// cannot overflow.
     const MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
@@ -100,7 +100,8 @@ impl<T: TryFrom<i128>> FromPyObject<'_, '_> for Count<T> {
     }
 }
 
-/// Turns an `OverflowError` into a `ValueError`. The number may be too long to print.
+/// Turns an `OverflowError` into a `ValueError`. The message omits the number, which may be too long to
+/// print.
 fn without_overflow(py: Python<'_>, error: PyErr) -> PyErr {
     if error.is_instance_of::<PyOverflowError>(py) {
         PyValueError::new_err("the number is out of range")

@@ -42,8 +42,8 @@ impl Shared {
         Published::new(runtime, published)
     }
 
-    /// Publishes in call order. Waits for a first neighbor if the offline buffer is full, since a script can
-    /// fill it before a link comes up.
+    /// Publishes a message, in call order. If the offline buffer is full, waits for a first neighbor, because
+    /// a script can fill that buffer before a link comes up.
     async fn publish(&self, key: Bytes, payload: Bytes) -> Result<peerchannel::Published, PublishError> {
         // Counted from the call, so that the waits of queued publishers do not add up.
         let called = Instant::now();

@@ -70,7 +70,7 @@ pub(crate) fn is_exiting_elsewhere() -> bool {
     EXITING.get().is_some_and(|exiting| *exiting != thread::current().id())
 }
 
-/// Only Python threads run this conversion, and they already hold the GIL.
+/// This conversion needs the GIL. Only Python threads run it, and they already hold the GIL.
 impl From<Failure> for PyErr {
     fn from(failure: Failure) -> Self {
         Python::attach(|py| failure.exception(py).unwrap_or_else(|error| error))

@@ -15,7 +15,8 @@ use crate::lock;
 
 /// Tracks this node's messages that must be committed before it leaves.
 pub(crate) struct Ledger {
-    /// The newest message of each channel, which is committed last. The core limits the channels.
+    /// The newest message of each channel. Once it is committed, so are the channel's earlier messages. The
+    /// core limits the number of channels.
     newest: Mutex<BTreeMap<ChannelName, Arc<Published>>>,
     outbox: Option<OutboxWatch>,
 }
@@ -47,8 +48,8 @@ impl Ledger {
         }
     }
 
-    /// Leaves within 2 s. Returns the number of this node's messages that neither another member nor the
-    /// outbox has.
+    /// Leaves the mesh within 2 s. Returns how many of this node's messages reached neither another member
+    /// nor the outbox.
     pub(crate) async fn leave(&self, mesh: &Mesh) -> u64 {
         mesh.leave().await;
         // After leaving, this call only reports the outcome.
@@ -64,7 +65,8 @@ impl Ledger {
 /// Tracks whether the outbox holds every uncommitted message. It reads the mesh's events as they arrive, so
 /// that their queue does not overflow.
 struct OutboxWatch {
-    /// Set when the events end without a failure, and closed at the first failure.
+    /// Becomes `true` if the event stream ends without a store failure. The channel closes at the first
+    /// failure.
     complete: watch::Receiver<bool>,
     /// Aborts the task when dropped, because its `Events` keep the mesh joined.
     _task: JoinSet<()>,

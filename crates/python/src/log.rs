@@ -29,8 +29,8 @@ const ERROR: u8 = 40;
 
 static THRESHOLD: AtomicU8 = AtomicU8::new(WARNING);
 
-/// The head of a linked list of queues, of which the last is in use. A forked child appends its own, because
-/// the inherited one may be locked.
+/// The head of a linked list of log queues. Only the last queue is in use. A forked child appends a new
+/// queue, because the inherited one may be locked.
 static QUEUES: OnceLock<&'static Queue> = OnceLock::new();
 
 /// The log records of this process.
@@ -72,7 +72,7 @@ impl Log {
         py.detach(|| drop(self.0.filled.wait_while(lock(&self.0.waiting), |all| all.records.is_empty())));
     }
 
-    /// Removes and returns the levels and messages.
+    /// Drains the queue, and returns the level and message of each record.
     fn take(&self) -> Vec<(u8, String)> {
         let Waiting { mut records, dropped } = mem::take(&mut *lock(&self.0.waiting));
         if dropped > 0 {

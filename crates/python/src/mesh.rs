@@ -46,7 +46,7 @@ pub(crate) struct Joined {
     pub(crate) ledger: Ledger,
     pub(crate) answers: Arc<Answers>,
     pub(crate) turns: Arc<Turns>,
-    /// The subscription that begins with the join, kept for the first call of `events`.
+    /// The event subscription that began at the join. The first call of `events` takes it.
     first_events: Mutex<Option<Events>>,
     members_known: OnceCell<()>,
     is_left: AtomicBool,
@@ -58,7 +58,8 @@ impl Joined {
         self.members_known.get_or_try_init(async || self.mesh.wait_members().await.map(drop)).await.copied()
     }
 
-    /// Fails if the node has left. Needed for calls to which the library would respond with an empty stream.
+    /// Fails if the node has left the mesh. Some library calls need this check because they would return an
+    /// empty stream instead of an error.
     pub(crate) fn check_not_left(&self) -> Result<(), Failure> {
         if self.is_left.load(Ordering::Relaxed) { Err(Failure::Left) } else { Ok(()) }
     }

@@ -68,8 +68,8 @@ impl Pending {
 
 #[pymethods]
 impl Pending {
-    /// Returns the result if it is ready. Otherwise returns this object, whose `id()` appears in `wakeups`
-    /// when it can advance.
+    /// Returns the result if it is ready, or else this object. In that case, the object's `id()` is added to
+    /// `wakeups` when the operation should be polled again.
     fn poll<'py>(slf: Bound<'py, Self>, wakeups: &Wakeups) -> PyResult<Bound<'py, PyAny>> {
         match slf.get().advance(&wakeups.waker(slf.as_ptr().addr()))? {
             Poll::Ready(outcome) => outcome(slf.py()),

@@ -28,7 +28,7 @@ struct Shared {
     runtime: &'static Runtime,
     source: Mutex<Source>,
     readers: Arc<Readers>,
-    /// Wakes all `readers`. A source remembers only one waker.
+    /// A waker that wakes all `readers`. It is needed because the underlying stream stores only one waker.
     waker: Waker,
 }
 
@@ -167,8 +167,8 @@ impl ToPython for Item {
     }
 }
 
-/// Returns the history that the options request. A cursor overrides the other options, which then apply only
-/// to a program's first run.
+/// Returns the history that the options request. A cursor takes precedence over the other options, so those
+/// matter only in a program's first run, before it has a cursor.
 fn history(options: &Options<'_>) -> PyResult<Option<History>> {
     let first_run = match (options.get("last")?, options.get("since")?, options.flag("latest")?) {
         (None, None, false) => None,

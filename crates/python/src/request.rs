@@ -41,8 +41,8 @@ impl Request {
         }
     }
 
-    /// Starts sending an answer. Returns false if the requester is known to have given up, which must not
-    /// end the loop that serves the others.
+    /// Starts sending an answer. Returns `false` if the requester is known to have given up. That is not an
+    /// error, because an exception would end the application's loop over requests.
     fn answer<F: Future + Send + 'static>(&self, send: impl FnOnce(IncomingRequest) -> F) -> PyResult<bool> {
         let request = lock(self.unanswered.get()?).take();
         let mut request = request.ok_or_else(|| Failure::new("Closed", "the request is already answered"))?;
@@ -79,7 +79,7 @@ impl Request {
     }
 }
 
-/// Like [`peerchannel::Reply`], which only the library can construct.
+/// A copy of the type [`peerchannel::Reply`], needed because only the library can construct that type.
 pub(crate) struct Reply {
     pub(crate) from: NodeId,
     pub(crate) body: Bytes,
@@ -91,7 +91,8 @@ impl From<peerchannel::Reply> for Reply {
     }
 }
 
-/// Waits for the first member list, so that a request right after joining works. Returns the time left.
+/// Waits for the first member list, so that a request right after joining works. Returns how much of `limit`
+/// remains.
 pub(crate) async fn find_members(joined: &Joined, limit: Duration) -> Result<Duration, RequestError> {
     let began = Instant::now();
     timeout(limit, joined.members_known()).await.map_err(|_| RequestError::Nobody)??;

@@ -15,11 +15,11 @@ use tokio::task::JoinHandle;
 use crate::failure::Failure;
 use crate::lock;
 
-/// Maximum number of worker threads. One interpreter cannot keep more busy, and a host may run a process per
-/// core (a guess).
+/// Maximum number of worker threads (a guess). One interpreter cannot keep more threads busy, and a host may
+/// run one process per core.
 const WORKERS_MAX: usize = 4;
 
-/// This process's runtime. Locked only while the GIL is held, so never during a fork.
+/// This process's runtime. Threads lock it only while they hold the GIL, so it is never locked during a fork.
 static CURRENT: Mutex<Option<&'static Runtime>> = Mutex::new(None);
 
 /// A runtime that lives until the process ends.
@@ -73,7 +73,7 @@ pub(crate) fn after_fork() {
     }
 }
 
-/// A value that only the process which made it may use or drop.
+/// A value that only the process that created it may use or drop. A forked child leaks it instead.
 pub(crate) struct Local<T> {
     // An `Option`, so that `drop` can leak the value in a forked child.
     value: Option<T>,

@@ -12,7 +12,8 @@ use crate::arguments::Seconds;
 use crate::failure::Failure;
 use crate::values::ToPython;
 
-/// Number of messages exported per GIL acquisition, which can take 5 ms when another thread is busy.
+/// Number of messages exported each time the GIL is acquired. Acquiring it can take 5 ms when another thread
+/// is busy.
 const CHUNK_MESSAGES: usize = 1024;
 
 /// Total payload size at which a chunk is delivered early, which bounds its memory.
@@ -81,7 +82,7 @@ impl StoreFolder {
     }
 }
 
-/// Exported messages that wait for the GIL.
+/// Exported messages that are buffered until the GIL is next acquired.
 struct Chunk {
     callback: Py<PyAny>,
     messages: Vec<StoredMessage>,

@@ -1,7 +1,7 @@
-//! Keeps the publishers of a channel in the order of their calls.
+//! Keeps the publishes of a channel in call order.
 //!
-//! The library orders only the publishers that have reached its queue. One that has to wait moves to a task
-//! first, and a later call could overtake it meanwhile.
+//! The library orders only the publishes that have reached its queue. A publish that has to wait is first
+//! moved to a task, and a later call could overtake it meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};

@@ -13,7 +13,7 @@ use pyo3::prelude::*;
 use crate::arguments::Seconds;
 use crate::lock;
 
-/// The operations of one event loop that can advance.
+/// A queue of tokens that identify the operations which one asyncio event loop should poll again.
 #[pyclass(frozen, module = "peerchannel._native")]
 pub(crate) struct Wakeups(Arc<Queue>);
 
@@ -21,7 +21,7 @@ struct Queue {
     // A waker is consumed by waking, so this is bounded by the loop's own polls.
     tokens: Mutex<Vec<usize>>,
     filled: Condvar,
-    /// The first socket is readable while there are tokens.
+    /// A socket pair that wakes the event loop. The first socket is readable while tokens are queued.
     #[cfg(unix)]
     sockets: (UnixStream, UnixStream),
 }

@@ -2,9 +2,10 @@
 
 /// Expands to the hidden first lines of an example, which must end with `# Ok(()) }`.
 ///
-/// Every form opens an async `main` and defines `loopback`, an address with port 0. With `ann`, that member
-/// has joined the open mesh "kitchen". With `ann, bob`, two custodians are linked and know each other. With
-/// `responder` as well, Bob answers every request in the channel "clock".
+/// Every form opens an async `main` and defines `loopback`, an address with port 0. The argument `ann` also
+/// joins a member of that name to the open mesh "kitchen". The arguments `ann, bob` start two linked
+/// custodians that know each other. With the additional argument `responder`, Bob answers every request in
+/// the channel "clock".
 macro_rules! doctest_setup {
     () => {
         concat!(

@@ -96,8 +96,8 @@ impl Join {
     }
 
     /// Uses the mesh name verbatim, as release 0.1.0 does. Default: the name is
-    /// [normalized](MeshName::normalized), unless a ticket, the node's stored state or a lookup of 4 s (14 s
-    /// with the DHT) shows that it is in use as written.
+    /// [normalized](MeshName::normalized), unless a mesh already uses it as written. The node detects such a
+    /// mesh from a ticket, from its stored state, or by a lookup of up to 4 s (14 s with the DHT).
     pub fn literal_name(mut self) -> Self {
         self.literal_name = true;
         self
@@ -133,8 +133,8 @@ impl Join {
     /// Joins a mesh that requires a certificate from one of its CAs. This node's name is taken from its
     /// certificate, and all members see each other's verified names.
     ///
-    /// Combined with [`password`](Self::password), both are required. A password, certificates and both give
-    /// three separate meshes of the same name. Default: none.
+    /// Combined with [`password`](Self::password), both are required. Meshes of the same name are separate if
+    /// they require different kinds of credential: a password, a certificate, or both. Default: none.
     ///
     /// # Examples
     /// ```
@@ -165,12 +165,12 @@ impl Join {
         self
     }
 
-    /// Admits only nodes that have the mesh's credential and for which the function returns `true`. It is
-    /// called for both incoming and outgoing links. Other members may admit a node that this one declines.
-    /// Without certificates, that node's messages then still arrive through them; with certificates, they
-    /// are rejected too.
+    /// Sets an additional admission check: a node with the mesh's credential is admitted only if `admits`
+    /// returns `true`. The check applies to both incoming and outgoing links. Other members may admit a node
+    /// that this one declines. In a mesh without certificates, the declined node's messages then still arrive
+    /// through those members. In a mesh with certificates, this node rejects the messages too.
     ///
-    /// It is called during each admission, so it must be fast. A panic counts as `false`.
+    /// The function is called during each admission, so it must be fast. A panic counts as `false`.
     ///
     /// # Examples
     /// ```
@@ -235,9 +235,9 @@ impl Join {
         self.mark_node_option("state_folder")
     }
 
-    /// Sets an identity that the program stores itself. Its epochs follow the clock: after a restart with a
-    /// clock that was set back, the node rejoins above the known epoch. Default: a new identity for each
-    /// process.
+    /// Sets an identity that the program stores itself. The node then derives its epochs from the wall clock.
+    /// If it restarts with a clock that was set back, it rejoins with an epoch above the last one that the
+    /// mesh knows. Default: a new identity for each process.
     ///
     /// # Examples
     /// ```
@@ -274,7 +274,7 @@ impl Join {
 
     /// Adds a source of peer addresses, as a [`ResolverUri`](crate::resolver::ResolverUri) or its text:
     /// `lan`, `static:ADDR[,ADDR...]`, `ticket:TICKET`, `service:[NODEKEY@|NAME@]ADDR[,...]`, or `none` for a
-    /// first node whose address is known; with the cargo features of these names also
+    /// first node whose address the others know. The cargo features `dns` and `dht` add
     /// `dns:NAME[:PORT][@SERVER]` and `dht[:ADDR,...]`, the BitTorrent DHT. May be called repeatedly, and all
     /// resolvers are queried. The default is `lan`, or only the tickets if any were given.
     ///
@@ -414,8 +414,8 @@ impl Join {
     }
 
     /// Sets whether other members may rely on this node to retain their messages. A short-lived program that
-    /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], and a custodian while it
-    /// subscribes, answers requests or accepts streams.
+    /// also subscribes should choose [`Role::Transient`]. Default: [`Role::Auto`], which makes the node a
+    /// custodian while it subscribes, answers requests or accepts streams.
     ///
     /// # Examples
     /// ```
@@ -439,9 +439,10 @@ impl Join {
     /// Default: memory only.
     ///
     /// The node becomes an *archive*: it stores every channel (up to 10 GiB), fetches the messages it has
-    /// missed, and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*: a
-    /// message published without a neighbor is synced before `publish` returns, and is sent once by this run
-    /// or a later one. A [`Role::Transient`] has only the outbox.
+    /// missed, and serves [history](crate::Subscription::history) to all members. It also gets an *outbox*:
+    /// while the node has no neighbor, `publish` syncs each message to disk before it returns. This run of
+    /// the program or a later one sends the message once. A node with [`Role::Transient`] has only the
+    /// outbox.
     ///
     /// # Examples
     /// ```

@@ -15,8 +15,8 @@ use crate::net::{LocalNode, NodeSetup};
 use crate::platform::{WallClock, blocking};
 use crate::types::StartError;
 
-/// Timeout for notifying peers on close: a few round trips. Without it, closing would also wait for
-/// unanswered dials, although a process must exit within 2 s of being asked to.
+/// Timeout for notifying peers on close: a few round trips. A process must exit within 2 s of a shutdown
+/// request, so closing cannot wait for unanswered dials.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A builder for a [`Node`]: set options, then call [`start`](Self::start).
@@ -99,9 +99,9 @@ impl NodeOptions {
         self
     }
 
-    /// Sets an identity that the program stores itself. Its epochs follow the clock: after a restart with a
-    /// clock that was set back, the node rejoins above the known epoch. Default: a new identity for each
-    /// process.
+    /// Sets an identity that the program stores itself. The node then derives its epochs from the wall clock.
+    /// If it restarts with a clock that was set back, it rejoins with an epoch above the last one that the
+    /// mesh knows. Default: a new identity for each process.
     pub fn identity_key(mut self, identity: Identity) -> Self {
         self.identity = IdentityChoice::Key(identity);
         self
@@ -235,9 +235,9 @@ impl Node {
     }
 
     /// Closes every connection and the port, which takes a fraction of a second. Leave the meshes first, or
-    /// their other members see a crash.
+    /// the other members see this node as crashed.
     ///
-    /// Dropping the future defers the rest until the last handle is dropped.
+    /// Dropping the future defers the remaining shutdown until the last handle is dropped.
     pub async fn close(&self) {
         self.local.close().await;
     }

@@ -84,9 +84,9 @@ impl Published {
 
     /// Waits up to 10 s until every member has the message, and returns how many do.
     ///
-    /// This queries the members, at a cost of about 90 bytes each. Members have messages in order, so for a
-    /// series it is enough to ask about the last. See [`delivered_within`](Self::delivered_within).
-    /// Cancel safe.
+    /// This queries the members, at a cost of about 90 bytes each. Members receive messages in order, so for
+    /// a series it is enough to call this on the last message. See
+    /// [`delivered_within`](Self::delivered_within). Cancel safe.
     ///
     /// # Errors
     /// [`DeliveryError`].
@@ -102,11 +102,11 @@ impl Published {
         self.delivered_within(DELIVERY_TIMEOUT).await
     }
 
-    /// Counts members like [`delivered`](Self::delivered), with a custom timeout. With zero it does not wait
-    /// even for the first answers.
+    /// Counts members like [`delivered`](Self::delivered), with a custom timeout. With a timeout of zero, it
+    /// waits for no answers.
     ///
     /// A member has the message when its node does, whether or not the application has read it. While this
-    /// node has no neighbor the message is buffered for the first one, and this call waits. Cancel safe.
+    /// node has no neighbor, it buffers the message, and this call waits. Cancel safe.
     ///
     /// # Errors
     /// [`DeliveryError`].
@@ -183,8 +183,8 @@ impl Published {
         durable.receipts().stored(durable.host(), &checked?, copies, rest()).await
     }
 
-    /// Verifies a keyed write against the given number of archives, and returns the message that supersedes
-    /// their values: the original or a republished one.
+    /// Compares the timestamp of a keyed write with the values at `archives` archives. Returns the message
+    /// that supersedes those values: either the original or a republished copy.
     async fn checked(&self, write: &KeyedWrite, archives: usize) -> Result<Accepted, Left> {
         match write.checked(archives) {
             Some(message) => Ok(message),

@@ -1,8 +1,8 @@
 //! Chooses between a mesh name as it was written and its [normalized](crate::MeshName::normalized) form.
 //!
-//! Release 0.1.0 derives the mesh id from the name as written. Signatures cover that id, so no node can link
-//! the two meshes. A node whose name is not normalized therefore keeps the written name if there is a sign
-//! that it is in use (docs/protocol.md section 2.10).
+//! Release 0.1.0 derives the mesh id from the name as written, so the two forms name different meshes.
+//! Signatures cover the mesh id, so no node can bridge those meshes. A node therefore keeps the written name
+//! if it finds evidence of a mesh that uses it (docs/protocol.md section 2.10).
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use crate::net::LocalNode;
 use crate::platform::blocking;
 use crate::types::{JoinError, StoreOptions};
 
-/// Timeout for the lookup: three queries of the LAN resolver, or a DNS answer and a dial (a guess).
+/// Timeout for looking for members that use the mesh name as written. It allows for three queries of the LAN
+/// resolver, or for a DNS answer and a dial (a guess).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for a lookup that includes the DHT, which may take 10 s.
@@ -74,8 +75,10 @@ fn lookup_of(plan: &Plan) -> Plan {
     }
 }
 
-/// Returns whether a dialed node proves the mesh's credential. That node is declined, because over a link
-/// this node would acknowledge messages that no subscriber reads.
+/// Dials the nodes that the resolvers return, and returns whether one of them proves the mesh's credential.
+///
+/// The lookup declines to link to that node. Over a link, this node would acknowledge messages that no
+/// subscriber reads.
 async fn has_member(node: &LocalNode, mut lookup: Plan) -> Result<bool, JoinError> {
     if lookup.resolvers.iter().all(|choice| matches!(choice, CheckedChoice::Uri(ResolverUri::None))) {
         return Ok(false);

@@ -62,7 +62,8 @@ struct Progress<T> {
     report: Option<T>,
 }
 
-/// The type of [`Registers::screen`], which exists only for subscriptions to messages.
+/// The signature of [`Registers::screen`]. It is stored as a function pointer because only subscriptions to
+/// messages have that method.
 type Screen<T> = fn(&mut Registers, &T) -> (bool, Option<T>);
 
 impl<T> Subscribed<T> {
@@ -170,7 +171,8 @@ impl<T> Subscribed<T> {
         }
     }
 
-    /// Returns `false` for a superseded value in a subscription to latest values.
+    /// Returns whether to yield an item. It is `false` only for a superseded value in a subscription to
+    /// latest values.
     fn is_current(&mut self, item: &T) -> bool {
         let Some(Progress { registers: Some((registers, screen)), report, .. }) =
             self.progress.as_deref_mut()
@@ -200,14 +202,15 @@ impl<T> Subscribed<T> {
 impl Subscribed<Incoming> {
     /// Applies backpressure instead of dropping messages when the reader is slow.
     ///
-    /// What does not fit into the queue is read back from this node's retention, in order. Publishers wait
-    /// for the reader as they do for a slow member: while it reads `min_rate` (64 KiB/s), and for
-    /// `slow_after` (10 s) if it stalls. After that they continue, and messages that leave retention unread
-    /// are reported as a [`Gap`](crate::Gap).
+    /// Messages that do not fit into the queue stay in this node's retention, and the subscription reads them
+    /// from there in order. Publishers wait for the reader as they do for a slow member: while it reads
+    /// `min_rate` (64 KiB/s), and for `slow_after` (10 s) if it stalls. After that the publishers continue,
+    /// and unread messages that are evicted from retention are reported as a [`Gap`](crate::Gap).
     ///
-    /// Retention holds no best-effort messages: 4 MiB of them can wait, the rest is `Lagged`. Nor does
-    /// it hold messages that this node's filter does not propagate, which become gaps.
-    /// [`try_next`](Self::try_next) may return `None` while the queue is being refilled.
+    /// Retention holds no best-effort messages: the subscription buffers 4 MiB of them, and reports the rest
+    /// as `Lagged`. Retention also omits the messages that this node's filter does not forward, so these
+    /// become gaps if they overflow the queue. [`try_next`](Self::try_next) may return `None` while the queue
+    /// is being refilled.
     ///
     /// # Examples
     /// ```
@@ -228,10 +231,10 @@ impl Subscribed<Incoming> {
         self
     }
 
-    /// Accepts no new messages: the subscription yields those that arrived so far, then ends.
+    /// Closes the subscription to new messages. It yields those that have already arrived, then ends.
     ///
-    /// Drain a lossless subscription this way before leaving the mesh, which frees retention. A stream that
-    /// is waiting for an archive ends with [`Incoming::Incomplete`] instead.
+    /// Drain a lossless subscription this way before leaving the mesh, because leaving discards the retained
+    /// messages. A stream that is waiting for an archive ends with [`Incoming::Incomplete`] instead.
     ///
     /// # Examples
     /// ```
@@ -253,26 +256,28 @@ impl Subscribed<Incoming> {
     /// period, or after those that an earlier subscription read, even in a previous run of the program.
     ///
     /// History is streamed at the reader's pace from the [archives](crate::Join::store) and the neighbors,
-    /// however long it is. Each stream is in order, and
-    /// streams are merged by publish time where one source has them all. Latest values come in the order
-    /// of channel and key.
+    /// however long it is. Each stream is in order, and streams are merged by publish time where one source
+    /// has them all. Latest values come in the order of channel and key.
     ///
     /// Without an archive, history is what this node and its neighbors still retain: the newest 64 MiB of the
-    /// mesh. If such a mesh has members of release 0.1.0, it is not streamed, and a
-    /// subscription starts with at most half of [`subscription_bytes`](crate::Config::subscription_bytes),
-    /// each message counting 256 bytes extra (fewer than 32,768 messages by default). These messages are
-    /// marked ([`Message::history`](crate::Message::history)). They include this node's own, unless it
-    /// resumes from a cursor with echo off. They come first, in order of publish time but never against a
-    /// publisher's own order, followed by live messages without a gap or duplicate. That usually takes a few
-    /// round trips, up to 30 s with slow neighbors, or 5 min while a long history keeps arriving. Nothing is
-    /// yielded until this node has a neighbor. If the request is not answered, or the subscription ends
-    /// first, it yields [`Incoming::Incomplete`]. History and live messages share the subscription's queue:
-    /// beyond its bytes or its [`subscription_items`](crate::Config::subscription_items) the oldest are
-    /// dropped as `Lagged`, unless the subscription is [`lossless`](Self::lossless).
+    /// mesh. If such a mesh has members of release 0.1.0, history is not streamed. A subscription then starts
+    /// with at most half of [`subscription_bytes`](crate::Config::subscription_bytes), each message counting
+    /// 256 bytes extra (fewer than 32,768 messages by default).
+    ///
+    /// History messages are marked ([`Message::history`](crate::Message::history)). They include this node's
+    /// own, unless the subscription resumes from a cursor with echo off. They come first, in order of publish
+    /// time but never against a publisher's own order, followed by live messages without a gap or duplicate.
+    /// That usually takes a few round trips, up to 30 s with slow neighbors, or 5 min while a long history
+    /// keeps arriving. Nothing is yielded until this node has a neighbor. If the request is not answered, or
+    /// the subscription ends first, it yields [`Incoming::Incomplete`]. History and live messages share the
+    /// subscription's queue: beyond its bytes or its
+    /// [`subscription_items`](crate::Config::subscription_items) the oldest are dropped as `Lagged`, unless
+    /// the subscription is [`lossless`](Self::lossless).
     ///
     /// With [`History::Latest`] it begins with the latest value of each key
-    /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages:
-    /// if not streamed, of the 8,192 keys that changed last. It never yields a superseded value afterwards.
+    /// ([`Channel::publish_keyed`](crate::Channel::publish_keyed)) instead of the last messages. If history
+    /// is not streamed, only the 8,192 most recently changed keys are included. It never yields a superseded
+    /// value afterwards.
     ///
     /// Messages before the first one are not a gap. After a cursor, each message that is no longer available
     /// is reported by [`Incoming::Gap`].
@@ -412,8 +417,8 @@ impl Subscribed<Incoming> {
 
     /// Returns the read position, which can be stored to resume from it with [`History::From`].
     ///
-    /// Storing it in one transaction with the effects of the messages gives exactly-once processing; storing
-    /// it after them gives at-least-once.
+    /// For exactly-once processing, store the cursor in the same transaction as the effects of the messages.
+    /// Storing it afterwards gives at-least-once processing.
     ///
     /// `None` for a subscription that did not start with [`history`](Self::history), or is still waiting for
     /// it; `History::Last(0)` starts with no messages and has a cursor. With [`History::Latest`] there is

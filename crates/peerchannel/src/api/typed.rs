@@ -82,7 +82,8 @@ pub enum TypedIncoming<T, E = prost::DecodeError> {
         /// The decoding error.
         error: E,
     },
-    /// Messages that will never be delivered.
+    /// A range of messages that the node has given up on. A message that turns up later may still be
+    /// delivered, once.
     Gap(Gap),
     /// The number of oldest items that were dropped because this subscription was read too slowly.
     Lagged(u64),
@@ -110,7 +111,7 @@ impl<T, C: Codec<T>> TypedSubscription<T, C> {
         Self { subscription: self.subscription.lossless(), of: PhantomData }
     }
 
-    /// Accepts no new messages; see [`Subscription::close`].
+    /// Closes the subscription to new messages; see [`Subscription::close`].
     pub fn close(&mut self) {
         self.subscription.close();
     }

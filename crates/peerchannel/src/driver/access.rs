@@ -17,14 +17,14 @@ use crate::net::{MeshEntry, NodeState, Proof, prove};
 use crate::platform::wall_ms;
 use crate::types::MeshEvent;
 
-/// Delay before the connection of a rejected peer is closed, so that the peer first receives the reason on its
-/// links. It equals the time limit for a link's farewell.
+/// Delay before this node closes the connection of a rejected peer, so that the peer first receives the
+/// reason on its links. It equals the timeout for sending a link's last frame.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(2);
 
-/// Maximum number of attempts to have a busy neighbor prove the new password.
+/// Maximum number of times that this node asks a busy neighbor to prove the new password.
 const PROOF_ATTEMPTS_MAX: u32 = 5;
 
-/// Delay between attempts to have a neighbor prove the new password.
+/// Delay before this node asks a neighbor again to prove the new password.
 const PROOF_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Upper bound on the overlap of two passwords, so that its end can be represented as an `Instant`.
@@ -40,8 +40,8 @@ pub(super) enum PasswordChange {
     Idle,
     /// Both passwords are accepted until this time.
     Overlapping(Instant),
-    /// The previous password is no longer accepted, but a link that it admitted may still open. Until this
-    /// time, the peer of each new link must prove the new password.
+    /// The previous password is no longer accepted, but an admission that used it may still be in progress.
+    /// Until this time, the peer of each new link must prove the new password.
     Settling(Instant),
 }
 
@@ -81,7 +81,8 @@ impl PasswordChange {
         }
     }
 
-    /// Has the peer of a new link prove the new password, if the previous one may have admitted it.
+    /// Asks the peer of a new link to prove the new password, if the peer may have been admitted with the
+    /// previous one.
     pub(super) fn check_new_link(&self, cx: &Context, tasks: &mut Tasks, connection: Connection) {
         if matches!(self, Self::Settling(_)) {
             check_password(cx, tasks, connection);
@@ -100,7 +101,8 @@ impl PasswordChange {
         *self = Self::Overlapping(Instant::now() + overlap.min(OVERLAP_MAX));
     }
 
-    /// Ends a running overlap after `overlap` if that is sooner. Returns whether it was.
+    /// Shortens a running overlap so that it ends `overlap` from now. Returns `false` if no overlap is
+    /// running or it would not end sooner.
     fn shorten_overlap(&mut self, overlap: Duration) -> bool {
         let Self::Overlapping(end) = self else { return false };
         let Some(sooner) = Instant::now().checked_add(overlap).filter(|sooner| *sooner < *end) else {
@@ -137,7 +139,8 @@ pub(super) fn unban(cx: &Context, node: NodeId) -> bool {
     cx.core.with(|core, now| core.unban(now, node))
 }
 
-/// Stops admitting by a revoked ticket, and notifies the application if this node issued it with limited uses.
+/// Stops accepting a revoked ticket. Notifies the application if it is a limited-use ticket that this node
+/// issued.
 pub(super) fn revoke_ticket(cx: &Context, revocation: &Revocation) {
     let admission = &cx.entry.admission;
     let is_own = admission.grant_uses_left(&revocation.grant).is_some();
@@ -177,7 +180,8 @@ pub(super) fn disconnect(cx: &Context, node: NodeId) {
     });
 }
 
-/// Spawns a task that has a peer prove the new password over an existing connection. Its links stay up meanwhile.
+/// Spawns a task that asks a peer to prove the new password over an existing connection. The peer's links
+/// stay up meanwhile.
 fn check_password(cx: &Context, tasks: &mut Tasks, connection: Connection) {
     let (node, entry, peer) = (cx.node.state().clone(), cx.entry.clone(), connection.peer());
     tasks.spawn(Purpose::CheckPassword(peer), async move {

@@ -1,4 +1,4 @@
-//! Persists the anchors of a mesh for the node's next run.
+//! Persists a mesh's anchors (this node's longest-lived neighbors), which the node dials after a restart.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(30);
 /// Interval between later writes. Anchors are the oldest links and rarely change.
 const INTERVAL: Duration = Duration::from_secs(600);
 
-/// The anchors that were last persisted, and when to compare them with the core's again.
+/// The anchors that were last written to disk, and the time of the next check for changes.
 pub(super) struct Anchors {
     due: Instant,
     stored: Vec<Candidate>,

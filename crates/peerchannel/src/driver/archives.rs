@@ -1,4 +1,5 @@
-//! The other archives in the member table, and which of them may store given channels. No I/O.
+//! Finds the other archives in the member table, and determines which of them may store a given channel. No
+//! I/O.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -6,15 +7,16 @@ use std::num::NonZeroU64;
 use peerchannel_mesh::Node;
 use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
 
-/// Maximum number of archives at which all are read regardless of their current rules. They may hold messages
-/// from before a rule change.
+/// Up to this number of archives, this node reads from all of them, whichever channels they currently store.
+/// An archive may still hold messages of channels that it stored earlier.
 pub(super) const FEW_ARCHIVES: usize = 16;
 
 /// A snapshot of the archives that are alive, or were until recently.
 #[derive(Debug, Default)]
 pub(super) struct Archives {
     live: Vec<Archive>,
-    /// Archives that failed, left or suspended, and whose store has not returned under another identity.
+    /// Archives that have failed, left or suspended. An archive is omitted if its store is back under another
+    /// node id.
     absent: Vec<Archive>,
 }
 

@@ -11,7 +11,8 @@ use crate::dispatch::Registry;
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
     behind: HashMap<StreamId, Sequence>,
-    /// Whether a backlog includes local messages, which reach retention only once they are signed.
+    /// Whether a lagging subscription waits for this node's own messages, which enter retention only once
+    /// they are signed.
     awaits_own: bool,
 }
 

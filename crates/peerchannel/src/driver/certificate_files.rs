@@ -59,9 +59,12 @@ struct Contents {
 }
 
 impl CertificateFiles {
-    /// Takes the paths of the certificates of the mesh's authorities (one or more), of this member's
-    /// certificate with any of its issuers in any order, and of its private key. All are in PEM, DER or, with
-    /// the `key-formats` feature, PKCS#12. If one file holds both certificate and key, name it twice.
+    /// Creates the set from three paths. The first file holds the certificates of one or more authorities of
+    /// the mesh. The second holds this member's certificate and any of its issuers, in any order. The third
+    /// holds the private key.
+    ///
+    /// The files are in PEM, DER or, with the `key-formats` feature, PKCS#12. If one file holds both
+    /// certificate and key, name it twice.
     pub fn new(
         authorities: impl Into<PathBuf>,
         certificate: impl Into<PathBuf>,
@@ -97,9 +100,9 @@ impl CertificateFiles {
         self
     }
 
-    /// Keeps the stored messages of former members readable, without admitting them. The file holds a CA that was
-    /// replaced, or the certificate of a member that was revoked although its key is safe. It is read once, when
-    /// joining. May be given repeatedly. Default: none.
+    /// Keeps the stored messages of former members readable, without admitting them. The file holds either a
+    /// replaced CA, or the revoked certificate of a member whose key is not compromised. The node reads the
+    /// file once, when joining. May be given repeatedly. Default: none.
     #[must_use]
     pub fn trust_history(mut self, path: impl Into<PathBuf>) -> Self {
         self.history.push(path.into());
@@ -131,7 +134,7 @@ impl CertificateFiles {
     pub(crate) async fn load(&self) -> Result<Loaded, CertificateFileError> {
         let files = self.clone();
         blocking(move || {
-            // The stamps are taken first, so that a write during the read triggers a reload.
+            // Read the file metadata before the contents, so that a write during the read triggers a reload.
             let stamps = files.stamps();
             let passphrase = files.read_passphrase()?;
             let configured = files.read_authorities(passphrase.as_ref())?;
@@ -265,7 +268,7 @@ fn report_foreign_crls(registry: &Registry, foreign: Vec<PathBuf>) {
     }
 }
 
-/// The mesh, node, epoch and name for which a certificate is delegated.
+/// The mesh, node, epoch and name to which a certificate is bound by a signed delegation.
 #[derive(Debug)]
 pub(crate) struct Delegate {
     pub(crate) mesh: MeshId,
@@ -290,7 +293,8 @@ pub(crate) struct Reloader {
 }
 
 impl Loaded {
-    /// Delegates the certificate to a node, and returns the reloader that keeps it up to date with the files.
+    /// Binds the certificate to a node with a signed delegation. Returns the reloader that updates it when
+    /// the files change.
     pub(crate) fn delegate(
         self,
         files: CertificateFiles,
@@ -403,7 +407,7 @@ impl Reloader {
         Ok(())
     }
 
-    /// Delegates the current certificate for a higher epoch.
+    /// Signs a new delegation that binds the current certificate to a higher epoch.
     pub(crate) fn delegate_for(&self, epoch: Epoch) -> Result<(), CertificateError> {
         let (delegate, holder) = &mut *self.delegate.lock().unwrap_or_else(PoisonError::into_inner);
         self.certification.replace_own(holder.delegate(&delegate.mesh, &delegate.node, epoch)?);

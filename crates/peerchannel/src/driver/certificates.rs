@@ -16,7 +16,8 @@ use super::context::Context;
 use crate::platform::unix_time;
 use crate::types::{CertificateRefusal, MeshEvent};
 
-/// Maximum number of members revalidated per wakeup: about 5 ms on top of all other work (a guess).
+/// Maximum number of members revalidated per wakeup. That adds about 5 ms to the wakeup's other work (a
+/// guess).
 const RECHECKS_PER_WAKE: usize = 32;
 
 /// Maximum interval between expiry checks. It bounds how late an expiry is noticed if the wall clock was set.
@@ -26,10 +27,11 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// resolution of one second.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Number of expiry entries allowed beyond those of current members, to absorb churn (a guess).
+/// Number of expiry entries that may be stored in addition to one per current member. The slack absorbs churn
+/// (a guess).
 const EXPIRIES_SPARE: usize = 1024;
 
-/// The times at which this node stops accepting members' certificates, since the Unix epoch.
+/// The time at which this node stops accepting each member's certificate, as a duration since the Unix epoch.
 #[derive(Debug, Default)]
 struct Expiries {
     // Invariant: both collections hold the same pairs.
@@ -68,7 +70,8 @@ impl Expiries {
 pub(super) struct Certificates {
     reloader: Arc<Reloader>,
     changes: watch::Receiver<u64>,
-    /// Records to revalidate: at most the member table, plus those that expired in the meantime.
+    /// Member records that await revalidation. The queue holds at most the member table, plus the records
+    /// that expired in the meantime.
     rechecks: VecDeque<MemberRecord>,
     /// Number of records that may still be revalidated in this wakeup.
     budget: usize,
@@ -152,7 +155,7 @@ impl Certificates {
         }
     }
 
-    /// Replaces this node's certificate with one that is delegated for a higher epoch.
+    /// Signs a new delegation that binds this node's certificate to a higher epoch, and uses it from now on.
     pub(super) fn delegate_for(&mut self, epoch: Epoch) -> Result<Arc<MemberCertificate>, CertificateError> {
         self.reloader.delegate_for(epoch)?;
         self.own = self.reloader.certification().own();

@@ -46,8 +46,8 @@ pub(crate) enum Command {
     },
     /// Sends a direct message.
     Direct { to: NodeId, payload: Bytes, reply: oneshot::Sender<Result<(), DirectError>> },
-    /// Returns a route to a member. `silent` means that the member did not answer on the known route, which
-    /// forces hole punching.
+    /// Returns a route to a member. Set `silent` if the member did not answer on the known route; the driver
+    /// then uses hole punching.
     Reach {
         member: NodeId,
         silent: bool,
@@ -111,7 +111,7 @@ pub(crate) async fn ask<T>(
 
 /// A subscription that waits for its history.
 pub(crate) struct Started {
-    /// The items that precede live delivery, if the history is replayed from other members.
+    /// The history items to yield before live messages. Used if the history is replayed from other members.
     pub(crate) prelude: Prelude<Incoming>,
     pub(crate) receiver: QueueReceiver<Incoming>,
     /// The read position before the first item. It is set by the time that item is available.
@@ -163,7 +163,8 @@ pub(crate) struct Accepted {
     pub(crate) commitment: Option<watch::Receiver<Commitment>>,
     /// The receipt for the write of the message to this node's outbox.
     pub(crate) synced: Option<Receipt>,
-    /// For a message queued in the outbox, yields its final number and commitment once the core accepts it.
+    /// For a message that is queued in the outbox, a receiver for the final result. The result is set once
+    /// the core accepts the message.
     pub(crate) queued: Option<watch::Receiver<Option<Accepted>>>,
 }
 

@@ -35,7 +35,8 @@ impl Credentials {
         }
     }
 
-    /// Delegates this node's certificate for a higher epoch. Returns `None` if the mesh has no certificates.
+    /// Signs a new delegation that binds this node's certificate to a higher epoch. Returns `None` if the
+    /// mesh has no certificates.
     pub(super) fn delegate_for(
         &mut self,
         epoch: Epoch,

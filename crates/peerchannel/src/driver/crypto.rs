@@ -1,8 +1,8 @@
 //! Signing and verification jobs that the core requests.
 //!
-//! The driver executes them between two waits, so messages published in the meantime share the next
-//! signature. A backlog of verifications is spread over the runtime's workers, and answered in its original
-//! order.
+//! The driver executes the jobs before it waits for more input, so messages that are published in the
+//! meantime share the next signature. It spreads a backlog of verifications over the runtime's workers, and
+//! returns the results in their original order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::context::Context;
 use super::credentials::Credentials;
 
-/// Minimum number of verifications that justify a task: about 0.4 ms of work.
+/// Minimum number of verifications per spawned task: about 0.4 ms of work.
 const PART_MIN: usize = 8;
 
 /// A signature operation that the core has requested.
@@ -50,7 +50,7 @@ impl Job {
     }
 }
 
-/// An unverified signature of a node over a transcript.
+/// A signature to verify, with its signer and the signed data.
 #[derive(Debug)]
 pub(super) struct Claim {
     pub(super) signer: NodeId,
@@ -65,7 +65,7 @@ impl Claim {
 }
 
 /// Executes up to `count_max` verifications from the front of the queue in parallel, and returns their
-/// results. Takes none unless there are enough for two workers.
+/// results. Leaves the queue unchanged if it has too few verifications for two workers.
 pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, count_max: usize) -> Vec<Input> {
     let count = jobs.iter().take(count_max).take_while(|job| matches!(job, Job::Verify { .. })).count();
     let parts = match count / PART_MIN {
@@ -81,7 +81,7 @@ pub(super) async fn verify_backlog(jobs: &mut VecDeque<Job>, count_max: usize) -
     ids.into_iter().zip(results).map(|(job, valid)| Input::Verified { job, valid }).collect()
 }
 
-/// Returns whether each claim is valid, using one task per part.
+/// Verifies the signatures in `parts` parallel tasks, and returns whether each one is valid.
 async fn verify_in_parts(claims: Arc<[Claim]>, parts: usize) -> Vec<bool> {
     let size = claims.len().div_ceil(parts);
     let mut tasks = JoinSet::new();

@@ -8,8 +8,8 @@ use super::queues::Queues;
 use crate::dispatch::Messages;
 use crate::types::{Incoming, Message};
 
-/// Delivers a message together with the messages of its stream that are next in `queues`, so that their
-/// subscribers are woken only once.
+/// Delivers `first`, and any messages of the same stream that directly follow it in `queues`. Subscribers are
+/// then woken only once.
 pub(super) fn deliver(cx: &Context, first: Delivery, queues: &mut Queues) {
     let stream = first.stream.clone();
     if first.sequence.get() == 1 && first.lane == DeliveryLane::Reliable {

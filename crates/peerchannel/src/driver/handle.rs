@@ -26,8 +26,8 @@ pub(crate) struct DriverHandle {
     inner: Arc<Inner>,
 }
 
-// The public handles were unwind safe in release 0.1.0. The store's trait objects are not marked so, but no
-// caller's code runs inside them, so a caller's panic cannot leave them half updated.
+// The public handles were unwind safe in release 0.1.0. The store's trait objects lack that marker, but they
+// never run a caller's code, so a caller's panic cannot leave them half updated.
 impl UnwindSafe for DriverHandle {}
 impl RefUnwindSafe for DriverHandle {}
 
@@ -55,7 +55,8 @@ pub(super) struct Shared {
 struct Inner {
     shared: Shared,
     publishers: Semaphore,
-    /// Background channels have their own permits, so that no other publisher queues behind them.
+    /// Permits for publishes in background channels. They are separate so that other publishers never queue
+    /// behind background ones.
     background: Semaphore,
     turns: Turns,
 }
@@ -83,8 +84,8 @@ impl DriverHandle {
         answer.await.map_err(|_| Left)
     }
 
-    /// Replaces the filter of a channel, or that of the mesh. Waits for the driver's reply, because a
-    /// later publish may bypass the command queue.
+    /// Replaces the filter of a channel or of the mesh, and waits until the driver has applied it. The wait
+    /// is needed because a later publish may bypass the command queue.
     pub(crate) async fn replace_filter(
         &self,
         channel: Option<ChannelName>,

@@ -1,5 +1,7 @@
-//! Starts what subscriptions need in addition to live delivery: a [`Replay`] of their history, and a
-//! [`Follower`] if the mesh has archives. The core gathers a history only if a replay cannot; see [`can_replay`].
+//! Starts the background tasks of subscriptions. A [`Replay`] streams a subscription's history, and a
+//! [`Follower`] reads from archives what live delivery has missed.
+//!
+//! If a replay is not possible, the core gathers the history from the neighbors instead; see [`can_replay`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock, Weak};
@@ -34,13 +36,13 @@ pub(super) struct Histories(HashMap<u64, Pending>);
 #[derive(Debug)]
 struct Pending {
     began: ReplayStart,
-    /// Used only if the history is replayed.
+    /// The sender for replayed history items. Unused if the core gathers the history.
     output: PreludeSender<Incoming>,
     beginning: Beginning<Incoming>,
     inlet: Weak<Inlet>,
     start: Arc<OnceLock<Reader>>,
     reports: Vec<Incoming>,
-    /// The gathered history, while it is deferred until the member table arrives.
+    /// The history that the core has gathered. It is held until the member table arrives.
     past: Option<Past>,
 }
 
@@ -84,20 +86,22 @@ impl Histories {
         Some(Started { prelude, receiver, start })
     }
 
-    /// Makes the history with this token begin with a report that it is incomplete.
+    /// Adds an `Incomplete` report to the start of the pending history that `token` identifies.
     pub(super) fn mark_incomplete(&mut self, token: u64, reason: IncompleteReason) {
         if let Some(pending) = self.0.get_mut(&token) {
             pending.reports.push(report(&pending.began.channels, reason));
         }
     }
 
-    /// Starts the replays and followers that have become possible because the known archives changed.
+    /// Handles a change of the known archives: starts the history replays and archive followers that are now
+    /// possible.
     pub(super) fn archives_changed(&mut self, cx: &Context, tasks: &mut Tasks) {
         self.switch_to_replay(cx, tasks);
         follow_archives(cx, tasks);
     }
 
-    /// Starts the replays and followers that waited for the member table, and delivers the deferred histories.
+    /// Handles the arrival of the member table: starts the history replays and archive followers that waited
+    /// for it, and delivers the deferred histories.
     pub(super) fn members_known(&mut self, cx: &Context, tasks: &mut Tasks) {
         self.archives_changed(cx, tasks);
         let deferred: Vec<_> =
@@ -134,7 +138,8 @@ impl Histories {
         pending.deliver(cx, tasks, past);
     }
 
-    /// Cancels the core's gathering of each history that can now be replayed, and starts the replay.
+    /// Starts a replay for each pending history that can now be replayed, and tells the core to stop
+    /// gathering it.
     fn switch_to_replay(&mut self, cx: &Context, tasks: &mut Tasks) {
         for (token, pending) in std::mem::take(&mut self.0) {
             if can_replay(cx, &pending.began) {
@@ -157,7 +162,7 @@ impl Pending {
     fn deliver(self, cx: &Context, tasks: &mut Tasks, past: Past) {
         let Self { began, beginning, inlet, start, reports, .. } = self;
         let items: Vec<Incoming> = past.items.into_iter().map(|item| to_incoming(cx, item)).collect();
-        // A wide cursor can only be resumed by a replay, which release 0.1.0 does not serve.
+        // Only a replay can resume a cursor from `Reader::wide`, and release 0.1.0 does not serve replays.
         let is_narrow = cx.core.with(|core, _| core.has_legacy_member());
         let mut reader =
             if is_narrow { Reader::new(past.read) } else { Reader::wide(past.read, &BTreeMap::new()) };
@@ -175,7 +180,8 @@ impl Pending {
     }
 }
 
-/// Starts a follower for every subscription that has none, if the mesh has an archive.
+/// Starts a follower for every subscription that has none, if the mesh has an archive. A follower reads from
+/// the archives what live delivery has missed.
 pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
     let (host, turns) = (cx.durable.host(), cx.durable.replay_turns());
     if host.knows_archive(&Channels::All) {
@@ -185,8 +191,8 @@ pub(super) fn follow_archives(cx: &Context, tasks: &mut Tasks) {
     }
 }
 
-/// Returns whether a history is served by a replay. Otherwise the core gathers it from the neighbors, which also
-/// works with release 0.1.0, and sends no request for a history of zero messages.
+/// Returns whether a replay can stream this history. If not, the core gathers it from the neighbors.
+/// Gathering also works with release 0.1.0, and sends no request for a history of zero messages.
 fn can_replay(cx: &Context, ReplayStart { channels, history, .. }: &ReplayStart) -> bool {
     let host = cx.durable.host();
     let needs_replay = matches!(history, History::From(cursor)
@@ -197,7 +203,7 @@ fn can_replay(cx: &Context, ReplayStart { channels, history, .. }: &ReplayStart)
     *history != History::Last(0) && host.knows_members() && !cx.core.with(|core, _| core.has_legacy_member())
 }
 
-/// Returns whether a known stream uses another spelling of the channel name.
+/// Returns whether a known stream uses a different Unicode spelling of the channel name.
 fn has_other_spelling(cx: &Context, ReplayStart { channels, name, .. }: &ReplayStart) -> bool {
     cx.core.with(|core, _| core.positions(channels).any(|position| position.stream.channel != *name))
 }

@@ -1,4 +1,4 @@
-//! The access that background tasks have to their mesh. It does not keep the mesh joined.
+//! Gives background tasks access to their mesh, without keeping the mesh joined.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -16,16 +16,18 @@ use super::shared::SharedCore;
 use crate::dispatch::Registry;
 use crate::types::Left;
 
-/// Counts the events after which an archive may have messages that live delivery will not bring.
+/// Counters of events that can make live delivery miss messages. After such an event, an archive may have
+/// messages that this node lacks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Disruptions {
     /// Number of times this node came online.
     pub(super) connects: u64,
-    /// Number of times an archive appeared or changed, or this node was paused or lost track of a stream.
+    /// Number of other such events: an archive appeared or changed, this node was paused, or it lost track of
+    /// a stream.
     pub(super) others: u64,
 }
 
-/// A mesh as its background tasks see it.
+/// The handle through which background tasks access their mesh.
 pub(crate) struct Host {
     pub(super) info: Arc<MeshInfo>,
     pub(super) core: Weak<SharedCore>,
@@ -42,7 +44,8 @@ pub(crate) struct Host {
     pub(super) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
     pub(super) archive: Option<Arc<Store>>,
-    /// How far this node's archive has copied the other archives, for the channels of each rule.
+    /// The watermarks up to which this node's archive has copied the other archives. Each is paired with the
+    /// channels of the storage rule that it applies to.
     pub(super) copied: watch::Sender<Vec<(Channels, Watermark)>>,
 }
 
@@ -97,8 +100,8 @@ impl Host {
         self.archive.iter().flat_map(|store| store.rules().channels()).any(|kept| kept.may_overlap(channels))
     }
 
-    /// Returns the core's stream positions, once all messages up to them have been passed to the
-    /// subscriptions.
+    /// Returns this node's position in each stream of `channels`. The subscriptions have been handed all
+    /// messages up to these positions by the time it returns.
     pub(super) async fn delivered(&self, channels: &Channels) -> Result<HashMap<StreamId, Sequence>, Left> {
         ask(&self.commands, |reply| Command::Positions { channels: channels.clone(), reply }).await
     }

@@ -8,11 +8,12 @@ use super::command::Command;
 use super::tasks::Joined;
 use crate::net::Arrival;
 
-/// Capacity of the command channel; further callers wait (a guess: what one wakeup handles).
+/// Capacity of the command channel; further callers wait. It is about as many commands as the driver handles
+/// per wakeup (a guess).
 const COMMANDS_MAX: usize = 256;
 
-/// Capacity of the arrival channel; further link readers wait. The queued bytes are bounded by the
-/// transport's permits, which travel with the events.
+/// Capacity of the arrival channel; further link readers wait. Each event holds a permit from the transport,
+/// and these permits bound the queued bytes.
 const ARRIVALS_MAX: usize = 1024;
 
 /// The reason for a wakeup of the driver.
@@ -54,10 +55,11 @@ impl Inbox {
         (inbox, command_sender, arrival_sender)
     }
 
-    /// Returns futures for the next command and the next arrival, to be polled as separate `select!`
+    /// Returns two futures, for the next command and the next arrival, to be polled as separate `select!`
     /// branches. Both are cancel safe.
     ///
-    /// The first yields [`Wake::Abandoned`] once when the last handle is dropped, and `None` afterwards.
+    /// After the last handle is dropped, the command future yields [`Wake::Abandoned`] once, and `None` from
+    /// then on.
     pub(super) fn recv(
         &mut self,
     ) -> (impl Future<Output = Option<Wake>>, impl Future<Output = Option<Arrival>>) {
@@ -73,7 +75,8 @@ impl Inbox {
         (command, arrivals.recv())
     }
 
-    /// Returns a queued command or arrival without waiting, preferring each kind on every other call.
+    /// Returns a queued command or arrival without waiting. Successive calls alternate which channel is tried
+    /// first.
     pub(super) fn try_recv(&mut self) -> Option<Wake> {
         self.arrivals_first = !self.arrivals_first;
         let mut command = || self.commands.try_recv().ok().map(Wake::Command);
@@ -94,7 +97,8 @@ mod tests {
     use super::*;
     use crate::net::LinkEvent;
 
-    /// Queues commands and arrivals, and checks the order of their receipt (`c` and `a`).
+    /// Queues commands and arrivals, and checks the order in which the inbox returns them. In `expected`, `c`
+    /// is a command and `a` an arrival.
     fn check(commands: usize, arrivals: usize, expected: &str) {
         let (mut inbox, command_sender, arrival_sender) = Inbox::new();
         for _ in 0..commands {

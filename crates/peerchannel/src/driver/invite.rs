@@ -21,10 +21,10 @@ const _: () = assert!(NODES_MAX <= TICKET_NODES_MAX);
 /// The kind of ticket to create.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Invitation {
-    /// A ticket that only locates the mesh, with its lifetime. `None` never expires.
+    /// A ticket that only locates the mesh. Holds the ticket's lifetime, or `None` if it never expires.
     Find(Option<Duration>),
-    /// A ticket that admits without the password. With `uses`, it admits that many times, and only at this
-    /// node.
+    /// A ticket that admits its holder without the password. If `uses` is set, the ticket has that many uses,
+    /// and only this node accepts it.
     Join { lifetime: Duration, uses: Option<NonZeroU32> },
 }
 
@@ -36,8 +36,8 @@ pub(crate) struct Contacts<'a> {
     pub(crate) directories: Vec<String>,
 }
 
-/// Creates a ticket that names some neighbors, other live members and this node. A ticket with limited uses
-/// names only this node, because no other admits by it.
+/// Creates a ticket that lists some neighbors, other live members and this node. A limited-use ticket lists
+/// only this node, because no other member accepts it.
 pub(crate) fn ticket(
     info: &MeshInfo,
     (identity, admission): (&Identity, &Admission),
@@ -56,7 +56,7 @@ pub(crate) fn ticket(
         }
     };
     let (mesh, nodes) = (info.mesh_name.clone(), nodes(info, status, others));
-    // Only the inviter admits by a counted ticket, so a directory would lead to refusals.
+    // Only the inviter accepts a limited-use ticket, so members found through a directory would refuse it.
     let is_counted = matches!(invitation, Invitation::Join { uses: Some(_), .. });
     let directories = directories.into_iter().filter(|_| !is_counted);
     let facts = TicketFacts { mesh, nodes, inviter: info.node, expires_ms, grant };

@@ -8,8 +8,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::net::LocalNode;
 use crate::platform::addresses;
 
-/// Maximum duration of a leave beyond the wait for a custodian. With the default `leave_timeout`, a process
-/// exits within 2 s of being asked to.
+/// Maximum time that a leave may take in addition to the wait for a custodian. With the default
+/// `leave_timeout`, this lets a process exit within 2 s of a shutdown request.
 const LEAVE_GRACE: Duration = Duration::from_millis(800);
 
 /// The part of [`LEAVE_GRACE`] that is reserved for closing the node's connections.
@@ -19,7 +19,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// it; a registration that remains expires with its lease.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Decides when a driver stops, and closes its node if no other mesh can use it.
+/// Decides when a driver stops. Also closes the node if it was created for this mesh alone.
 pub(super) struct Shutdown {
     /// Whether the node was created for this mesh alone and closes with it.
     owns_node: bool,
@@ -75,8 +75,8 @@ impl Shutdown {
         Some(self.started? + if self.core_left { UNREGISTER_TIMEOUT } else { self.core_timeout() })
     }
 
-    /// Drops the driver's reference to the node. If the mesh owns the node, closes it first and, after a leave,
-    /// waits until its port at `address` can be bound again.
+    /// Drops the driver's reference to the node, and first closes the node if this mesh owns it. After a
+    /// graceful leave, also waits until the closed node's port at `address` can be bound again.
     pub(super) async fn release_node(&self, node: LocalNode, address: SocketAddr) {
         let deadline = self.started.map_or_else(
             || Instant::now() + CLOSE_TIMEOUT,

@@ -20,7 +20,7 @@ use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};
 use crate::net::{Arrival, LinkEvent, Opened, Use};
 
-/// Maximum number of bytes that a stream definition adds to a frame.
+/// Maximum number of bytes by which a frame grows if the encoder adds the definition of its stream.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;
 
 /// Datagram size that every path supports from the start: the payload of a 1200-byte QUIC packet (measured:
@@ -39,7 +39,7 @@ pub(super) struct Links {
     datagrams_dropped: u64,
     /// Number of links opened so far, which is also the latest id.
     opened: u64,
-    /// Queue levels and address changes that the core has not received yet.
+    /// Inputs that the core has not received yet: changes of send queue levels and of peer addresses.
     inputs: VecDeque<Input>,
 }
 
@@ -102,8 +102,8 @@ impl Links {
         }
     }
 
-    /// Queues a control frame. Acknowledgements are coalesced until [`flush_acks`](Self::flush_acks), or
-    /// until another frame follows on their link.
+    /// Queues a control frame. Acknowledgements are held and coalesced until [`flush_acks`](Self::flush_acks)
+    /// is called, or until another frame is sent on the same link.
     pub(super) fn send_control(&mut self, id: LinkId, frame: ControlFrame) {
         let Some(entry) = self.entries.get_mut(&id) else { return };
         let ControlFrame::Ack(positions) = frame else {
@@ -196,8 +196,8 @@ impl Links {
         }
     }
 
-    /// Detects migrations if `frames` ask for an introduction, which forwards a neighbor's current address.
-    /// Returns whether they do.
+    /// Checks for peers that have migrated if `frames` contains an `Introduce` frame, because an introduction
+    /// forwards a neighbor's current address. Returns whether there is such a frame.
     pub(super) fn refresh_addresses_for(&mut self, frames: &[ControlFrame]) -> bool {
         let has_introduction = frames.iter().any(|frame| matches!(frame, ControlFrame::Introduce(_)));
         if has_introduction {
@@ -249,8 +249,8 @@ impl Links {
         self.entries.values().map(Entry::queue_bytes).sum()
     }
 
-    /// Returns the combined diagnostics of all links to a neighbor. There may be a second one for direct
-    /// messages.
+    /// Returns the combined diagnostics of all links to a neighbor. A neighbor may have a second link for
+    /// direct messages.
     pub(super) fn diagnostics(&self, neighbor: NodeId, rtt: Duration) -> LinkDiagnostics {
         let path = match self.path_to(neighbor) {
             Some(Path::Punched) => PathKind::Punched,
@@ -299,10 +299,11 @@ impl Entry {
         Lane::ALL.iter().any(|other| core_lane(*other) == lane && self.high[*other as usize])
     }
 
-    /// Returns whether a frame of this size can be queued. If not, reports the full queue to the core.
+    /// Returns whether a frame of `size` bytes fits into the lane's send queue. If not, reports the full
+    /// queue to the core.
     ///
-    /// A drain notice is certain to follow, because a queue without capacity for a frame is more than half
-    /// full.
+    /// A queue that cannot take a frame is more than half full, so the link is certain to report later that
+    /// the queue has drained.
     fn has_capacity(&mut self, id: LinkId, lane: Lane, size: usize, inputs: &mut VecDeque<Input>) -> bool {
         if self.link.room(lane) >= size {
             return true;
@@ -340,8 +341,8 @@ impl Entry {
     }
 }
 
-/// Reads a link until it closes, and sends the decoded frames to the driver's inbox, where they wait while
-/// the driver is busy. The close event takes the same path, so that it cannot overtake the peer's farewell.
+/// Reads a link until it closes, and sends the decoded frames to the driver's inbox. The close event goes
+/// through the inbox too, so that it cannot overtake the peer's last frame.
 fn read(
     id: LinkId,
     link: Link,

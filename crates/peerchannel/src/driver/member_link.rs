@@ -11,8 +11,8 @@ use super::command::{Command, ask};
 use crate::net::{AdmittedStream, PeerRoute};
 use crate::types::StreamError;
 
-/// Head start of the direct dial over hole punching, as for direct messages. A member that has not answered
-/// by then may be behind a NAT.
+/// Delay between the direct dial and the start of hole punching; direct messages use the same delay. A member
+/// that has not answered by then may be behind a NAT.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// Opens a control stream to a member, over an existing connection or a new one.

@@ -26,7 +26,7 @@ struct Metric {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Only grows while a mesh is joined.
+    /// A value that only increases while the mesh is joined.
     Counter,
     /// A current value. After the mesh is left it is 0, or NaN if the metric is optional.
     Gauge,
@@ -38,7 +38,8 @@ type ReadOptional = fn(&MeshStats) -> Option<u64>;
 #[derive(Clone, Copy)]
 enum Source {
     Always(Read),
-    /// Registered with its first value, because a zero would look like a full disk or an expired certificate.
+    /// A gauge that may have no value. It is registered only once it has one, because a zero would look like
+    /// a full disk or an expired certificate.
     Optional(ReadOptional),
 }
 
@@ -202,7 +203,8 @@ impl Recording {
         Self { handles: METRICS.iter().map(handle).collect(), labels, due: None }
     }
 
-    /// Returns when to record next. Without a store, returns `None` while the mesh is idle.
+    /// Returns when to record the metrics next. Returns `None` if the mesh is idle and this node has no
+    /// store.
     pub(crate) const fn due(&self) -> Option<Instant> {
         self.due
     }

@@ -138,7 +138,7 @@ struct Driver {
     notifier: Notifier,
     network: Network,
     discovery: Discovery,
-    /// `None` if the identity has no file, and once a leave has started.
+    /// The state for persisting anchors. `None` if the identity has no file, or once a leave has started.
     anchors: Option<Anchors>,
     credentials: Credentials,
     recording: Recording,
@@ -192,7 +192,7 @@ impl Driver {
         self.shut_down(writer).await;
     }
 
-    /// Returns the earliest deadline of the core and the parts.
+    /// Returns the earliest deadline of the core and of the driver's components.
     fn deadline(&self, pause: &PauseWatch) -> Instant {
         let (core, suspended) = self.cx.core.with(|core, _| (core.poll_timeout(), core.is_suspended()));
         let deadlines = [
@@ -377,7 +377,7 @@ impl Driver {
         self.feed(Input::Resumed { paused });
     }
 
-    /// Handles a change of the machine's addresses, or their prolonged absence.
+    /// Handles a change of the machine's addresses, or a prolonged period without any address.
     fn handle_network_change(&mut self) {
         if self.shutdown.is_leaving() {
             return;
@@ -419,8 +419,8 @@ impl Driver {
         View { cx, links, network, discovery, credentials, notifier }
     }
 
-    /// Stops and drops the parts in order. The command channel closes last, so a caller that waits for it can
-    /// join again with the same identity and port.
+    /// Stops and drops the driver's components in order. The command channel closes last, so a caller that
+    /// waits for it to close can join again with the same identity and port.
     async fn shut_down(mut self, writer: Option<JoinHandle<()>>) {
         if let Some(anchors) = &mut self.anchors {
             anchors.flush(&self.cx).await;

@@ -1,9 +1,10 @@
 //! This node's local and advertised addresses, and their updates after a sleep or a network change.
 //!
 //! Connections that this node dialed migrate by themselves: the next packet leaves from the new address, and
-//! QUIC moves the connection there (RFC 9000 section 9). Accepted connections cannot, since only a client may
-//! migrate, so they are closed as soon as there is a new address instead of timing out. While the machine has
-//! no usable address, nothing is closed or advertised, because the old address may return.
+//! QUIC moves the connection there (RFC 9000 section 9). Accepted connections cannot migrate, because QUIC
+//! allows that only for clients. The node closes them as soon as it has a new address, instead of letting
+//! them time out. While the machine has no usable address, the node closes and advertises nothing, because
+//! the old address may return.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The batches that an outbox offers to archives. They are held here because retention may be full. No I/O.
+//! Holds the batches that this node's outbox offers for archives to fetch. They cannot be left in retention,
+//! which may be full. No I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,8 +11,10 @@ use peerchannel_wire::{
 /// Maximum number of publisher records retained for offered batches.
 const RECORDS_MAX: usize = 4096;
 
-/// The offered batches and their publishers' records. The outbox bounds the batches: it offers up to a
-/// quarter of the retention limit, and withdraws those that an archive has stored.
+/// The batches that the outbox offers to archives, and the member records of their publishers.
+///
+/// The outbox bounds the memory: it offers at most a quarter of the retention limit, and withdraws each batch
+/// once an archive has stored it.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     /// The batches of each stream, keyed by their last sequence number.
@@ -50,7 +53,7 @@ impl Offers {
         self.batches.keys()
     }
 
-    /// Adds the offered batches of its stream to a listing.
+    /// Adds the offered batches of `listed.stream` to `listed`.
     pub(super) fn extend(&self, listed: &mut Listed) {
         self.batches
             .get(&listed.stream)
@@ -59,7 +62,7 @@ impl Offers {
             .for_each(|batch| listed.add(batch));
     }
 
-    /// Returns the batch that contains a message, or else the next batch.
+    /// Returns the offered batch that contains `sequence`, or else the stream's next offered batch.
     pub(super) fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Option<&Arc<Batch>> {
         self.batches.get(stream)?.range(sequence..).next().map(|(_, batch)| batch)
     }

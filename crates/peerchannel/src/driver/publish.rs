@@ -15,8 +15,8 @@ use super::info::MeshInfo;
 use super::shared::SharedCore;
 use crate::types::PublishError;
 
-/// Maximum number of publishes that wait in the driver; further ones wait for a permit. Each holds one
-/// payload, which is the caller's own memory (a guess).
+/// Maximum number of publishes that wait in the driver (a guess). Further ones wait for a permit. Each
+/// waiting publish holds one payload, which its caller has already allocated.
 pub(super) const PUBLISHERS_MAX: usize = 1024;
 
 /// Generous upper bound on the bytes that a volatile message adds to its key and payload. A message that fits
@@ -86,7 +86,8 @@ impl Publishing {
         self.is_ready = true;
     }
 
-    /// Retries the blocked publishes if [`set_ready`](Self::set_ready) was called. Returns whether it was.
+    /// Retries the blocked publishes if [`set_ready`](Self::set_ready) has been called since the last retry.
+    /// Returns whether it retried them.
     pub(super) fn resume_if_ready(&mut self, core: &SharedCore) -> bool {
         let is_ready = std::mem::take(&mut self.is_ready);
         if is_ready {
@@ -102,8 +103,8 @@ impl Publishing {
 }
 
 impl Blocked {
-    /// Queues a request. A cancelled caller releases its permit but leaves its request here, so those are
-    /// purged at the limit.
+    /// Queues a request. A caller that cancels releases its permit, but its request stays in the queue. Such
+    /// requests are purged when the queue reaches its limit.
     fn add(&mut self, request: PublishRequest) {
         if self.0.len() >= 2 * PUBLISHERS_MAX {
             self.0.retain(|request| !request.reply.is_closed());

@@ -1,4 +1,4 @@
-//! Work that was taken from the core and is not yet executed: outputs, and the signature jobs among them.
+//! Queues for the outputs and signature jobs that the driver has taken from the core but not yet executed.
 
 use std::collections::VecDeque;
 
@@ -40,7 +40,7 @@ impl Queues {
         }
     }
 
-    /// Releases the capacity that a burst of outputs left behind.
+    /// Frees the excess capacity that the queues allocated during a burst of outputs.
     pub(super) fn shrink(&mut self) {
         self.outputs.shrink_to_fit();
     }

@@ -1,4 +1,4 @@
-//! Persists a higher epoch when the core finds its own stale, and rejoins in that epoch.
+//! Rejoins the mesh with a higher, persisted epoch when the core finds that this node's epoch is stale.
 
 use peerchannel_wire::Epoch;
 
@@ -7,7 +7,7 @@ use super::credentials::Credentials;
 use super::tasks::{Done, Purpose, Tasks};
 use crate::types::MeshEvent;
 
-/// Spawns a task that persists an epoch above `known`, unless one is already running.
+/// Spawns a task that persists an epoch above `known`. Does nothing if such a task is already running.
 pub(super) fn raise_epoch(cx: &Context, tasks: &mut Tasks, known: Epoch) {
     let is_storing = tasks.contains(Purpose::StoreEpoch);
     let Some(epoch_min) = Epoch::new(known.get() + 1).filter(|_| !is_storing) else { return };

@@ -35,8 +35,8 @@ impl PendingReplies {
         }
     }
 
-    /// Replies with the route to `member`: at once if one is known, or else when hole punching ends. `silent`
-    /// means that the member did not answer on the known route, which forces hole punching.
+    /// Replies with the route to `member`: at once if a route is known, or else when hole punching ends. Set
+    /// `silent` if the member did not answer on the known route, to force hole punching.
     pub(super) fn find_route(&mut self, cx: &Context, member: NodeId, silent: bool, reply: RouteReply) {
         let token = cx.core.with(|core, now| match core.way_for_stream(now, member) {
             Ok(_) if !silent => Ok(None),
@@ -57,7 +57,7 @@ impl PendingReplies {
         }
     }
 
-    /// Completes a direct message or hole punching.
+    /// Replies to the caller that waits for the direct message or the hole punching attempt with this token.
     pub(super) fn direct_done(&mut self, cx: &Context, token: u64, result: Result<(), DirectFailureReason>) {
         if let Some((member, reply)) = self.routes.remove(&token) {
             let _ = reply.send(result.and_then(|()| cx.route_to(member)));
@@ -66,7 +66,7 @@ impl PendingReplies {
         }
     }
 
-    /// Completes a delivery count.
+    /// Replies to the caller that waits for the delivery count with this token.
     pub(super) fn counted(&mut self, token: u64, reached: Reached) {
         if let Some(reply) = self.counts.remove(&token) {
             let _ = reply.send(Ok(reached));

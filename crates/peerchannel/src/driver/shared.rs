@@ -71,8 +71,8 @@ impl SharedCore {
         call(&mut state.core, state.now)
     }
 
-    /// Passes an input to the core, has the outbox seal newly signed batches, and calls `take` to collect the
-    /// outputs.
+    /// Passes an input to the core, hands newly signed batches to the outbox, and calls `take` to collect the
+    /// core's outputs.
     pub(super) fn handle(&self, input: Option<Input>, take: impl FnOnce(&mut Node, Time)) {
         let state = &mut *self.lock();
         if let Some(input) = input {
@@ -153,7 +153,8 @@ impl SharedCore {
         self.published.notify_one();
     }
 
-    /// Retains a batch from the outbox, so that archives can fetch it with the record of its publisher.
+    /// Makes a batch from the outbox available for archives to fetch, together with its publisher's member
+    /// record.
     pub(super) fn offer(&self, logged: &LoggedBatch, publisher: Option<PublisherRecord>) {
         let state = &mut *self.lock();
         state.core.retain(logged);
@@ -171,8 +172,8 @@ impl SharedCore {
         call(&state.core, &mut state.offers)
     }
 
-    /// Returns the current stream and sequence number of a local message. A rejoin renumbers uncommitted
-    /// messages.
+    /// Returns the current stream and sequence number of a message that this node published. They differ from
+    /// `published` if a rejoin has renumbered the uncommitted message.
     pub(super) fn locate(&self, published: &Published, position: Sequence) -> Published {
         let epoch = self.with(|core, _| core.epoch());
         if epoch == published.stream.epoch {
@@ -211,8 +212,8 @@ impl SharedCore {
         rejoined
     }
 
-    /// Returns the sequence number of a position in the current epoch, or zero if it belongs to an earlier
-    /// one.
+    /// Converts `position`, a message number counted across all epochs, to a sequence number in the current
+    /// epoch. Returns zero if the message belongs to an earlier epoch.
     pub(super) fn sequence_at(&self, channel: &ChannelName, position: Sequence) -> Sequence {
         let offset = self.lock().channels.get(channel).map_or(0, |own| own.offset);
         Sequence::new(position.get().saturating_sub(offset)).unwrap_or_default()

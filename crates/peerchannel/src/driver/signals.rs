@@ -1,7 +1,7 @@
-//! Infrequent reasons to wake a driver.
+//! Infrequent events that wake a driver.
 //!
-//! A separate task waits for them, so that the driver need not register a waker with each source between any
-//! two messages.
+//! A separate task waits for these events. Otherwise the driver would have to register a waker with each
+//! source after every message.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) enum Signal {
     CatchUp,
 }
 
-/// The sources of signals. Each retains a signal that occurs while no task is waiting.
+/// The sources of signals. A signal that occurs while no task is waiting is not lost: its source stores it.
 pub(super) struct Signals {
     network: watch::Receiver<u64>,
     reachability: Changes,

@@ -1,4 +1,5 @@
-//! Keeps the core in step with the application's subscriptions: its interest, its role and its slowest consumer.
+//! Informs the core of the application's subscriptions: the subscribed channels, the resulting role of this
+//! node, and the position of the slowest reader.
 
 use peerchannel_mesh::{Interest, Role};
 use peerchannel_wire::Channels;
@@ -21,8 +22,8 @@ impl Subscriptions {
         Self { role, consumers: Consumers::default(), histories: Histories::default() }
     }
 
-    /// Updates the core's interest and role if the subscriptions have changed. Must precede each input, so that
-    /// the core knows of a subscription before anything that happened after it.
+    /// Updates the core's subscribed channels and role if the subscriptions have changed. Call this before
+    /// each input, so that the core learns of a subscription before any later event.
     pub(super) fn sync_interest(&self, cx: &Context, tasks: &mut Tasks) {
         if !cx.registry.take_interest_change() {
             return;
@@ -48,7 +49,7 @@ impl Subscriptions {
         cx.core.with(|core, now| self.consumers.catch_up(&cx.registry, cx.durable.behind(), core, now));
     }
 
-    /// Returns whether a lagging subscription waits for local messages that are not signed yet.
+    /// Returns whether a lagging subscription waits for this node's own messages that are not signed yet.
     pub(super) const fn awaits_own(&self) -> bool {
         self.consumers.awaits_own()
     }

@@ -30,7 +30,7 @@ pub(super) enum Purpose {
     StoreEpoch,
     CheckPassword(NodeId),
     Signals,
-    /// A replay, or a task of the store.
+    /// A task that replays history or works on the store.
     Background,
 }
 
@@ -111,8 +111,9 @@ impl Tasks {
         }
     }
 
-    /// Waits up to [`WRITE_TIMEOUT`] for writes of the anchors and the epoch, discarding all task results.
-    /// A write cannot be aborted, and the identity is in use until it ends.
+    /// Waits up to [`WRITE_TIMEOUT`] for the tasks that write the anchors and the epoch, and discards all
+    /// task results. The wait is needed because a write cannot be aborted, and the identity stays in use
+    /// until it ends.
     pub(super) async fn await_writes(&mut self) {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         while self.contains(Purpose::StoreAnchors) || self.contains(Purpose::StoreEpoch) {

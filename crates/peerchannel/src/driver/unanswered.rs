@@ -7,8 +7,8 @@ use peerchannel_wire::NodeId;
 
 use crate::types::MeshEvent;
 
-/// Maximum number of reported targets that are remembered; it equals the core's limit on candidates. At the
-/// limit all are cleared, and may be reported again.
+/// Maximum number of unreachable targets to remember as reported. It equals the core's limit on candidates.
+/// At the limit, the whole map is cleared, so targets may be reported again.
 const REPORTED_MAX: usize = 256;
 
 /// The node id and address of a dial, as far as they are known.

@@ -16,7 +16,7 @@ use super::reachability::{NetworkProbe, first_addresses};
 use super::store_report;
 use crate::types::{Ban, InviteError, MemberInfo, MeshSize, MeshStats, NeighborInfo, Status, StoreId};
 
-/// The parts of a driver that reports are built from.
+/// Borrowed references to the driver state from which reports are built.
 pub(super) struct View<'a> {
     pub(super) cx: &'a Context,
     pub(super) links: &'a Links,
@@ -58,7 +58,7 @@ impl View<'_> {
         self.cx.core.with(|core, now| core.bans(now).map(|(node, left)| Ban { node, left }).collect())
     }
 
-    /// Returns the last contiguous message of each stream in `channels`.
+    /// Returns the sequence number up to which this node has each stream in `channels` without a hole.
     pub(super) fn positions<C: FromIterator<(StreamId, Sequence)>>(&self, channels: &Channels) -> C {
         self.cx.core.with(|core, _| {
             core.positions(channels).map(|position| (position.stream, position.contiguous)).collect()

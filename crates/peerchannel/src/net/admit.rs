@@ -26,12 +26,13 @@ use super::stream;
 use crate::platform::unix_time;
 use crate::types::{MeshEvent, Refusal, log_target};
 
-/// Maximum number of connections served concurrently, inbound or outbound: 64 neighbors in each of a few
-/// meshes, and as many unauthenticated peers. A connection costs about 36 KB (measured).
+/// Maximum number of concurrent connections, inbound or outbound. It allows for 64 neighbors in each of a few
+/// meshes, plus the same number of unauthenticated peers. A connection costs about 36 KB (measured).
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Maximum number of connections from unauthenticated peers. Each network may take at most half of what the
-/// other networks leave, so peers that keep retrying cannot lock out other newcomers or members.
+/// Maximum number of connections from unauthenticated peers. One source network may use at most half of the
+/// slots that other networks are not using. Peers that keep retrying therefore cannot lock out other
+/// newcomers or members.
 const UNAUTHENTICATED_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 
 /// Accepts connections for as long as the node lives.
@@ -194,7 +195,7 @@ async fn hand_over(node: &NodeState, admitted: &Admitted, control: ControlStream
     let _ = entry.inbox.send(Arrival::Opened(opened)).await;
 }
 
-/// Relays for an admitted member until it leaves, or this node leaves the mesh.
+/// Runs a relay session for an admitted member, until the member leaves or this node leaves the mesh.
 async fn relay(node: &NodeState, admitted: &Admitted, control: ControlStream) {
     let Some((entry, nat)) = node.mesh(&admitted.mesh).zip(node.nat.as_ref()) else {
         return control.reject(CloseReason::Abandoned);

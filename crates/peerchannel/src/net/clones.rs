@@ -1,7 +1,8 @@
-//! Distinguishes a node that dialed itself from one that dialed a clone of itself.
+//! Distinguishes a node that dialed itself from one that dialed a clone: another process with the same
+//! identity.
 //!
-//! Both look alike in TLS, and no third member may exist to notice. The two ends therefore exchange
-//! a random token in place of admission (docs/protocol.md section 3.12).
+//! TLS cannot distinguish the two cases, and there may be no third member to notice the conflict. The two
+//! ends therefore exchange a random token in place of admission (docs/protocol.md section 3.12).
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -26,7 +27,7 @@ const EXCHANGE_MAX: Duration = Duration::from_secs(2);
 /// Minimum interval between reports of an identity conflict.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// This process's state for clone probes.
+/// State for detecting clones, which are other processes that use this node's identity.
 pub(crate) struct CloneProbe {
     token: [u8; 16],
     reported: Mutex<Option<Instant>>,
@@ -61,7 +62,8 @@ impl CloneProbe {
         control.finish(CloseReason::Duplicate).await;
     }
 
-    /// Reports an identity conflict if a probe comes from a clone, and returns the affected mesh.
+    /// Compares the token in a received probe with this process's own. If they differ, reports an identity
+    /// conflict and returns the affected mesh.
     fn compare(&self, node: &NodeState, connection: &Connection, body: &[u8]) -> Option<MeshId> {
         let (token, mesh) = body.strip_prefix(MAGIC)?.split_first_chunk::<16>()?;
         let mesh = MeshId::from_bytes(mesh.try_into().ok()?);

@@ -31,7 +31,8 @@ const REPLY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum number of sessions (a guess at the number of concurrently open dashboards).
 const SESSIONS_MAX: usize = 16;
 
-/// Maximum number of sessions per member: one in use, and one that the member has just abandoned.
+/// Maximum number of sessions per member. It allows for one session in use, and one that the member has just
+/// abandoned.
 const SESSIONS_PER_MEMBER_MAX: usize = 2;
 
 /// Maximum number of refusals in flight. Further streams are reset.

@@ -31,8 +31,8 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// Head start of direct addresses over relays, slightly longer than `STAGGER`.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
 
-/// Minimum timeout for admission on an existing connection, after which a new one is tried. The peer may have
-/// restarted without the connection's loss being detected yet (a guess).
+/// Minimum timeout for admission on an existing connection (a guess). When it expires, the dial tries a new
+/// connection, because the peer may have restarted without this node noticing yet.
 const REUSE_MIN: Duration = Duration::from_secs(1);
 
 /// Why a dial failed, and the last address tried.
@@ -42,7 +42,7 @@ pub(crate) struct DialError {
 }
 
 impl DialError {
-    /// Returns whether no node answered, or a different node than expected.
+    /// Returns whether the expected node was not reached: either nothing answered, or a different node did.
     pub(crate) const fn is_silence(&self) -> bool {
         matches!(self.failure, DialFailure::Unreachable(_) | DialFailure::WrongNode(_))
     }
@@ -153,8 +153,8 @@ async fn reach(
     finish(ended, &connection, usage)
 }
 
-/// Runs admission on an existing connection. Returns `None` if the connection is dead or was just closed as
-/// idle, so that a new one is needed.
+/// Runs admission on an existing connection. Returns `None` if the caller needs a new connection, because
+/// this one is dead or was just closed as idle.
 async fn reuse(
     node: &Arc<NodeState>,
     admission: &Admission,

@@ -32,7 +32,8 @@ pub const REQUEST_MAX: usize = 1 << 20;
 /// The first byte of a request's first frame: ASCII ENQ, which no channel name starts with.
 pub(super) const ENQUIRY: u8 = 5;
 
-/// The status byte that follows `TAKEN`: `REPLIED` or `FAILED`.
+/// The status byte of a response: `REPLIED` or `FAILED`. It follows the `TAKEN` frame that accepts the
+/// request.
 const REPLIED: u8 = 0;
 const FAILED: u8 = 1;
 

@@ -13,12 +13,12 @@ use super::pool::Use;
 pub(crate) enum Arrival {
     /// A peer was admitted.
     Opened(Box<Opened>),
-    /// Something happened on a link.
+    /// A link reported an event.
     Link { link: LinkId, event: LinkEvent },
 }
 
-/// An event on a link. Frames carry the transport's permit, which bounds the bytes in the inbox and is
-/// dropped once the core has the frames.
+/// An event on a link. Received frames hold a permit from the transport, which bounds the bytes in the inbox.
+/// The driver releases the permit once it has passed the frames to the core.
 pub(crate) enum LinkEvent {
     Control {
         frames: Vec<ControlFrame>,

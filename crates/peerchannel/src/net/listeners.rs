@@ -19,8 +19,8 @@ use crate::dispatch::Registry;
 /// busy. Each open stream buffers up to its receive window, 1 MiB.
 const WAITING_MAX: usize = 16;
 
-/// The stream services that a node provides itself. Release 0.1.0 refuses them like any stream without a
-/// listener.
+/// The byte stream services that are built into a node. Release 0.1.0 has none, and refuses such streams as
+/// having no listener.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Builtin {
     Replay,

@@ -13,7 +13,8 @@ use super::state::{NodeSetup, NodeState};
 use crate::platform::{anchors, blocking, blocking_if, network};
 use crate::types::StartError;
 
-/// Delay that lets a relayed connection's close frame enter its relay session before the session closes.
+/// Delay before relay sessions are closed, so that relayed connections can first send their close frames
+/// through them.
 const RELAY_FLUSH: Duration = Duration::from_millis(20);
 
 /// A shared owner of a running node. The public `Node` and every driver hold one.
@@ -80,8 +81,8 @@ impl LocalNode {
         &self.owner.state
     }
 
-    /// Allocates the epoch of a new join. If the identity has a file, the epoch is written and synced before
-    /// it is returned.
+    /// Allocates the epoch of a new join. If the identity has a file, writes and syncs the epoch before
+    /// returning it.
     pub(crate) async fn next_epoch(&self, mesh: MeshId, at_least: u64) -> Result<Epoch, StartError> {
         let (epochs, now) = (self.owner.epochs.clone(), self.owner.state.clock.now_ms());
         let epoch = blocking_if(self.has_file(), move || {

@@ -22,7 +22,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Purpose {
     /// A link of the mesh.
     Link,
-    /// An application byte stream, signaled by offering only that feature.
+    /// An application byte stream. The dialer signals this purpose by offering only the byte stream feature.
     Bytes,
 }
 

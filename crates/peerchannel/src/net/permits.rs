@@ -10,7 +10,8 @@ use super::exchange::REQUEST_MAX;
 /// Maximum number of requests per channel that are queued or being answered (a guess).
 pub(super) const REQUESTS_MAX: usize = 64;
 
-/// Maximum number of concurrent requests from one member: half of its connection's stream limit.
+/// Maximum number of concurrent requests from one member. It is half of the QUIC stream limit of a
+/// connection.
 pub(super) const REQUESTS_PER_MEMBER_MAX: usize = 16;
 
 /// Maximum total bytes of a channel's concurrent requests: twice the size of a subscription queue.
@@ -22,7 +23,7 @@ const BYTES_PER_MEMBER_MAX: usize = BYTES_MAX / 2;
 // A permit is taken as soon as a request is announced, so one member must not be able to take them all.
 const _: () = assert!(REQUESTS_PER_MEMBER_MAX < REQUESTS_MAX && BYTES_PER_MEMBER_MAX < BYTES_MAX);
 
-/// The permits of one channel.
+/// The accounting of one channel's concurrent requests, which issues their permits.
 #[derive(Debug, Default)]
 pub(super) struct Permits(Mutex<Taken>);
 
@@ -40,7 +41,8 @@ struct Sum {
 }
 
 impl Sum {
-    /// Returns the sum with one more request, or `None` if that exceeds `most`.
+    /// Returns the totals after adding one request of `bytes`, or `None` if they would exceed the limits in
+    /// `most`.
     fn with(self, bytes: usize, most: Self) -> Option<Self> {
         let more = Self { requests: self.requests + 1, bytes: self.bytes + bytes };
         (more.requests <= most.requests && more.bytes <= most.bytes).then_some(more)

@@ -12,12 +12,12 @@ use peerchannel_transport::{Connection, Path};
 use peerchannel_wire::NodeId;
 use tokio::sync::Notify;
 
-/// How long an unused connection stays open: longer than the delay between a refusal and the retry, or
-/// between a link's end and its replacement (a guess).
+/// How long an unused connection stays open (a guess). It is long enough for a retry after a refusal, or the
+/// replacement of a closed link, to reuse the connection.
 pub(crate) const LINGER: Duration = Duration::from_secs(2);
 
-/// Maximum number of connections per peer: one each way after simultaneous dials, plus those of a process
-/// that has since restarted.
+/// Maximum number of connections per peer. Simultaneous dials create one in each direction, and those of the
+/// peer's previous process may still be open after a restart.
 const CONNECTIONS_PER_NODE_MAX: usize = 4;
 
 /// The connections of a node.

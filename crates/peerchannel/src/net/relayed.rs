@@ -17,7 +17,7 @@ const RELAYS_MAX: usize = 3;
 /// The address and expected identity of a relay.
 #[derive(Debug, Clone)]
 pub(crate) struct RelayTarget {
-    /// The relay's UDP address. Unspecified if only a proxy can resolve `host`.
+    /// The relay's UDP address. It is the unspecified address if only a proxy can resolve `host`.
     pub(crate) address: SocketAddr,
     /// The name or IP address for the WebSocket fallback.
     pub(crate) host: String,
@@ -85,7 +85,8 @@ async fn connect(
     prefer_udp(udp, websocket, is_silence).await
 }
 
-/// Connects through the peer's relays or this node's own, using the first at which the peer answers.
+/// Connects to a peer through its relays or this node's own. Uses the first relay through which the peer
+/// answers.
 pub(super) async fn connect_through_relays(
     node: Arc<NodeState>,
     mesh: Arc<MeshEntry>,

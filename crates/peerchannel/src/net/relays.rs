@@ -1,7 +1,7 @@
-//! The relays of one mesh: sessions with other relays, and this node's own.
+//! The relays of one mesh: this node's sessions with other relays, and the relay that it runs itself.
 //!
-//! A *home* relay is one that this node advertises and accepts offers from. Sessions with the home relays
-//! of others are opened for a dial, and last as long as a path uses them.
+//! A *home* relay is one that this node advertises and accepts connection offers from. To dial a peer, this
+//! node also opens sessions with the peer's home relays. Such a session lasts as long as a path uses it.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,8 +11,9 @@ use peerchannel_nat::{Relay, RelayLimits, RelaySession, WeakRelaySession};
 use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
-/// Limits of a member's relay: the number of clients, and the bytes per second for each client (20 Mbit/s)
-/// and in total (50 Mbit/s). A guess at what a member that is not a dedicated server can spare.
+/// Limits of the relay that a member runs: the number of clients, the bytes per second for each client (20
+/// Mbit/s), and the total bytes per second (50 Mbit/s). They are a guess at what a machine other than a
+/// dedicated server can spare.
 const CLIENTS_MAX: usize = 256;
 const BYTES_PER_SECOND: u64 = 2_500_000;
 const TOTAL_BYTES_PER_SECOND: u64 = 6_250_000;
@@ -20,7 +21,8 @@ const TOTAL_BYTES_PER_SECOND: u64 = 6_250_000;
 /// Maximum number of queued home relay candidates. Further ones are dropped.
 const SUGGESTIONS_MAX: usize = 16;
 
-/// The session with the relay at one address. Locked while it is opened, so that dials share it.
+/// The session with the relay at one address. A dial holds the lock while it opens the session, so that
+/// concurrent dials share one session.
 pub(super) type Slot = Arc<tokio::sync::Mutex<WeakRelaySession>>;
 
 pub(crate) struct Relays {
@@ -34,7 +36,7 @@ pub(crate) struct Relays {
     suggestions: mpsc::Sender<SocketAddr>,
 }
 
-/// A home relay.
+/// A home relay: a relay that this node advertises and accepts connection offers from.
 #[derive(Debug, Clone)]
 pub(crate) struct Home {
     pub(crate) session: RelaySession,
@@ -57,8 +59,8 @@ impl Relays {
         self.homes.subscribe()
     }
 
-    /// Returns the home relays. If there are none but a directory service is expected to become one, waits
-    /// for it.
+    /// Returns this node's home relays. If there are none yet but a directory service is expected to become
+    /// one, waits until there is a home relay.
     pub(super) async fn await_homes(&self) -> Vec<Home> {
         let mut homes = self.homes();
         let ready = homes.wait_for(|homes| !homes.is_empty() || !self.has_service).await;
@@ -97,7 +99,7 @@ impl Relays {
         }
     }
 
-    /// Whether some home relay is reached by UDP, which is therefore not blocked.
+    /// Returns whether this node reaches any home relay over UDP, which shows that UDP is not blocked.
     pub(super) fn has_udp(&self) -> bool {
         self.homes.borrow().iter().any(|home| !home.session.is_websocket())
     }

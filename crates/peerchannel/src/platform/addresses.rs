@@ -8,7 +8,7 @@ use peerchannel_wire::limits::NODE_ADDRESSES_MAX;
 
 use crate::types::log_target;
 
-/// Addresses that only a default route leads to (RFC 5737, RFC 3849).
+/// Documentation addresses (RFC 5737, RFC 3849), which only the default route matches.
 const OUTSIDE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
@@ -16,9 +16,11 @@ const OUTSIDE: [IpAddr; 2] =
 const HOST_INTERNAL: [&str; 11] =
     ["docker", "br-", "podman", "virbr", "lxcbr", "lxdbr", "cni", "flannel", "vboxnet", "vmnet", "vEthernet"];
 
-/// Returns the addresses to advertise: the configured ones, else the bound address, else the interface
-/// addresses with the bound port. Link-local addresses are used only if there are no routable ones, as on a
-/// direct cable between two machines, and loopback only as a last resort.
+/// Returns the addresses to advertise. These are the configured addresses if there are any, or else the bound
+/// address, or else the interface addresses with the bound port.
+///
+/// Link-local addresses are used only if there are no routable ones, as on a direct cable between two
+/// machines. Loopback is the last resort.
 pub(crate) fn advertised(given: &[SocketAddr], listening: SocketAddr) -> Vec<SocketAddr> {
     if !given.is_empty() {
         return given.iter().copied().take(NODE_ADDRESSES_MAX).collect();
@@ -41,7 +43,8 @@ enum Rank {
     Ordinary,
     /// A bridge for containers or virtual machines, whose address is often the same on every host.
     HostInternal,
-    /// Kept as a candidate, because no event signals when the interface gets its carrier.
+    /// An interface that is down. It stays a candidate, because the OS sends no event when it gets its
+    /// carrier.
     Down,
 }
 
@@ -68,7 +71,8 @@ fn source_for(destination: IpAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// Whether an address is in the subnet of an interface, so that no NAT or firewall is on the way.
+/// Returns whether an address is in the subnet of a local interface, in which case no NAT or firewall is on
+/// the path.
 pub(crate) fn is_on_link(ip: IpAddr) -> bool {
     let contains = |interface: &Interface| match (&interface.addr, ip) {
         (IfAddr::V4(own), IpAddr::V4(ip)) => own.ip & own.netmask == ip & own.netmask,
@@ -78,9 +82,11 @@ pub(crate) fn is_on_link(ip: IpAddr) -> bool {
     Scope::of(ip) != Scope::Wide || interfaces().iter().any(contains)
 }
 
-/// Returns the addresses `found` after a network change, or `None` if their scope is narrower than `before`.
-/// A node never falls back to loopback, where peers would dial themselves, nor from routable to link-local
-/// addresses, which virtual interfaces always have.
+/// Returns the addresses to use after a network change: `found`, or `None` if `found` is empty or has a
+/// narrower scope than `before`.
+///
+/// A node never falls back to loopback, because peers would then dial themselves. Nor does it fall back from
+/// routable to link-local addresses, because virtual interfaces always have those.
 pub(crate) fn moved(before: &[SocketAddr], found: Vec<SocketAddr>) -> Option<Vec<SocketAddr>> {
     (!found.is_empty() && widest_scope(&found) >= widest_scope(before)).then_some(found)
 }
@@ -162,8 +168,8 @@ pub(crate) fn is_lost(listening: SocketAddr, of_machine: &[IpAddr]) -> bool {
     !listening.ip().is_unspecified() && !of_machine.is_empty() && !of_machine.contains(&listening.ip())
 }
 
-/// Returns whether an address is reachable from beyond its link. Only such addresses count for network
-/// changes, because link-local ones come and go with them.
+/// Returns whether an address is reachable from beyond its link. Network change detection ignores link-local
+/// addresses, because they come and go together with the routable ones.
 pub(crate) fn is_usable(ip: IpAddr) -> bool {
     !ip.is_unspecified() && Scope::of(ip) == Scope::Wide
 }

@@ -47,8 +47,9 @@ impl WallClock {
         millis(self.now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }
 
-    /// Returns the monotonic time that advances with this clock: tokio's for a custom clock, else the
-    /// system's, which keeps running while tokio's is paused.
+    /// Returns a monotonic time that advances at the same rate as this wall clock. A custom clock uses
+    /// tokio's time. The system clock uses the OS's monotonic time, which keeps running while tokio's is
+    /// paused.
     pub(crate) fn monotonic(&self) -> std::time::Instant {
         if self.0.is_some() { Instant::now().into_std() } else { std::time::Instant::now() }
     }

@@ -22,8 +22,8 @@ const QUIET: Duration = Duration::from_millis(500);
 /// Maximum wait for the end of a burst.
 const BURST_MAX: Duration = Duration::from_secs(3);
 
-/// How long the machine must have no address before that is reported. Connections survive 6 s of silence
-/// (docs/protocol.md section 1), and replugging a cable takes two.
+/// How long the machine must have no address before the watcher reports that. Connections survive 6 s of
+/// silence (docs/protocol.md section 1), and replugging a cable takes two seconds.
 const AWAY: Duration = Duration::from_secs(5);
 
 /// Minimum interval between reported changes. It limits how often a flapping interface makes each mesh query
@@ -80,8 +80,9 @@ fn system_events() -> io::Result<if_watch::tokio::IfWatcher> {
 
 #[cfg(not(peerchannel_omit = "network-events"))]
 impl Source for if_watch::tokio::IfWatcher {
-    /// Ignores the event's address, because on Linux a tunnel's event names its remote end. The addresses
-    /// present at startup also produce events.
+    /// Waits for the next OS event. Any event counts, including those for the addresses that are present at
+    /// startup. The event's address is ignored, because on Linux a tunnel's event carries the remote end's
+    /// address.
     async fn changed(&mut self) -> io::Result<()> {
         std::future::poll_fn(|context| self.poll_if_event(context)).await.map(drop)
     }

@@ -1,12 +1,12 @@
 //! Detects that the driver did not run because the machine slept or the process was stopped.
 //!
 //! If the monotonic clock keeps running (a stopped process; sleep on Windows), the driver wakes long after
-//! its deadline. If it stands still (sleep on Linux and macOS), the wall clock runs ahead of it. The core
-//! decides how to react.
+//! its deadline. If that clock stands still (sleep on Linux and macOS), the wall clock runs ahead of it. The
+//! core decides how to react.
 //!
-//! A stop is measured only by how far it outlasts the deadline, and an idle core's deadline can be seconds
-//! away. The driver therefore wakes every [`TICK`], so every stop of at least [`STOPPED`] plus one tick is
-//! reported.
+//! The driver can measure only the part of a stop that extends past its deadline, and an idle core's deadline
+//! can be seconds away. The driver therefore wakes every [`TICK`], which lets it detect every stop of at
+//! least [`STOPPED`] plus one tick.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,10 +15,11 @@ use tokio::time::Instant;
 
 use super::WallClock;
 
-/// The driver's wake interval, and thus the maximum by which a stop is underestimated.
+/// Maximum interval between wakeups of the driver. A stop of the process is underestimated by at most this
+/// much.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Compares both clocks from one wake to the next.
+/// Detects pauses by comparing the monotonic clock and the wall clock between wakeups of the driver.
 #[derive(Debug)]
 pub(crate) struct PauseWatch {
     tick: Instant,
@@ -37,8 +38,9 @@ impl PauseWatch {
         self.tick
     }
 
-    /// Records a wake from a wait until `deadline`. Returns how long the driver did not run, unless CPU load
-    /// could explain the delay. A forward step of the wall clock also counts, which is harmless.
+    /// Records a wakeup from a wait that was due to end at `deadline`. Returns how long the driver was
+    /// paused, or `None` if CPU load could explain the delay. A forward step of the wall clock also counts as
+    /// a pause, which is harmless.
     pub(crate) fn wake(&mut self, deadline: Instant) -> Option<Duration> {
         let (now, monotonic, wall) = (Instant::now(), self.clock.monotonic(), self.clock.now());
         let late = now.saturating_duration_since(deadline);

@@ -97,7 +97,8 @@ impl<E: std::error::Error> From<E> for Failure {
 #[derive(Debug, Clone, Error)]
 #[non_exhaustive]
 pub enum Missed {
-    /// Calls that can no longer be recovered.
+    /// A range of calls that the node has given up on. A call that turns up later may still be delivered,
+    /// once.
     #[error("{0}")]
     Gap(Gap),
     /// The number of calls that were dropped because the handler was too slow.

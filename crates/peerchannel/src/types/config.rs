@@ -9,9 +9,10 @@ use peerchannel_mesh::ConfigError;
 pub struct Config {
     /// Protocol settings: neighbor counts, message sizes, retention and timeouts.
     pub mesh: peerchannel_mesh::Config,
-    /// Maximum bytes queued in one subscription. Default 16 MiB (a guess); a message larger than the limit
-    /// counts as half of it. A full subscription drops its oldest items and reports their number. History may
-    /// use at most half of the limit.
+    /// Maximum bytes queued in one subscription. Default 16 MiB (a guess).
+    ///
+    /// A message that is larger than the limit is counted as half the limit. A full subscription drops its
+    /// oldest items and reports their number. History may use at most half of the limit.
     pub subscription_bytes: usize,
     /// Maximum number of items queued in one subscription. Default 65 536 (a guess).
     pub subscription_items: usize,

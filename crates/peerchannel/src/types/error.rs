@@ -71,7 +71,7 @@ pub enum Error {
     /// This node has left the mesh.
     #[error(transparent)]
     Left(#[from] Left),
-    /// The program's own I/O, so that one `Result` type is enough.
+    /// An I/O error of the application itself. This variant lets a program use a single `Result` type.
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// Leaving with messages that no custodian took.
@@ -199,7 +199,7 @@ pub enum JoinError {
         /// The mesh's name.
         mesh: String,
     },
-    /// A node option was given to a join on an existing node.
+    /// A node-level option, such as the listen address, was set when joining on an existing node.
     #[error("{option} is a node option: set it on `NodeOptions`, not on `join`")]
     OptionOfNode {
         /// The option.
@@ -245,7 +245,7 @@ pub enum PublishError {
     DatagramTooLarge {
         /// Its encoded size in bytes.
         size: usize,
-        /// The smallest limit of the current links in bytes.
+        /// The smallest datagram size limit among the current links, in bytes.
         limit: usize,
     },
     /// This node has left the mesh.
@@ -368,7 +368,7 @@ pub enum RequestError {
     /// There is no such member, or it is known to be gone.
     #[error(transparent)]
     Absent(#[from] peerchannel_mesh::DirectError),
-    /// No other member is known here.
+    /// This node knows no other member.
     #[error("no other member is known: `Mesh::wait_members` waits for them")]
     Nobody,
     /// The member could not be reached; the text gives the cause.

@@ -36,13 +36,13 @@ pub enum MeshEvent {
         /// Why the link closed; [`neighbor_loss_text`] formats it.
         reason: NeighborLoss,
     },
-    /// A member joined or came back: with a new epoch, or with the same one if it was only unreachable. The
-    /// latter is reported 10 s after its [`MemberDown`](Self::MemberDown) at the earliest.
+    /// A member joined or came back. A member that was only unreachable comes back with the same epoch, and
+    /// is reported no sooner than 10 s after its [`MemberDown`](Self::MemberDown).
     ///
-    /// Above `members_max` members the node keeps a sample, and events cover only the sample. Members that
-    /// enter or leave it because the mesh grew or shrank cause neither this event nor `MemberDown`, but
-    /// [`Mesh::members`](crate::Mesh::members) reflects them. For five minutes after the sample widens, joins
-    /// in the added part are not reported either.
+    /// In a mesh of more than `members_max` members, this node tracks only a sample, and events cover only
+    /// the sample. When the mesh grows or shrinks, members enter or leave the sample. That causes neither
+    /// this event nor `MemberDown`, but [`Mesh::members`](crate::Mesh::members) reflects it. For five minutes
+    /// after the sample widens, joins in the added part are not reported either.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -50,7 +50,8 @@ pub enum MeshEvent {
         name: MemberName,
         /// Its epoch.
         epoch: Epoch,
-        /// Whether it is suspended. A member that suspended before this node joined causes no other event.
+        /// Whether the member is suspended. If it suspended before this node joined, no separate event
+        /// reports that.
         suspended: bool,
         /// Its metadata; see [`Mesh::set_metadata`](crate::Mesh::set_metadata).
         metadata: Bytes,
@@ -81,8 +82,9 @@ pub enum MeshEvent {
         /// Whether it left, failed or was expelled.
         reason: MemberLoss,
     },
-    /// This node left the mesh, and no custodian acknowledged these messages of its own. They are lost
-    /// unless a member received them without acknowledging. One event per channel, at the end.
+    /// This node left the mesh before a custodian acknowledged these messages, which it had published. They
+    /// are lost unless a member received them without acknowledging. Reported once per channel, at the end of
+    /// the leave.
     Uncommitted {
         /// The channel.
         channel: ChannelName,
@@ -121,8 +123,8 @@ pub enum MeshEvent {
     },
     /// A limited-use ticket that this node created was revoked.
     TicketRevoked,
-    /// An address that this node was given does not answer, and is retried. Reported once, and again if the
-    /// outcome or the online state changes.
+    /// An address that this node was given does not answer. The node keeps retrying it. Reported once, and
+    /// again if the error or this node's online state changes.
     Unreachable {
         /// The dialed node, if known.
         node: Option<NodeId>,
@@ -131,7 +133,8 @@ pub enum MeshEvent {
         /// The network error.
         detail: String,
     },
-    /// A resolver does not answer, and is retried. Reported once until it or a fallback answers.
+    /// A resolver does not answer. The node keeps retrying it. The event is not repeated until the resolver
+    /// or a fallback has answered.
     ResolverFailed {
         /// The resolver, as it was given.
         resolver: String,
@@ -146,12 +149,12 @@ pub enum MeshEvent {
     /// This node did not run for a while: the machine slept, or the process was stopped. It reconnects to
     /// neighbors that dropped it meanwhile.
     Paused {
-        /// The estimated length of the pause: at least 2 s. The stop of a process is underestimated by up to
-        /// 1 s, or by more while the node is suspended.
+        /// The estimated length of the pause: at least 2 s. If the process was stopped, the estimate is up to
+        /// 1 s too short, or more if the node was suspended.
         lasted: Duration,
     },
-    /// The machine's addresses changed, or it has had none for 5 s, and the node checks its links. Reported
-    /// at most every 5 s.
+    /// The machine's addresses changed, or the machine has had no address for 5 s. The node checks its links
+    /// in response. Reported at most every 5 s.
     NetworkChanged {
         /// The addresses now advertised. Empty while the machine has no dialable address; the mesh then
         /// keeps the last ones.
@@ -205,8 +208,8 @@ pub enum MeshEvent {
     Left,
     /// The number of oldest events that were dropped because this subscription was read too slowly.
     Lagged(u64),
-    /// This node left the mesh, and no other custodian took these messages. Members that lack them may never
-    /// get them. The last member of a mesh reports all that it had in custody.
+    /// This node left the mesh, and no other custodian took over these messages. Members that lack them may
+    /// never get them. The last member to leave a mesh reports every message that it had in custody.
     HandoffFailed {
         /// The channel.
         channel: ChannelName,
@@ -228,8 +231,8 @@ pub enum MeshEvent {
         /// The epoch from now on.
         epoch: Epoch,
     },
-    /// Another running process uses this node's identity. Give each its own. Repeated about once a
-    /// minute while the conflict lasts.
+    /// Another running process uses this node's identity. Give each process its own identity. Repeated about
+    /// once a minute while the conflict lasts.
     IdentityConflict {
         /// The addresses of the other process.
         addresses: Vec<SocketAddr>,

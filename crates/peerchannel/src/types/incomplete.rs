@@ -1,4 +1,4 @@
-//! The report that a subscription may lack messages which no gap can name.
+//! The report that a subscription may be missing messages that the node cannot identify.
 
 use std::fmt;
 

@@ -74,7 +74,7 @@ pub struct Message {
     pub(crate) baseline: Option<Baseline>,
 }
 
-/// Whether a latest value was already read before the cursor was saved.
+/// Whether the subscriber had already read a key's latest value when its cursor was saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Baseline {
     Read,
@@ -132,7 +132,9 @@ impl fmt::Display for Message {
     }
 }
 
-/// A range of one publisher's messages that will not be delivered here.
+/// A range of one publisher's messages that this node has given up on.
+///
+/// A message that turns up later may still be delivered, once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -234,7 +236,8 @@ impl fmt::Display for Gap {
 pub enum Incoming {
     /// A message.
     Message(Message),
-    /// Messages that will never be delivered.
+    /// A range of messages that the node has given up on. A message that turns up later may still be
+    /// delivered, once.
     Gap(Gap),
     /// The number of oldest items that were dropped because this subscription was read too slowly.
     Lagged(u64),

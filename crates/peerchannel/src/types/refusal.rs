@@ -65,7 +65,7 @@ pub enum TicketRefusal {
     Revoked,
     /// The ticket has no uses left, or its inviter has left the mesh.
     UsedUp,
-    /// Only the ticket's inviter accepts it.
+    /// The ticket was presented to a member other than its inviter, and only the inviter accepts it.
     Elsewhere,
 }
 

@@ -52,10 +52,10 @@ pub struct NeighborInfo {
     pub path: Path,
     /// The link's round-trip time: the minimum of the latest few samples.
     pub rtt: Duration,
-    /// Whether this is a far link, to a randomly chosen node, as half of the links in a large mesh are. The
-    /// others are near links, to the nodes with the lowest round-trip times.
+    /// Whether this is a far link: a link to a randomly chosen node. In a large mesh, half of the links are
+    /// far. The others are near links, to the nodes with the lowest round-trip times.
     pub far: bool,
-    /// The number of messages that arrived from this neighbor first.
+    /// The number of messages whose first copy arrived from this neighbor.
     pub useful: u64,
     /// The number of duplicate messages that arrived from this neighbor.
     pub duplicates: u64,
@@ -130,15 +130,15 @@ pub struct MeshStats {
     pub bytes_out: u64,
     /// Bytes in the links' send queues.
     pub queue_bytes: u64,
-    /// Volatile messages not sent because they did not fit into a datagram or none could be
-    /// sent at that moment.
+    /// Volatile messages that were not sent, because they did not fit into a datagram or the link could not
+    /// send a datagram at that moment.
     pub datagrams_dropped: u64,
     /// Panics of the propagation filter.
     pub filter_panics: u64,
     /// Incoming requests refused because too many were pending; see
     /// [`Channel::requests`](crate::Channel::requests).
     pub requests_refused: u64,
-    /// Messages that running subscriptions got by catching up, because live delivery had missed them.
+    /// Messages that live delivery missed and that running subscriptions recovered later.
     pub recovered: u64,
     /// Incoming admissions that ended in a refusal; see
     /// [`MeshEvent::TurnedAway`](crate::MeshEvent::TurnedAway).
@@ -163,11 +163,11 @@ pub struct Ban {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Reached {
-    /// Members whose nodes have the message, excluding the publisher. It is a lower bound if all members are
-    /// honest, and zero while the message is not committed.
+    /// The number of members whose nodes have the message, excluding the publisher. It is a lower bound if
+    /// all members are honest, and zero while the message is not committed.
     pub members: usize,
-    /// Members that should have the message, excluding the publisher: those that have been active since
-    /// before the query. An estimate in a mesh of more than `members_max`.
+    /// The number of members that should have the message: those that have been active since before the
+    /// query, excluding the publisher. It is an estimate if the mesh has more than `members_max` members.
     pub of: usize,
 }
 

@@ -73,8 +73,8 @@ impl StoreOptions {
         self
     }
 
-    /// Archives nothing: the store holds only the outbox and ticket revocations. Default: only for a
-    /// [`Role::Transient`](crate::Role::Transient).
+    /// Disables archiving, so that the store holds only the outbox and ticket revocations. Default: archiving
+    /// is disabled only for a node with [`Role::Transient`](crate::Role::Transient).
     pub const fn outbox_only(mut self) -> Self {
         self.archives = false;
         self
@@ -93,11 +93,12 @@ impl StoreOptions {
         }
     }
 
-    /// Makes the outbox forget a retired archive, and not wait for it in this run even if it is a member.
-    /// [`Mesh::awaited_archives`](crate::Mesh::awaited_archives) gives the id. May be called repeatedly.
-    /// Default: none.
+    /// Stops the outbox from waiting for an archive that was shut down for good. In this run, the outbox
+    /// ignores the archive even if it is a member. [`Mesh::awaited_archives`](crate::Mesh::awaited_archives)
+    /// gives the id. May be called repeatedly. Default: none.
     ///
-    /// In a channel without another archive, messages that no reachable member has are then republished.
+    /// If a channel has no other archive, the outbox then republishes the messages that no reachable member
+    /// has.
     pub fn forget_archive(mut self, archive: StoreId) -> Self {
         self.forgotten.push(archive);
         self
@@ -117,7 +118,7 @@ impl StoreOptions {
     }
 }
 
-/// The state of a node's store. Counters run from the join.
+/// The state of a node's store. Its counters start at zero when the node joins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreStatus {
@@ -160,7 +161,7 @@ pub struct StoreStats {
     pub damaged_messages: u64,
     /// Latest values lost to damage and still missing.
     pub damaged_values: u64,
-    /// See [`Health::has_unidentified_loss`].
+    /// Whether the store has lost data that it cannot identify; see [`Health::has_unidentified_loss`].
     pub has_unidentified_loss: bool,
     /// Commits that were written and synced.
     pub syncs: u64,

@@ -303,7 +303,8 @@ async fn damaged_own_certificate_does_not_block_expulsion() {
     event(&mut at_ann, "expulsion", |e| matches!(e, MeshEvent::Expelled { .. })).await;
 }
 
-/// Asserts that `mesh` refuses a member, which has no CRL itself, as revoked.
+/// Asserts that `mesh` refuses a joining member because its certificate is revoked. The joining member has no
+/// CRL.
 async fn assert_revoked(mesh: &Mesh, authority: &Authority, number: u64) {
     authority.issue("eve", number, SystemTime::now() + DAY);
     let path = |name| authority.path(name);

@@ -7,7 +7,7 @@ use peerchannel::{Events, Incoming, Join, Mesh, MeshEvent, Message, Subscription
 
 pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// Prepares a node of an open mesh on loopback, whose resolver finds no peer.
+/// Prepares a loopback node of an open mesh. Its resolver finds no peers.
 pub(crate) fn join(mesh: &str) -> Join {
     on_loopback(mesh).open()
 }
@@ -49,8 +49,8 @@ async fn pair_of(join: fn(&str) -> Join, mesh: &str) -> (Mesh, Mesh) {
     (ann, bob)
 }
 
-/// Timeout after which a test counts as hung: five times the longest documented limit, the ten seconds of an
-/// admission.
+/// Timeout after which a test counts as hung. It is five times the longest documented limit, which is ten
+/// seconds for an admission.
 pub(crate) const HANG: Duration = Duration::from_secs(50);
 
 /// Awaits a future, and panics if it takes longer than `HANG`.
@@ -66,8 +66,8 @@ pub(crate) fn skip(name: &str, reason: &str) {
     file.write_all(format!("{name}: {reason}\n").as_bytes()).unwrap();
 }
 
-/// Records a measured duration and its documented limit. `cargo xtask test --timings` compares them, not this
-/// function, because other tests share the machine.
+/// Records a measured duration and its documented limit, for `cargo xtask test --timings` to compare. This
+/// function asserts nothing, because other tests share the machine.
 pub(crate) fn timing(name: &str, stated: Duration, measured: Duration) {
     let Some(file) = std::env::var_os("PEERCHANNEL_TIMINGS") else { return };
     let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();

@@ -189,7 +189,7 @@ impl World {
         elapsed
     }
 
-    /// Returns whether each of these nodes sees exactly these nodes as members.
+    /// Returns whether every node in `nodes` lists exactly `nodes` as its members.
     fn is_mesh(&self, nodes: Range<usize>) -> bool {
         let members = &self.members[nodes];
         let ids: BTreeSet<NodeId> = members.iter().map(|member| member.mesh.node_id()).collect();

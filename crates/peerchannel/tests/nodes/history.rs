@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::common::{join, next_message, pair, within};
 
-/// A resolver that returns its node only once `wait` becomes true.
+/// A resolver that withholds its answer until `wait` becomes true.
 #[derive(Debug)]
 struct GatedResolver {
     found: Found,
@@ -68,8 +68,9 @@ fn simulated(network: &Network, host: u8) -> Join {
         .resolver(format!("static:10.0.0.{}:1", host - 1))
 }
 
-/// Joins after a delay that exceeds any transit time. A message published shortly before a join may be
-/// delivered as new (docs/protocol.md section 4.16), and on a real clock "shortly" depends on the load.
+/// Joins after a delay that exceeds any message's transit time. Without the delay, a message published
+/// shortly before the join could be delivered as new (docs/protocol.md section 4.16). On a real clock, the
+/// delay needed depends on the machine's load.
 async fn join_late(join: Join) -> Mesh {
     tokio::time::sleep(Duration::from_secs(1)).await;
     join.await.unwrap()

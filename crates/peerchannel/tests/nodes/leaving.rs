@@ -35,7 +35,7 @@ async fn departure(events: &mut Events) -> Option<(Instant, MemberLoss)> {
     None
 }
 
-/// Covers the window in which Ann has accepted Bob's link but Bob has not yet received the reply.
+/// Covers the moment at which Ann has accepted Bob's link but Bob has not yet received the reply.
 #[tokio::test(start_paused = true)]
 async fn leave_during_link_setup_is_not_a_failure() {
     let mut departures = 0;
@@ -74,7 +74,8 @@ async fn message_sent_just_before_leave_arrives() {
     }
 }
 
-/// A filter blocks the driver, as a stopped process would, until both the leave and its grace period are over.
+/// A filter blocks the driver to simulate a stopped process. The stall outlasts both the leave timeout and
+/// its grace period.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stall_during_leave_still_reports_uncommitted_messages() {
     const LEAVE: Duration = Duration::from_millis(500);

@@ -112,7 +112,7 @@ async fn silent_member_behind_nat_is_disconnected() {
     assert_eq!(hub.status().await.unwrap().neighbors.len(), 1);
 }
 
-/// Control case: shows that the other tests depend on introductions.
+/// Control case: shows that the other tests in this file pass only because of introductions.
 #[tokio::test(start_paused = true)]
 async fn peers_behind_nats_are_unreachable_without_introductions() {
     let features = Features::from_bits(Features::SUPPORTED.bits() & !Features::INTRODUCTIONS.bits());

@@ -62,7 +62,7 @@ async fn forged_records_neither_block_join_nor_link_outsider() {
     assert!(stranger.status().await.unwrap().neighbors.is_empty());
 }
 
-/// Models a node that has a new identity while a resolver still lists the old one.
+/// Simulates a node that restarted with a new identity while a resolver still lists the old one.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_identity_record_does_not_prevent_later_link() {
     let (ann, _bob) = pair("old").await;

@@ -75,8 +75,8 @@ fn in_own_process(name: &str) -> bool {
     false
 }
 
-/// The filter for local messages runs on the driver, so it can block the driver during runtime shutdown. The
-/// driver then reliably finds its tasks cancelled, which is otherwise a race.
+/// Blocks the driver during runtime shutdown, using the filter for local messages, which runs on the driver's
+/// task. The driver then always finds its tasks cancelled. Without the filter, that would be a race.
 #[test]
 fn runtime_shutdown_while_joined_logs_no_error() {
     // The subscriber and the panic hook are global, and would record other tests' errors.

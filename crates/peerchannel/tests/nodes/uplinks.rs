@@ -70,7 +70,8 @@ impl Homes {
     }
 }
 
-/// Without striping the publisher uploads four copies, and five members get a quarter of the rate of two.
+/// Without striping, the publisher would upload four copies, and a mesh of five members would get a quarter
+/// of the throughput of a mesh of two.
 #[tokio::test(start_paused = true)]
 async fn striping_spreads_upload_across_the_members() {
     let two = Homes::new(2, 0.0).await.stream(1).await.unwrap();

@@ -34,7 +34,7 @@ impl World {
         Mesh::join(mesh).name(name).socket(socket).resolver("static:10.0.0.255:9")
     }
 
-    /// Prepares a node that knows only `known` and uses no referrals.
+    /// Prepares a node that can discover only the node `known`, because it ignores referrals.
     pub(crate) fn behind(&mut self, known: Option<&Mesh>, name: &str) -> Join {
         self.join(name).custom_resolver(SinglePeerResolver(known.map(Mesh::local_address)))
     }

@@ -16,11 +16,11 @@ impl Channel {
     /// Publishes a message to every member of the mesh. Each receives it exactly once and in this node's
     /// order, or gets a loss report.
     ///
-    /// Returns when the message is *accepted*: numbered, retained and queued for sending. It applies
-    /// backpressure, waiting while members that keep up (those that read 64 KiB/s, anywhere in the mesh) are
-    /// too far behind. Waiting callers are served in order. While there is no neighbor, messages are buffered
-    /// for the first one, up to `held_alone_bytes`, or with a [store](crate::Join::store) synced to its
-    /// outbox.
+    /// Returns when the message is *accepted*: numbered, retained and queued for sending. Under backpressure,
+    /// the call waits for any member of the mesh that is too far behind, provided that the member reads at
+    /// least 64 KiB/s. Waiting callers are served in order. While this node has no neighbor, it buffers
+    /// messages up to `held_alone_bytes`. A node with a [store](crate::Join::store) syncs them to its outbox
+    /// instead.
     ///
     /// Cancel safe: if the future is dropped, the message was either accepted or is not published at all.
     ///
@@ -99,20 +99,20 @@ impl Channel {
         Ok(Published::new((accepted, None), &self.driver))
     }
 
-    /// Publishes the value of a key. It is an ordinary message, but members also retain the last one of each
-    /// key for late joiners that ask for [`History::Latest`](crate::History::Latest). An empty payload
-    /// deletes the value.
+    /// Publishes the value of a key. It is an ordinary message, but members also retain the last message of
+    /// each key. Late joiners get these values with [`History::Latest`](crate::History::Latest). An empty
+    /// payload deletes the value.
     ///
     /// If two members set the same key, the later publish time wins. Keys have 1 to 64 bytes; an empty key
     /// means no key. Values use at most 5/8 of the mesh's retention (40 MiB by default), beyond which the
     /// least recently changed are evicted.
     ///
-    /// A value gets a later timestamp than the one it replaces, even if that is ahead of this node's clock.
-    /// To find such timestamps, the first call in a channel after connecting queries the archives and
-    /// neighbors, and a call within 3 s of the join waits up to that long for a neighbor.
-    /// [`stored`](Published::stored) and [`committed`](Published::committed) verify the timestamp, and
-    /// republish the value if it lost to one that existed before this call. Subscribers to all messages then
-    /// receive it twice.
+    /// The new value gets a later timestamp than the value it replaces, even if that timestamp is ahead of
+    /// this node's clock. To learn the existing timestamps, this node queries the archives and neighbors on
+    /// its first call in each channel after connecting. A call within 3 s of the join first waits up to 3 s
+    /// for a neighbor. [`stored`](Published::stored) and [`committed`](Published::committed) verify the
+    /// timestamp, and republish the value if it lost to one that existed before this call. Subscribers to all
+    /// messages then receive it twice.
     ///
     /// Cancel safe, as [`publish`](Self::publish).
     ///
@@ -152,13 +152,13 @@ impl Channel {
 
     /// Publishes like [`publish_keyed`](Self::publish_keyed), but from synchronous code such as a language
     /// binding. It needs no runtime context, and briefly takes the mesh's lock. A [`Filter`](crate::Filter)
-    /// runs under that lock, so calling this from one deadlocks.
+    /// runs under that lock, so calling this method from a filter deadlocks.
     ///
     /// Returns `None`, and publishes nothing, if the message cannot be accepted at once: under backpressure,
     /// while other publishers wait, and always with an outbox. Fall back to `publish_keyed` in that case.
     ///
-    /// It does not wait for the values of other members. If an existing value turns out to have a later
-    /// timestamp, this one is republished.
+    /// The call does not wait to learn the timestamps of other members' values. If an existing value turns
+    /// out to have a later timestamp, the node republishes the new value.
     ///
     /// # Errors
     /// As [`publish`](Self::publish).

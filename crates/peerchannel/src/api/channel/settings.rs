@@ -134,10 +134,10 @@ impl Channel {
         self.replace_filter(None).await
     }
 
-    /// Sets the priority of this node's messages in the channel relative to its other channels, from the
-    /// next message on. [`Priority::Background`] yields to all other traffic, here and on every link to the
-    /// subscribers, except to messages above 32 KiB, with which it shares a lane. A backup thus does not
-    /// delay a chat. Each publisher sets the priority of its own messages.
+    /// Sets the priority of this node's messages in the channel relative to its other channels, from the next
+    /// message on. [`Priority::Background`] yields to other traffic, on this node and on every link to the
+    /// subscribers, so a backup does not delay a chat. It does not yield to messages above 32 KiB, which use
+    /// the same lane. Each publisher sets the priority of its own messages.
     ///
     /// Returns once it is in effect.
     ///

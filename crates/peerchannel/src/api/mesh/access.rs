@@ -38,9 +38,9 @@ impl Mesh {
     /// [`Join::ticket`](crate::Join::ticket). Anyone who has the text can use it until `lifetime` is over, at
     /// most 30 days, or until it is [revoked](Self::revoke_ticket).
     ///
-    /// With `uses`, at most 1000, it admits that many nodes, each any number of times. This node counts
-    /// them, so only this node accepts the ticket, and only until it leaves. Without `uses`, every member
-    /// accepts it.
+    /// `uses` limits how many distinct nodes the ticket admits, and is at most 1000. Each of those nodes may
+    /// use the ticket repeatedly. This node counts the uses, so no other member accepts the ticket, and it
+    /// ends when this node leaves. Without `uses`, every member accepts it.
     ///
     /// A node that joins by ticket is a full member, and can invite others.
     ///
@@ -155,13 +155,13 @@ impl Mesh {
     }
 
     /// Changes the mesh password without leaving the mesh. Every member must do so within `overlap` of the
-    /// first. During the overlap this node uses the new password and also accepts the previous one.
-    /// Afterwards every linked node must prove the new one, or loses its links.
+    /// first member's change. During the overlap this node uses the new password and also accepts the
+    /// previous one. Afterwards every linked node must prove the new one, or loses its links.
     ///
     /// A second change during the overlap ends the first: only the last two passwords are accepted.
     ///
-    /// Called with the current password, it shortens the overlap to `overlap` if that ends sooner. Zero ends
-    /// it at once, to expel a member immediately.
+    /// Calling this method with the current password can shorten a running overlap to `overlap`, but not
+    /// extend it. Zero ends the overlap at once, to expel a member immediately.
     ///
     /// Takes about 0.2 s. Dropping the future before that changes nothing.
     ///

@@ -78,9 +78,9 @@ impl Mesh {
     }
 
     /// Leaves the mesh gracefully, within 2 s. It spends up to one second (`leave_timeout`) looking for a
-    /// custodian for this node's messages and those in its custody; [`events`](Self::events) report those
-    /// that no custodian took. Every handle, channel and subscription ends with it. Leaving twice is
-    /// harmless. Dropping the future does not cancel leaving.
+    /// custodian for this node's messages and for other publishers' messages in its custody;
+    /// [`events`](Self::events) reports the messages that no custodian took. Leaving ends every handle,
+    /// channel and subscription. Leaving twice is harmless. Dropping the future does not cancel leaving.
     ///
     /// # Examples
     /// ```

@@ -12,10 +12,10 @@ use crate::types::{Left, MemberInfo, MeshSize, MetadataError};
 
 /// Members and presence.
 impl Mesh {
-    /// Lists the members that this node knows, including itself and those that recently left or failed.
-    /// Above `members_max` members the list is a sample, which [`size`](Self::size) reports. Right after
-    /// joining it holds only this node; [`wait_members`](Self::wait_members) waits for the others.
-    /// Cancel safe.
+    /// Lists the members that this node knows, including itself and those that recently left or failed. In a
+    /// mesh of more than `members_max` members, the list is only a sample; [`size`](Self::size) reports
+    /// whether it is complete. Right after joining, the list holds only this node;
+    /// [`wait_members`](Self::wait_members) waits for the others. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -93,8 +93,8 @@ impl Mesh {
     }
 
     /// Replaces this node's metadata, such as a role, a presence text or a version. It is limited to 512
-    /// bytes, because every member stores it; members of the first release do not see it. Changes within
-    /// 100 ms are coalesced, and more than one a second may take seconds to spread.
+    /// bytes, because every member stores it; members of the first release do not see it. Changes within 100
+    /// ms are coalesced, and changes that come faster than one per second may take seconds to spread.
     ///
     /// Other members get [`MeshEvent::MemberChanged`](crate::MeshEvent::MemberChanged), and find it in
     /// [`members`](Self::members). Cancel safe: it takes full effect or none.

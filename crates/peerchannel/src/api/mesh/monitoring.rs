@@ -44,8 +44,9 @@ impl Mesh {
         }
     }
 
-    /// Returns the archives that the [outbox](crate::Join::store) is waiting for. If one is retired, pass it
-    /// to [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
+    /// Returns the archives that the [outbox](crate::Join::store) is waiting for. If one of them has been
+    /// shut down for good, pass its id to
+    /// [`StoreOptions::forget_archive`](crate::StoreOptions::forget_archive) in the next run.
     #[must_use]
     pub fn awaited_archives(&self) -> Vec<crate::types::StoreId> {
         self.driver.durable().awaited_archives()
@@ -114,8 +115,8 @@ impl Mesh {
         Inspector::new(self.driver.clone(), member)
     }
 
-    /// Tests UDP to the mesh's directory services, relays and a few members, and classifies the NAT in front
-    /// of this node. Takes about 2 s if one of them is silent. Cancel safe.
+    /// Tests UDP connectivity to the mesh's directory services, relays and a few members, and classifies the
+    /// NAT in front of this node. Takes about 2 s if one of these hosts does not answer. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].

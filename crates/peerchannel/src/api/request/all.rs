@@ -55,9 +55,9 @@ impl<T> RequestAll<T> {
         self
     }
 
-    /// Sets the number of replies that is enough. Once it is reached, the request returns and cancels the
-    /// rest. It fails with [`RequestError::NoQuorum`] as soon as the number can no longer be reached.
-    /// Default: no quorum, so it waits for all members and does not fail if some do not answer.
+    /// Sets the number of replies to wait for. Once that many have arrived, the request returns and cancels
+    /// the outstanding requests. It fails with [`RequestError::NoQuorum`] as soon as the number can no longer
+    /// be reached. Default: no quorum, so it waits for all members and does not fail if some do not answer.
     ///
     /// # Examples
     /// ```

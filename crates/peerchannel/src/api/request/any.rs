@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{InFlight, Reply, RequestFuture, RequestSpec};
 use crate::types::RequestError;
 
-/// The next member is tried after the timeout divided by this number, so that three unresponsive members
-/// cannot use up the timeout (a guess).
+/// Divisor of the request timeout that gives the delay before the next member is tried. It keeps three
+/// unresponsive members from using up the whole timeout (a guess).
 const HEDGE_DIVISOR: u32 = 4;
 
 /// A request to any member: set options, then `.await` the first reply and its sender.

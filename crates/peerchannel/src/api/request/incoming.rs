@@ -57,7 +57,7 @@ impl IncomingRequest {
         Ok(exchange::reply(&mut self.stream, Ok(&reply)).await?)
     }
 
-    /// Fails the request with a reason, of which the requester gets up to 1 KiB as
+    /// Fails the request. The requester receives up to 1 KiB of `reason` as
     /// [`RequestError::Failed`](crate::RequestError::Failed).
     ///
     /// Dropping the future before the reason is sent notifies the requester that there is no reply.
@@ -124,8 +124,8 @@ impl Requests {
     /// Waits for the next request; `None` once this node has left the mesh, or a later listener has replaced
     /// this one. Cancel safe.
     ///
-    /// Up to 64 requests with 32 MiB may be pending at a time, and 16 with 16 MiB per member. Further ones
-    /// are refused as busy.
+    /// At most 64 requests totaling 32 MiB may be pending at a time. One member may have at most 16 of them,
+    /// totaling 16 MiB. Further ones are refused as busy.
     pub async fn next(&mut self) -> Option<IncomingRequest> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }

@@ -19,11 +19,11 @@ pub(crate) struct Local<'a> {
     pub(crate) identity: &'a Identity,
     /// Set if the mesh uses certificates.
     pub(crate) certification: Option<&'a Certification>,
-    /// Set if the node listens on a port of this machine.
+    /// The listen address, if the node is bound to a port of this machine.
     pub(crate) listening: Option<SocketAddr>,
 }
 
-/// The resolvers of a mesh at which nodes behind NATs can meet.
+/// The resolvers of a mesh that also help with NAT traversal.
 #[derive(Clone)]
 pub(crate) struct Rendezvous {
     pub(crate) mesh: MeshKey,
@@ -36,9 +36,9 @@ pub(crate) struct Rendezvous {
 /// A directory service.
 #[derive(Clone)]
 pub(crate) struct Service {
-    /// Never empty.
+    /// The addresses of the service's instances. Never empty.
     pub(crate) instances: Vec<ServiceAddress>,
-    /// The node key that last proved the service's name.
+    /// The id of the node that most recently authenticated as this named service.
     pub(crate) proven_key: watch::Receiver<Option<NodeId>>,
 }
 
@@ -94,8 +94,8 @@ impl ResolverChoice {
 }
 
 impl CheckedChoice {
-    /// Adds the directory services that tickets name. A service identified by name is added only if the mesh
-    /// has authorities.
+    /// Adds the directory services that are listed in the tickets among `choices`. A service that is
+    /// identified by name is added only if the mesh has CAs to verify that name.
     pub(crate) fn add_directories_of_tickets(choices: &mut Vec<Self>, has_authorities: bool) {
         let named: Vec<ResolverUri> = choices
             .iter()

@@ -49,7 +49,8 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Constructs the resolvers without using the network. `password` is set if this node knows the mesh's.
+    /// Constructs the resolvers without using the network. `password` is the mesh's password, if this node
+    /// knows it.
     pub(super) fn open(
         mesh: &MeshId,
         choices: Vec<CheckedChoice>,
@@ -106,7 +107,7 @@ impl Discovery {
         });
     }
 
-    /// Moves the registrations to the location that is derived from the new password.
+    /// Derives the resolver secrets from a new password, and registers this node again under them.
     pub(super) fn replace_secret(&self, password: &StretchedPassword) {
         for (secret, new) in self.secrets.iter().zip(secrets_of(password).cycle()) {
             secret.send_replace(new);

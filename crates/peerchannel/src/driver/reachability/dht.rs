@@ -1,7 +1,7 @@
-//! Lets NATed nodes meet through the DHT alone, without a relay to introduce them.
+//! NAT traversal through the DHT alone, without a relay to introduce the nodes.
 //!
-//! Each publishes the address that DHT nodes observe, looks the others up, and keeps its NAT open for them.
-//! A dial of either side then gets through.
+//! Each node publishes its address as DHT nodes observe it, looks up the other members, and keeps holes in
+//! its NAT open for them. A dial from either side then gets through.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::net::{Exposure, Home, MeshEntry, NodeState};
 /// Interval between refreshes of NAT mappings and holes: half of the shortest common UDP timeout.
 const REFRESH: Duration = Duration::from_secs(10);
 
-/// Bounds of the interval between lookups, which is a quarter of the time since joining. Early lookups are
-/// frequent because peers that plan to meet start at about the same time.
+/// Minimum and maximum interval between lookups. Within these bounds, the interval is a quarter of the time
+/// since joining. Early lookups are frequent because peers that plan to meet start at about the same time.
 const LOOKUP_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
 /// Maximum number of nodes per lookup: the capacity of the DHT's slots.
@@ -46,7 +46,8 @@ impl Meeting {
         tokio::join!(self.observe(&observed), self.keep_holes_open(mesh, observed.subscribe()));
     }
 
-    /// Returns whether this node is neither directly reachable nor has a relay.
+    /// Returns whether this node needs the DHT for NAT traversal: it is not directly reachable and has no
+    /// relay.
     fn is_needed(&self) -> bool {
         !self.exposure.borrow().is_reachable() && self.homes.borrow().is_empty()
     }

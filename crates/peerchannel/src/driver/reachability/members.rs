@@ -1,4 +1,4 @@
-//! Keeps sessions with reachable members while this node cannot be dialed itself.
+//! Maintains relay sessions with reachable members while this node cannot be dialed directly.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::net::{Exposure, Home, MeshEntry, NodeState, RelayTarget, relay_session};
 use crate::platform::addresses;
 
-/// Target number of home relays, including services. With two, either may fail.
+/// Target number of home relays (the relays that this node advertises), including directory services. With
+/// two, the node stays reachable if one fails.
 const HOMES_WANTED: usize = 2;
 
 /// Maximum number of relay candidates. The oldest is evicted.
@@ -26,7 +27,8 @@ struct Known {
     address: RelayAddress,
     due: Instant,
     backoff: Duration,
-    /// Whether the relay has ever reported itself reachable. After a restart it may not know that yet.
+    /// Whether the relay has ever reported itself as reachable. This is remembered because a restarted relay
+    /// may not yet know that it is reachable.
     was_home: bool,
 }
 
@@ -89,8 +91,8 @@ async fn when_due(next: Option<(Instant, usize)>) -> Option<usize> {
     Some(index)
 }
 
-/// Adds a relay candidate. A member on the local network is skipped, because it is behind the same NAT, if
-/// any.
+/// Adds a relay candidate. Skips members on the local network, because they are behind the same NAT as this
+/// node, if there is one.
 fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
     let Some(address) = RelayAddress::new(address) else { return };
     if let Some(relay) = known.iter_mut().find(|relay| relay.address == address) {
@@ -104,7 +106,8 @@ fn remember(known: &mut VecDeque<Known>, address: SocketAddr) {
     }
 }
 
-/// Uses a member as a home relay until the session ends. Returns its address and whether it became a home.
+/// Opens a relay session with a member and, if the member is reachable, advertises it as a relay until the
+/// session ends. Returns `address` and whether the member was used as a relay.
 async fn use_as_home(
     node: Arc<NodeState>,
     mesh: Arc<MeshEntry>,

@@ -26,7 +26,8 @@ use crate::types::RelayInfo;
 
 pub(crate) use self::probe::NetworkProbe;
 
-/// Maximum numbers of directory services used as relays, and of relays advertised.
+/// Maximum number of directory services used as relays (`SERVICES_MAX`), and of relays advertised
+/// (`ADVERTISED_MAX`).
 const SERVICES_MAX: usize = 2;
 const ADVERTISED_MAX: usize = 3;
 
@@ -34,14 +35,14 @@ pub(super) struct Reachability {
     node: Arc<NodeState>,
     rendezvous: Rendezvous,
     homes: watch::Receiver<Vec<Home>>,
-    /// `None` for a node without NAT traversal.
+    /// What is known about whether others can dial this node. `None` for a node without NAT traversal.
     exposure: Option<watch::Receiver<Exposure>>,
     /// This node's addresses as DHT nodes observe them.
     observed_by_dht: watch::Receiver<Vec<SocketAddr>>,
     tasks: JoinSet<()>,
 }
 
-/// See [`Reachability::changes`].
+/// A watcher for changes of this node's relays and public addresses; see [`Reachability::changes`].
 pub(super) struct Changes {
     homes: watch::Receiver<Vec<Home>>,
     exposure: Option<watch::Receiver<Exposure>>,
@@ -164,8 +165,8 @@ pub(super) fn first_addresses(candidates: &[Candidate]) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// Orders an address list so that its first four entries, which is all that DHT slots keep, hold a public
-/// address, a local one and a relay.
+/// Builds the list of addresses to advertise. A DHT record stores only the first four entries, so the list
+/// starts with a public address, a local address and the relays.
 fn compose(
     local: &[SocketAddr],
     mapped: Option<SocketAddr>,

@@ -1,4 +1,4 @@
-//! Keeps a session with the relay of one directory service, at whichever of its instances answers.
+//! Maintains a relay session with one directory service, using whichever of its instances answers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -93,7 +93,7 @@ async fn connect_to_host(
     first(attempts).await
 }
 
-/// Completes when a session over a WebSocket could use UDP, which hole punching needs.
+/// Completes when the relay of a WebSocket session becomes reachable over UDP. Hole punching needs UDP.
 async fn udp_works_again(node: &NodeState, home: &Home) {
     if let Some(address) = home.address.filter(|_| home.session.is_websocket()) {
         // A whole handshake, since some firewalls pass UDP but filter QUIC.

@@ -1,4 +1,4 @@
-//! Running subscriptions recover messages from archives that live delivery missed.
+//! Tests that running subscriptions recover from archives the messages that live delivery missed.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, on, publish};
 use crate::world::{World, within};
 
-/// Number of 1 KB messages that exceeds the retention of [`small`].
+/// A number of 1 KB messages that is too large for the retention limit of the [`small`] configuration.
 const MANY: u32 = 2500;
 
 fn small() -> Config {
@@ -21,8 +21,8 @@ fn small() -> Config {
     config
 }
 
-/// Starts an archive, a publisher and a reader, with a stalled subscription whose backlog no node retains in
-/// memory.
+/// Starts an archive, a publisher and a reader. Also returns a subscription of the reader that has fallen so
+/// far behind that no node retains its backlog in memory.
 async fn stalled(
     world: &mut World,
     disk: &SimulatedDisk,

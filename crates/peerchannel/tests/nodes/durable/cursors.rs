@@ -20,7 +20,7 @@ use crate::world::{World, next_message, within};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// A number of streams that exceeds one page of a scan.
+/// A number of streams that is too large for an archive to list in one response.
 const MANY: u32 = 1300;
 
 /// Base time shared by all disks, so that they get identical stream ids.
@@ -37,8 +37,8 @@ fn fill(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration) {
     fill_runs(disk, numbers, age, |_| None);
 }
 
-/// Like [`fill`], but `follows` can make a publisher the next outbox run after the publisher of an earlier
-/// number.
+/// Stores numbers like [`fill`], but can chain their publishers as successive runs of one outbox. `follows`
+/// maps a number to the number of the preceding run, if there is one.
 fn fill_runs(disk: &SimulatedDisk, numbers: Range<u32>, age: Duration, follows: fn(u32) -> Option<u32>) {
     let mesh = peerchannel_security::mesh_id(&MeshName::new("m").unwrap(), CredentialKind::Open);
     let store =
@@ -129,8 +129,8 @@ async fn cursor_stays_small_when_runs_follow_pruned_runs() {
 /// The first number of the backlog in [`check_run_order`].
 const LATER: u32 = 50_000;
 
-/// Stores a backlog of `count` runs, then the older runs `0..20`, and checks that a first history delivers each
-/// run after the stored run that it follows.
+/// Checks that history delivers each outbox run after its predecessor, if the predecessor is stored. The
+/// archive first stores a backlog of `count` runs, and then the older runs `0..20`.
 async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
     for is_alone in [true, false] {
         let (mut world, disk) = (World::new(), SimulatedDisk::default());

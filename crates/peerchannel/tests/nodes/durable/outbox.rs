@@ -213,8 +213,8 @@ async fn reconnected_readers_get_outbox_runs_in_order() {
     }
 }
 
-/// Checks that a message is delivered only once if it reaches a reader but no archive, and the reader is
-/// disconnected while the publisher's next run finds an archive.
+/// Checks that a resent message is delivered only once. The message first reaches a reader but no archive.
+/// The publisher then restarts and sends it to an archive while the reader is disconnected.
 async fn check_sent_once(configure: fn(Join) -> Join, is_queued: bool, padding: usize) {
     let (mut world, disk, mut outbox) = (World::new(), SimulatedDisk::default(), SimulatedDisk::default());
     let payload = format!("0{}", " ".repeat(padding));
@@ -300,7 +300,8 @@ async fn crash_creates_no_duplicates_in_disjoint_archives() {
     }
 }
 
-/// Returns the disks of a stopped archive and of an outbox that has one sent and one queued message in `c`.
+/// Returns two disks: that of a stopped archive, and that of an outbox with one sent and one queued message
+/// in channel `c`.
 async fn outbox_without_its_archive(world: &mut World) -> (SimulatedDisk, SimulatedDisk) {
     let (disk, outbox) = (SimulatedDisk::default(), SimulatedDisk::default());
     let only_c = on(&disk).keep("c".parse().unwrap(), Limits::default());

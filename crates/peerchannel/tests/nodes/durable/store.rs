@@ -13,7 +13,8 @@ use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, o
 use crate::common::event;
 use crate::world::{World, within};
 
-/// First of a series of numbers whose digits occur nowhere else on a disk.
+/// The first of a series of payload numbers. Their digits occur nowhere else on a disk, so a test can search
+/// for them.
 const FIRST: u32 = 777_777_000;
 
 /// Flips the byte that lies `before` bytes ahead of a stored number.
@@ -112,7 +113,7 @@ async fn damaged_batch_is_a_gap_until_repaired() {
     assert_eq!((health.messages, health.damaged_messages, health.damage_count), (3, 0, 2));
 }
 
-/// Expects the three numbers, with a gap for the damaged one.
+/// Asserts that the reader's history covers the three stored numbers, with a gap in place of `damaged`.
 async fn expect_damage(reader: &Mesh, damaged: u32) {
     let mut all = history(reader, "c", ALL).await;
     expect(&mut all, FIRST..damaged).await;
@@ -190,7 +191,7 @@ async fn an_unidentified_loss_is_reported_and_fetched_again() {
     assert_eq!((health.messages, health.has_unidentified_loss), (3, true), "only the operator can tell");
 }
 
-/// Lets a new archive copy `original`, stops both, and returns the restarted copy.
+/// Starts a new archive that copies `original`, then stops both. Restarts the new archive and returns it.
 async fn replace(world: &mut World, original: Mesh) -> Mesh {
     let disk = SimulatedDisk::default();
     let copy = join_via(&original, world.join("copy").store_with(on(&disk))).await;

@@ -1,7 +1,7 @@
-//! Latest values are convergent registers.
+//! Tests that the latest value of each key converges on all nodes.
 //!
-//! Unless it is given one, a node's wall clock starts at the real time and then follows virtual time, so a
-//! node that has run for a while is ahead of a new one.
+//! By default, a node's wall clock starts at the real time and then follows virtual time. The clock of a node
+//! that has run for a while is therefore ahead of a new node's.
 
 use std::time::Duration;
 

@@ -32,7 +32,8 @@ pub(crate) struct Measured {
 pub(crate) struct Row {
     pub(crate) name: &'static str,
     pub(crate) value: f64,
-    /// Whether the model must match this metric. Other metrics vary too much between runs.
+    /// Whether the simulator's result must match the full stack's for this metric. Other metrics vary too
+    /// much between runs.
     pub(crate) must_agree: bool,
 }
 

@@ -25,8 +25,8 @@ const MODEL_TOLERANCE: f64 = 0.15;
 /// Maximum bytes per second that an idle node with eight neighbors may send, including IP and UDP headers.
 const IDLE_BYTES_MAX: f64 = 450.0;
 
-/// Relative allowance for random variation in idle traffic. Dials cause a quarter of that traffic, and
-/// sixty-four nodes make only about three hundred in ten minutes.
+/// Relative tolerance for random variation in idle traffic. Dials cause a quarter of that traffic, and their
+/// count is noisy: sixty-four nodes dial only about three hundred times in ten minutes.
 const IDLE_TOLERANCE: f64 = 0.05;
 
 /// Returns the seed from `PEERCHANNEL_SEED`, or 1 by default.

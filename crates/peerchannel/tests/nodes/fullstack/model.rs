@@ -51,8 +51,8 @@ fn plan(seed: u64) -> Plan {
     }
 }
 
-/// Runs the model several times and averages the metrics, so that its random variation does not add to that
-/// of the full stack.
+/// Runs the simulator several times and averages the metrics. Averaging keeps the simulator's random
+/// variation out of the comparison with the full stack.
 pub(crate) fn model(seed: u64) -> Measured {
     let runs = (seed..seed + RUNS).map(|seed| {
         let outcome = World::run(plan(seed)).unwrap();

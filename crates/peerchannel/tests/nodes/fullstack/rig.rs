@@ -32,7 +32,8 @@ pub(crate) struct Member {
     pub(crate) mesh: Mesh,
     pub(crate) id: NodeId,
     _node: Node,
-    /// Tasks whose subscriptions keep the mesh joined, so they must end when the member crashes.
+    /// The tasks that record the member's events. Their subscriptions keep the mesh joined, so they must end
+    /// when the member crashes.
     _observers: JoinSet<()>,
 }
 

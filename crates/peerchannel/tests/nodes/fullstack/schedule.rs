@@ -27,8 +27,8 @@ pub(crate) const TREES: bool = false;
 pub(crate) const SETTLED: u64 = 45;
 /// Start and end of publishing, in seconds.
 pub(crate) const TRAFFIC: (u64, u64) = (50, 70);
-/// Start and end of the idle period in seconds, during which digests are exchanged at their longest interval.
-/// It is long enough to give tasks that run every five or ten minutes their proper weight.
+/// Start and end of the idle period, in seconds. Nodes exchange digests at their longest interval during this
+/// period. It is long enough for a representative average of tasks that run every five or ten minutes.
 pub(crate) const IDLE: (u64, u64) = (190, 790);
 /// Time of the first crash and interval between crashes in seconds, and the number of crashes.
 pub(crate) const CRASHES: (u64, u64, u64) = (IDLE.1, 15, 4);

@@ -1,4 +1,5 @@
-//! One random schedule: subscribers that pause, members that restart, and waves of one-shot publishers.
+//! Runs one random scenario with subscribers that pause, members that restart, and waves of one-shot
+//! publishers.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use super::world::{World, address, ms};
 /// How long a publisher waits for a commit, as on the command line.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longer than all pauses of a subscriber together, so that a handoff can always succeed.
+/// Timeout for handing messages to a custodian on leave. It exceeds the sum of a subscriber's pauses, so that
+/// a handoff can always succeed.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Seconds to wait for the last deliveries: two rounds of the slowest resolver queries.

@@ -23,7 +23,7 @@ const CHILD: &str = "PEERCHANNEL_CHILD_SEED";
 const RESULT: &str = "lifecycle result:";
 
 pub(super) struct Runs<F> {
-    /// The test's path below this module's parent.
+    /// The name of the test, as a path relative to this module's parent.
     test: &'static str,
     run: F,
 }

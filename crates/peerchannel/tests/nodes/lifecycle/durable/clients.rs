@@ -42,8 +42,8 @@ pub(super) async fn latecomer(site: &Site) {
     site.oracle.late_reader_started(old);
 }
 
-/// Publishes one message in each of `channels` channels, which creates enough streams for cursors to drop
-/// positions.
+/// Publishes one message in each of `channels` channels. That creates so many streams that cursors must prune
+/// their per-stream positions.
 pub(super) async fn burst(site: &Site, channels: u16) {
     if channels == 0 || !site.pause(30_000).await {
         return;
@@ -65,8 +65,8 @@ pub(super) async fn burst(site: &Site, channels: u16) {
     mesh.leave().await;
 }
 
-/// Runs short-lived readers that each resume the previous one's cursor. Returns the start for the next
-/// reader.
+/// Runs a series of short-lived readers, each of which resumes from the previous reader's cursor. Returns the
+/// `History` with which the next reader should start.
 pub(super) async fn cursor_runs(site: &Site) -> History {
     let mut history = History::Last(u32::MAX);
     while site.pause(10_000).await {

@@ -69,7 +69,7 @@ impl<'a> Archives<'a> {
         }
     }
 
-    /// Flips a nonzero byte in the first archive's store, which the schedule is allowed to lose.
+    /// Flips a nonzero byte in the first archive's store. That is the one store whose data the test may lose.
     fn flip_byte(&self) {
         let disk = &self.disks[0];
         let mut content = vec![0; usize::try_from(disk.size().unwrap()).unwrap()];

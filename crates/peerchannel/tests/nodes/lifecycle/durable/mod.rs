@@ -1,5 +1,5 @@
-//! One random schedule with archives: writers and readers of every kind, under faults of disks, processes
-//! and the network.
+//! Runs one random scenario with archives and every kind of writer and reader, while injecting disk, process
+//! and network faults.
 
 mod clients;
 mod faults;
@@ -34,11 +34,12 @@ const SKEW_MAX_S: u64 = 3 * 24 * 3600;
 
 const FAULTS_FOR: Duration = Duration::from_secs(45);
 
-/// Seconds to wait for the last deliveries. Exceeds the time for which readers wait for a wiped store.
+/// Maximum wait for the last deliveries, in seconds. It is longer than readers wait for an archive whose
+/// store was wiped.
 const SETTLE_MAX: u64 = 750;
 
-/// Seconds without a violation after which a run ends. Duplicates and queued values may still be in flight
-/// until then.
+/// Seconds that must pass without a violation before a run ends. The wait lets duplicates and queued values
+/// that are still in flight arrive.
 const QUIET_FOR: u64 = 5;
 
 /// State shared by the actors of one run.

@@ -35,8 +35,8 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
-    /// The number of the last payload before [`Reader::LatePlain`] subscribed, and the payloads that had
-    /// arrived well before then.
+    /// The state when [`Reader::LatePlain`] subscribed: the number of the last payload published, and the
+    /// payloads that had arrived well before.
     late_start: Option<(u64, Vec<String>)>,
     /// Whether the clock of the outbox's machine was stepped.
     outbox_dates_jump: bool,
@@ -72,7 +72,8 @@ impl Oracle {
         self.0.lock().unwrap().queued.push(payload);
     }
 
-    /// Stops expecting the queued payloads: an outbox waits for only one archive, which may be the lost one.
+    /// Records the loss of a store, and stops expecting the payloads that were queued in an outbox. An outbox
+    /// waits for only one archive, which may be the lost one.
     pub(super) fn store_lost(&self) {
         self.0.lock().unwrap().queued.clear();
     }
@@ -123,8 +124,8 @@ impl Oracle {
 }
 
 impl Records {
-    /// Checks that a reader got every due message once and in order. A loss report does not excuse a missing
-    /// message, because every archive eventually returns.
+    /// Checks that a reader got every message that it should have, once and in order. A loss report does not
+    /// excuse a missing message, because every archive eventually returns.
     fn check_log(&self, reader: Reader, verdict: &mut Verdict) {
         let (first, old) = match (reader, &self.late_start) {
             (Reader::LatePlain, Some((last, old))) => (last + 1, &old[..]),

@@ -81,7 +81,8 @@ pub(super) async fn outbox_runs(site: &Site) -> SimulatedDisk {
     disk
 }
 
-/// Runs short-lived readers that each resume the previous one's cursor, then one that stays until the end.
+/// Runs a series of short-lived readers, each of which resumes from the previous reader's cursor. The last
+/// reader stays until the end.
 pub(super) async fn resuming_reader(site: &Site) {
     let mut cursor = None;
     while site.pause(10_000).await {
@@ -142,9 +143,9 @@ impl Writes {
 
     /// Returns the cases in which a reader got an older value after a newer one.
     ///
-    /// A write made without knowledge of an earlier one can lose to it until the write is confirmed. It is
-    /// then republished, unless a concurrent write has superseded both. A reader may see the earlier value
-    /// meanwhile.
+    /// One case is allowed. If a writer did not know of an earlier write, its own write can lose to the
+    /// earlier one, and a reader may see the earlier value. This lasts until the new write is confirmed. The
+    /// writer then republishes it, unless a concurrent write has superseded both.
     fn check_order(&self, reader: Reader, messages: &[&Message], log: &[&Message]) -> Vec<String> {
         let write_of = |message: &Message| {
             self.all.iter().find(|write| !write.value.is_empty() && write.value == message.text())
