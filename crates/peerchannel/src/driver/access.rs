@@ -216,7 +216,7 @@ mod tests {
     const OVERLAP: Duration = Duration::from_secs(60);
 
     #[tokio::test(start_paused = true)]
-    async fn password_change_overlaps_then_settles() {
+    async fn password_change_goes_through_its_phases_in_order() {
         let mut change = PasswordChange::Idle;
         change.start_overlap(OVERLAP);
         assert!(!change.advance());

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_is_due_once_at_its_latest_expiry() {
+    fn member_is_rechecked_once_at_its_latest_certificate_expiry() {
         let (ann, bob) = (NodeId::from_bytes([1; 32]), NodeId::from_bytes([2; 32]));
         let second = Duration::from_secs;
         let mut expiries = Expiries::default();

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandonment_is_reported_once_after_last_command() {
+    async fn last_handle_drop_is_reported_once_after_queued_commands() {
         let (mut inbox, commands, _arrivals) = Inbox::new();
         commands.try_send(Command::Refresh).unwrap();
         drop(commands);

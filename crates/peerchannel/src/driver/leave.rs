@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalled_leave_ends_after_first_requested_timeout() {
+    async fn stalled_leave_uses_the_timeout_of_the_first_call() {
         let (mut shutdown, start) = (Shutdown::new(TIMEOUT, true), Instant::now());
         assert_eq!(shutdown.due(), None);
         assert!(shutdown.start(Some(2 * TIMEOUT)));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn finished_leave_awaits_resolvers_up_to_timeout() {
+    async fn leave_waits_a_bounded_time_for_unregistration() {
         let (mut shutdown, start) = (Shutdown::new(TIMEOUT, true), Instant::now());
         shutdown.start(None);
         shutdown.note_core_left();

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_stay_known_after_going_offline() {
+    fn members_known_flag_stays_set_after_going_offline() {
         let notifier = Notifier::default();
         let readiness = notifier.watch_readiness();
         let after = |event: Event| {

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn shutdown_awaits_only_writes_up_to_timeout() {
+    async fn shutdown_waits_a_bounded_time_for_file_writes_only() {
         let (mut tasks, start) = (Tasks::default(), Instant::now());
         let write_time = WRITE_TIMEOUT / 4;
         tasks.spawn_background(pending());

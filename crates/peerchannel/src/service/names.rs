@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn unknown_names_use_at_most_a_tenth_of_the_time() {
+    async fn waiting_for_names_takes_at_most_a_tenth_of_the_time() {
         let mut lookup = NameLookup::new();
         let begun = Instant::now();
         for _ in 0..1000 {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn late_name_is_awaited() {
+    async fn lookup_waits_for_a_name_that_arrives_late() {
         let mut lookup = NameLookup::new();
         let begun = Instant::now();
         let late = Duration::from_millis(300);

@@ -364,7 +364,7 @@ async fn joining_with_the_crl_of_another_ca_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replay_names_past_publishers_and_omits_revoked() {
+async fn history_attributes_messages_only_to_unrevoked_publishers() {
     let mut authority = Authority::new("plant authority");
     let store = authority.path("store");
     let archive = authority.member("archive", 1).store(&store).await.unwrap();

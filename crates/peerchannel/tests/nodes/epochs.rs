@@ -19,7 +19,7 @@ fn is_conflict(event: &MeshEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restored_identity_commits_and_persists_new_epoch() {
+async fn identity_restored_from_backup_moves_to_a_higher_epoch() {
     let seed = join().await.unwrap();
     let mut inbox = seed.channel("c").subscribe();
     let folder = tempfile::tempdir().unwrap();
@@ -82,7 +82,7 @@ async fn clones_that_dial_each_other_report_the_conflict() {
 }
 
 #[tokio::test]
-async fn restored_future_dated_identity_gets_varied_epochs() {
+async fn restores_of_identity_with_future_epoch_get_different_epochs() {
     let mesh = mesh_id(&MeshName::new("epochs").unwrap(), CredentialKind::Open);
     let mut epochs = std::collections::BTreeSet::new();
     for _ in 0..4 {

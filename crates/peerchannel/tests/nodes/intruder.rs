@@ -104,7 +104,7 @@ async fn silent_client_is_dropped_at_admission_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn non_reading_client_is_dropped_at_deadline() {
+async fn client_that_never_reads_is_dropped_at_deadline() {
     let (ann, bob) = pair_with_password("deaf").await;
     // A receive window of zero blocks the response entirely.
     let (tls, _) = Tls::new(&Identity::generate(), ALPN).unwrap().client(Some(bob.node_id())).unwrap();

@@ -73,7 +73,7 @@ async fn leave_is_reported_as_left_and_closes_handles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_node_is_detected_and_rejoins_immediately() {
+async fn node_can_rejoin_immediately_after_its_handle_is_dropped() {
     let identity = Identity::generate();
     let ann = join_with_password("crash").await.unwrap();
     let mut events = ann.events();

@@ -94,7 +94,7 @@ async fn equivalent_channel_names_address_one_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn name_probe_loses_no_message_and_store_pins_name() {
+async fn literal_mesh_name_is_detected_from_member_or_store() {
     let (mut world, folder) = (World::new(), tempfile::tempdir().unwrap());
     let old = world.join_mesh(NFD, "old").open().literal_name().await.unwrap();
     old.channel("#k\u{fc}che").publish("held").await.unwrap();

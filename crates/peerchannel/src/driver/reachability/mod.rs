@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn public_address_and_relay_are_in_first_four() {
+    fn first_four_addresses_include_public_address_and_relay() {
         let local: Vec<_> = (0..16).map(|net| SocketAddr::from(([10, 0, net, 2], 4000))).collect();
         let (public, relay) = (at("192.0.2.1:4000"), RelayAddress::new(at("192.0.2.7:4400")).unwrap());
         let list = compose(&local, None, &[public, public], &[relay]);

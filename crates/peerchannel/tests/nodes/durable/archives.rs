@@ -112,7 +112,7 @@ async fn archives_sync_missing_messages_and_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_archive_backfills_and_restart_counts_once() {
+async fn stored_counts_each_late_or_restarted_archive_once() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let (ann, _bob) = world.pair().await;
     let message = ann.channel("c").publish("early").await.unwrap();
@@ -312,7 +312,7 @@ async fn a_revoked_ticket_stays_revoked_after_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_without_archive_reports_and_skips_nothing() {
+async fn resuming_while_the_archive_is_down_skips_no_messages() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&disk)).await.unwrap();
     let ann = join_via(&archive, world.join("ann")).await;

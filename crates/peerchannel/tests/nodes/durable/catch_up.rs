@@ -108,7 +108,7 @@ async fn stream_and_cursor_wait_for_unreachable_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscription_without_cursor_times_out_on_archive() {
+async fn plain_subscription_gets_gap_if_archive_stays_down() {
     let mut world = World::new();
     let ([archive, _ann, _], mut plain) = stalled(&mut world, &SimulatedDisk::default(), None).await;
     kill(&world, archive);
@@ -180,7 +180,7 @@ async fn history_completes_when_its_archive_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn archive_leaving_reports_no_loss_to_live_reader() {
+async fn live_reader_gets_no_loss_report_when_archive_leaves() {
     let mut world = World::new();
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let reader = join_via(&archive, world.join("reader")).await;

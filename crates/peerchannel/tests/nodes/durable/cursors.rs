@@ -110,7 +110,7 @@ async fn large_backlog_is_read_once_with_small_cursor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_stays_small_when_runs_follow_pruned_runs() {
+async fn cursor_stays_small_with_many_chained_outbox_runs() {
     const TOTAL: u32 = 6000;
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     fill_runs(&disk, 0..TOTAL, DAY, |number| number.checked_sub(2100).filter(|earlier| earlier % 300 == 0));
@@ -151,12 +151,12 @@ async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_waits_for_predecessor_in_later_page() {
+async fn history_orders_outbox_run_after_predecessor_stored_later() {
     check_run_order(MANY, |number| (number == LATER).then_some(0)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_waits_for_run_chain_in_later_pages() {
+async fn history_orders_chain_of_outbox_runs_stored_out_of_order() {
     check_run_order(7000, |number| match number {
         1..=3 => Some(number - 1),
         _ => (number == LATER + 1500).then_some(3),
@@ -165,7 +165,7 @@ async fn history_waits_for_run_chain_in_later_pages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_predecessor_does_not_reorder_other_runs() {
+async fn missing_outbox_run_does_not_reorder_the_other_runs() {
     const NOT_STORED: u32 = 99;
     check_run_order(7000, |number| match number.checked_sub(LATER)? {
         0 => Some(NOT_STORED),
@@ -175,7 +175,7 @@ async fn missing_predecessor_does_not_reorder_other_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn last_n_of_many_publishers_keeps_cursor_small() {
+async fn cursor_stays_small_after_last_n_of_many_publishers() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive")
         .store_with(on(&filled(0..MANY, Duration::from_secs(30))))
@@ -281,7 +281,7 @@ async fn restored_archive_is_reported_and_skips_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_prunes_live_streams_and_resumes_them() {
+async fn cursor_resumes_live_streams_whose_positions_it_pruned() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let [ann, reader] = [
@@ -378,7 +378,7 @@ async fn cursor_created_with_fast_clock_skips_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fast_clock_cursor_is_corrected_with_many_streams() {
+async fn cursor_from_fast_clock_skips_nothing_among_many_streams() {
     let (mut world, fast) = (World::new(), || *NOW + 3 * DAY);
     let member = unsigned(&mut world, "member").await.unwrap();
     let reader = join_via(&member, unsigned(&mut world, "reader").wall_clock(fast)).await;

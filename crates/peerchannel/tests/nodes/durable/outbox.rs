@@ -338,7 +338,7 @@ async fn missing_archive_blocks_only_its_own_channels() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forget_archive_persists_across_outbox_runs() {
+async fn forgotten_archive_stays_forgotten_after_outbox_restart() {
     let mut world = World::new();
     let (_, outbox) = outbox_without_its_archive(&mut world).await;
     let reader = world.join("reader").await.unwrap();
@@ -362,7 +362,7 @@ async fn forget_archive_persists_across_outbox_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outbox_beyond_retention_reaches_returning_archive() {
+async fn outbox_larger_than_retention_reaches_returning_archive() {
     let mut config = Config::default();
     config.mesh.max_message = 64 << 10;
     config.mesh = config.mesh.within(4 << 20);
@@ -385,7 +385,7 @@ async fn outbox_beyond_retention_reaches_returning_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_runs_reach_reader_while_archive_is_down() {
+async fn restarted_publisher_reaches_reader_while_archive_is_down() {
     let (mut world, mut outbox) = (World::new(), SimulatedDisk::default());
     let archive = world.join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();
     let reader = join_via(&archive, world.join("reader")).await;

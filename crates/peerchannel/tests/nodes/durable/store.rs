@@ -67,7 +67,7 @@ async fn syncs_are_batched_unless_a_receipt_is_awaited() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expiry_ignores_clock_steps_and_applies_to_memory() {
+async fn messages_expire_by_elapsed_time_despite_clock_steps() {
     let (mut world, time, days_ahead) = (World::new(), Time::new(), Arc::new(AtomicU64::new(0)));
     let (now, days) = (time.clock(0), days_ahead.clone());
     let clock = move || now() + Duration::from_hours(24 * days.load(Ordering::Relaxed));
@@ -208,7 +208,7 @@ async fn expect_truncation(subscription: &mut Subscription) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_new_archive_inherits_unidentified_loss() {
+async fn unidentified_loss_is_copied_only_to_a_new_archive() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     flip(&damaged, FIRST + 1, 150);

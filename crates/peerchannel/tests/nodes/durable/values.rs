@@ -56,7 +56,7 @@ async fn stale_outbox_value_does_not_revive_deleted_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn default_memory_holds_12500_small_values() {
+async fn default_retention_holds_12500_small_values() {
     let mut world = World::new();
     let (ann, bob) = world.pair().await;
     for key in 0..12_500 {
@@ -161,7 +161,7 @@ async fn stale_outbox_value_does_not_undo_own_deletion() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn value_clock_fetch_retries_until_archive_answers() {
+async fn writer_retries_timestamp_query_until_archive_answers() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
@@ -353,7 +353,7 @@ async fn resume_yields_value_whose_message_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn immediate_deletion_from_fast_clock_is_not_undone() {
+async fn immediate_deletion_by_node_with_fast_clock_is_not_undone() {
     let (mut world, time) = (World::new(), Time::new());
     let archive = world
         .join("archive")
@@ -385,7 +385,7 @@ async fn value_commits_after_its_only_custodian_crashes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_yields_value_skipped_by_first_run() {
+async fn resumed_reader_gets_value_that_it_missed_before() {
     let (mut world, time) = (World::new(), Time::new());
     let mut join = |name| world.join(name).wall_clock(time.clock(0));
     let archive = join("archive").store_with(on(&SimulatedDisk::default())).await.unwrap();

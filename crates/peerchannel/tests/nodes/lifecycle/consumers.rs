@@ -78,7 +78,7 @@ async fn dropping_a_stalled_subscription_releases_the_publisher() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closing_drains_the_backlog_and_leaving_reports_it() {
+async fn backlog_is_delivered_on_close_but_is_a_gap_on_leave() {
     let (publisher, subscriber, mut closed) = pair().await;
     let mut unread = subscriber.channel("c").subscribe().lossless();
     publish(&publisher, 100).await;
@@ -91,7 +91,7 @@ async fn closing_drains_the_backlog_and_leaving_reports_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_and_echo_are_lossless_too() {
+async fn lossless_subscription_covers_history_and_own_messages() {
     let (publisher, subscriber, _) = pair().await;
     let mut echo = publisher.channel("c").subscribe().lossless();
     publish(&publisher, 100).await;

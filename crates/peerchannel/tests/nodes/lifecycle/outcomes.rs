@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use super::world::{World, ms};
 
 #[tokio::test(start_paused = true)]
-async fn publisher_only_peers_do_not_commit_each_other() {
+async fn messages_stay_uncommitted_if_all_peers_only_publish() {
     let world = World::new(0, 0.0, ms(0));
     let (ann, bob) = (world.join(0).await.unwrap(), world.join(1).await.unwrap());
     let published = ann.channel("c").publish("x").await.unwrap();
