@@ -38,7 +38,8 @@ pub(crate) use broadcast_env;
 pub(crate) enum BroadcastEvent {
     /// Messages of a stream were delivered or reported as lost, and must be acknowledged.
     Advanced(StreamId),
-    /// The position that answers roll calls about a stream moved without a delivery.
+    /// A stream's position advanced without a delivery, which may complete open roll calls (aggregated
+    /// acknowledgement requests).
     PositionMoved(StreamId),
     /// A neighbor's digest lists these positions in this node's own streams.
     Acknowledged { link: LinkId, positions: Vec<Position> },
@@ -46,7 +47,8 @@ pub(crate) enum BroadcastEvent {
     DigestSent(LinkId),
     /// All neighbors so far are joining too, so the baseline is still unknown.
     BaselineWanted,
-    /// No better baseline is expected. `from` sent it, or is `None` if the wait timed out.
+    /// The wait for a baseline is over. `from` is the link that delivered it, or `None` if the wait timed
+    /// out.
     BaselineComplete { from: Option<LinkId> },
     /// A neighbor forwarded messages of an epoch that is over.
     StaleStream { link: LinkId, stream: StreamId },
@@ -54,7 +56,7 @@ pub(crate) enum BroadcastEvent {
     UnknownPublisher { link: LinkId, origin: NodeId },
     /// A neighbor withholds messages, and its link must be closed.
     Unresponsive { link: LinkId, peer: NodeId },
-    /// A chunk arrived of a message that was pulled as history.
+    /// A chunk of a large history message has arrived.
     HistoryChunk(StreamId),
     /// A chunked message that was pulled as history is complete.
     HistoryBatch { link: LinkId, flood: Flood },

@@ -28,7 +28,7 @@ pub(crate) const STRIPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after a forwarder's timeout during which its stripes are pulled without waiting (a guess).
 const DISTRUST: Duration = Duration::from_secs(60);
 
-/// Maximum number of notices per publisher: four seconds at its highest batch rate.
+/// Maximum number of stored stripe notices per publisher: four seconds' worth at the highest batch rate.
 const NOTICES_MAX: usize = 4096;
 
 /// The striped batches that one neighbor has announced.
@@ -55,7 +55,8 @@ enum Role {
     Forward,
     /// Another node is the forwarder.
     Receive,
-    /// Not striped: batches still in the publisher's queue, which a notice has overtaken.
+    /// The batches are not striped. They are still in the publisher's queue, and a later notice has overtaken
+    /// them.
     Direct,
 }
 
@@ -75,7 +76,7 @@ impl Notices {
         self.of(channel, sequence).next().copied().filter(|stripe| stripe.first <= sequence)
     }
 
-    /// Adds a notice, and drops those up to `contiguous`.
+    /// Adds a stripe notice, and drops the channel's notices for messages up to `contiguous`.
     fn add(&mut self, channel: &ChannelName, stripe: Stripe, contiguous: Sequence) {
         let done = (channel.clone(), Sequence::ZERO)..=(channel.clone(), contiguous);
         self.stripes.extract_if(done, |_, _| true).for_each(drop);
@@ -123,7 +124,7 @@ impl Notices {
     }
 }
 
-/// The parts that [`Striping`] sends batches through.
+/// The other broadcast state that [`Striping`] borrows to send batches.
 pub(crate) struct StripingParts<'a> {
     pub(crate) streams: &'a mut StreamTable,
     pub(crate) chunks: &'a mut ChunkTransfers,
@@ -146,7 +147,8 @@ pub(crate) fn verify_sender(env: &mut Env<'_>, from: LinkId, stream: &StreamId) 
 }
 
 impl Striping {
-    /// Records which forwarder a batch comes from, and forwards or pulls the batch if it overtook this notice.
+    /// Handles a stripe notice, which names the forwarder of a batch. If the batch or its announcement
+    /// arrived before the notice, forwards or pulls the batch now.
     pub(crate) fn on_notice(
         &mut self,
         env: &mut Env<'_>,
@@ -251,8 +253,8 @@ impl Striping {
         }
     }
 
-    /// Removes the awaited stripes from the holes of a stream. If they include the first missing message,
-    /// nothing is pulled yet: returns `false`, and sets the repair timer.
+    /// Removes from `holes` the batches that are still expected from stripe forwarders. If the first missing
+    /// message is among them, sets the repair timer and returns `false`: nothing should be pulled yet.
     pub(crate) fn skip_awaited_stripes(
         &mut self,
         env: &mut Env<'_>,
@@ -317,7 +319,8 @@ pub(crate) fn send_striped(
     }
 }
 
-/// Pushes a batch, or announces it at once: a pending announcement holds only one range of a stream.
+/// Pushes a striped batch to a neighbor. If the batch is announced instead, flushes the announcement at once,
+/// because a pending announcement holds only one range per stream.
 fn push_stripe(env: &mut Env<'_>, parts: &mut StripingParts<'_>, now: Time, id: LinkId, flood: &Flood) {
     parts.tree.eager_push(env, parts.chunks, now, id, flood);
     parts.tree.flush_ihave(env, parts.streams, id);

@@ -10,8 +10,8 @@ use peerchannel_wire::{Flood, NodeId};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum bytes of batches that wait for their publishers' certificates. A guess: a hundred members that
-/// join and publish at the same time.
+/// Maximum bytes of batches that wait for their publishers' certificates. A guess: enough for a hundred
+/// members that join and publish at the same time.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum time for which a batch waits. Digests recover a batch that expires.

@@ -85,7 +85,8 @@ impl Epochs {
 /// Events that `node` routes from this component to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochsEvent {
-    /// This node will move above another join of its identity once its messages are acknowledged.
+    /// Another join of this identity exists. This node will move to a higher epoch than that join once its
+    /// messages are acknowledged.
     Overtaking,
     /// Another process holds this identity from now on.
     Displaced,

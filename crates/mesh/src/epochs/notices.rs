@@ -33,8 +33,8 @@ const PER_LINK_MAX: usize = 32;
 pub(crate) struct NoticeFilter(VecDeque<(Time, EpochNotice)>);
 
 impl NoticeFilter {
-    /// Returns whether to forward a notice, and records it if so. Nothing is evicted early, so no flood can
-    /// loop.
+    /// Returns whether to forward a notice, and records it if so. Entries are never evicted before they
+    /// expire, so a flooded notice cannot loop.
     fn admit(&mut self, now: Time, notice: &EpochNotice) -> bool {
         self.0.retain(|(at, _)| now.since(*at) < WINDOW);
         let admitted = self.0.len() < FORWARDED_MAX && self.0.iter().all(|(_, seen)| seen != notice);
@@ -85,8 +85,8 @@ impl Epochs {
         recovers
     }
 
-    /// Handles an accepted link by notifying any process that still holds an older link under the same
-    /// identity.
+    /// Handles an accepted link. If another process has an older link under the same identity, notifies that
+    /// process.
     pub(crate) fn announce_replacement(
         &mut self,
         env: &mut Env<'_>,
@@ -104,7 +104,8 @@ impl Epochs {
         }
     }
 
-    /// Notifies the later seen of two processes that share an epoch, since gossip cannot order them.
+    /// Handles two processes that use the same identity and epoch, which gossip cannot order. Sends an epoch
+    /// notice to the process that this node saw second.
     pub(crate) fn on_instance_conflict(
         &mut self,
         env: &mut Env<'_>,
@@ -117,7 +118,8 @@ impl Epochs {
         }
     }
 
-    /// Notifies a node that uses `epoch` of a higher epoch whose member record has expired locally.
+    /// Notifies a node in `epoch` that its identity has used a higher epoch. This covers the case in which
+    /// this node still has streams or messages of the higher epoch, but no longer its member record.
     pub(crate) fn report_remembered_epoch(
         &mut self,
         env: &mut Env<'_>,
@@ -178,8 +180,8 @@ impl Epochs {
         }
     }
 
-    /// Returns a node's highest epoch in the streams or retention, if it is low enough for an unsigned
-    /// notice.
+    /// Returns a node's highest epoch in the stream table or in retention. Returns `None` if that epoch is
+    /// too high for an unsigned notice.
     fn remembered_epoch(&self, env: &Env<'_>, node: NodeId) -> Option<Epoch> {
         let highest =
             env.broadcast.streams().highest_epoch(node, |_| true).max(env.store.highest_epoch(node));

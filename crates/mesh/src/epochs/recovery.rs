@@ -20,12 +20,12 @@ use crate::time::Time;
 /// Interval at which a displaced node redials each candidate to learn whether its identity is free.
 pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
 
-/// The highest epoch accepted without a signature: the year 10889. A forged notice leaves 31/32 of all epochs
-/// unused.
+/// The highest epoch that an unsigned notice may claim. As a timestamp in ms, it lies in the year 10889. Even
+/// after a forged notice, 31/32 of all epochs remain available.
 pub(super) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
 
-/// Maximum number of rejoins caused by unsigned notices per [`UNSIGNED_WINDOW`]. Members may remember
-/// different epochs.
+/// Maximum number of rejoins that unsigned notices may cause per [`UNSIGNED_WINDOW`]. More than one may be
+/// needed, because members may remember different epochs.
 const UNSIGNED_BURST: usize = 4;
 const UNSIGNED_WINDOW: Duration = Duration::from_secs(240);
 
@@ -36,8 +36,8 @@ const STARTUP: Duration = Duration::from_secs(30);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
-/// Drain timeout when all neighbors are transient and must first find a custodian: several rounds of
-/// discovery.
+/// Timeout for the acknowledgement of messages in flight when no neighbor is a custodian. It allows several
+/// rounds of discovery to find one.
 const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 
 /// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
@@ -80,7 +80,7 @@ pub(crate) struct Recovery {
     first_link: Option<(Time, NodeId, LinkId)>,
     may_take_over: bool,
     unsigned: TokenBucket,
-    /// Limits conflict events, indexed by whether this node is displaced.
+    /// The rate limits on conflict events, indexed by whether another process holds this node's identity.
     reports: [TokenBucket; 2],
 }
 
@@ -101,8 +101,9 @@ impl Recovery {
         self.first_link.get_or_insert((now, peer, link));
     }
 
-    /// Records that a peer lists another join as alive. If the peer accepted this node on an earlier link,
-    /// the other process started later and keeps the identity.
+    /// Records that a peer lists another join of this identity as alive. If that peer accepted this node on
+    /// an earlier link, the other process must have started later, and this node no longer tries to take the
+    /// identity from it.
     pub(super) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
         self.may_take_over &= self.first_link.is_none_or(|(_, first, id)| first != peer || id == link);
     }
@@ -199,16 +200,18 @@ impl Epochs {
         }
     }
 
-    /// Returns whether a displaced node must refuse an incoming link. Older releases do not check the epoch
-    /// of a node that they dial, and would take the link as proof that the other process is still alive.
+    /// Returns whether this node must refuse an incoming link because another process holds its identity.
+    /// Older releases do not check the epoch of a node that they dial, so they would take the link as proof
+    /// that the other process is still alive.
     pub(crate) fn declines_while_displaced(&self, links: &Links, id: LinkId) -> bool {
         self.recovery.phase == Phase::Displaced
             && !links.has_neighbors()
             && links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
-    /// Waits for messages in flight, then asks the driver for a higher epoch. Returns `false` if the node
-    /// is not draining, so that the deadline ends a displacement or the wait for the driver.
+    /// Waits for messages in flight to be acknowledged, then asks the driver for a higher epoch. Returns
+    /// `false` if the node is not in the draining phase. The expired timer then marks the end of a
+    /// displacement or of the wait for the driver.
     pub(crate) fn drain_epoch(&mut self, env: &mut Env<'_>, now: Time, in_flight: bool) -> bool {
         let Phase::Draining { known, until } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.
@@ -222,7 +225,7 @@ impl Epochs {
         true
     }
 
-    /// Holds new messages until [`end_rejoin`](Self::end_rejoin).
+    /// Makes this node buffer new messages instead of sending them, until [`end_rejoin`](Self::end_rejoin).
     pub(crate) fn hold_for_epoch(&mut self) {
         self.recovery.phase = Phase::Storing;
     }

@@ -1,4 +1,4 @@
-//! Tracks whether the neighbors' lists for one history request are complete.
+//! Tracks whether the neighbors have completely listed their retained messages for one history request.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,8 @@ pub(crate) struct Coverage {
     custodian_answered: bool,
     custodian_lost: bool,
     any_custodian_answered: bool,
-    /// Lists that omit entries which may be unread, by open link; `None` is this node's own.
+    /// The neighbors whose list was truncated and may omit unread messages. `None` stands for this node's own
+    /// list.
     truncated: BTreeSet<Option<LinkId>>,
     overflowed: bool,
 }
@@ -40,8 +41,8 @@ impl Coverage {
         self.truncated.insert(of);
     }
 
-    /// Clears a list's truncation: one of its streams was already read to the end, so the omitted older
-    /// entries were too.
+    /// Marks a truncated list as complete enough. The subscriber has already read one of its streams to the
+    /// end, so it has also read the older entries that the list omits.
     pub(super) fn note_read_stream(&mut self, of: Option<LinkId>) {
         self.truncated.remove(&of);
     }

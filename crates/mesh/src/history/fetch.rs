@@ -27,17 +27,19 @@ pub(crate) type Key = (NodeId, Epoch);
 /// Maximum number of streams per history (a guess). Neighbors could otherwise list any number.
 const PARTS_MAX: usize = 4096;
 
-/// Maximum number of latest values per history: twice what a neighbor of this release lists.
+/// Maximum number of latest values per history request. It is twice the number that a neighbor of this
+/// release lists.
 const VALUES_MAX: u64 = 16_384;
 
 /// Maximum number of ranges per pull.
 const PULL_RANGES_MAX: usize = 32;
 
-/// Maximum number of latest values per pull, one range each. An answer can defer this many ranges.
+/// Maximum number of latest values per pull. Each value takes one range, and an answer can defer at most this
+/// many ranges.
 const PULL_VALUES_MAX: usize = 128;
 
-/// Maximum number of streams that stay in a cursor although no neighbor knows them. They have usually ended,
-/// and must not crowd out active streams.
+/// Maximum number of streams that stay in a cursor although no neighbor knows them. Such streams have usually
+/// ended, and must not crowd out active streams.
 const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
 
 /// The requested part of a channel's history.
@@ -110,12 +112,12 @@ pub(crate) struct Fetch {
     /// Neighbors with an outstanding list request, and the deadline of each.
     pub(super) asked: BTreeMap<LinkId, Time>,
     pub(super) listing: Listing,
-    /// Whether a list already covers the request.
+    /// Whether one list of retained ranges already covers the request, so that no further list is needed.
     pub(super) enough: bool,
     unlisted_wanted: bool,
     pub(super) coverage: Coverage,
-    /// The publisher to exclude: this node, when resuming from a cursor with echo disabled, as in live
-    /// delivery.
+    /// The publisher whose messages are omitted. It is this node if a subscription resumes from a cursor with
+    /// echo disabled, which matches live delivery.
     excluded_origin: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
     /// Consecutive empty answers per neighbor. At `IDLE_MAX`, the neighbor is skipped.
@@ -162,7 +164,7 @@ impl Fetch {
         StreamId { origin: key.0, epoch: key.1, channel: self.channel.clone() }
     }
 
-    /// Starts the fetch, taking the current stream positions as the cut.
+    /// Starts the fetch. The current stream positions become the boundary between history and live delivery.
     pub(super) fn begin(
         &mut self,
         now: Time,
@@ -186,18 +188,18 @@ impl Fetch {
         matches!(self.wanted, Wanted::Latest)
     }
 
-    /// Returns whether every missing message must be reported as a gap. Such a fetch waits for slow
-    /// neighbors, while other kinds may simply start at a later message.
+    /// Returns whether the fetch is exhaustive, which means that it must report every missing message as a
+    /// gap. An exhaustive fetch waits for slow neighbors. Other fetches may simply start at a later message.
     pub(super) const fn is_exhaustive(&self) -> bool {
         matches!(self.wanted, Wanted::From(_) | Wanted::Latest)
     }
 
-    /// Returns whether an exhaustive fetch is still waiting for its first list.
+    /// Returns whether the fetch must report every gap, and no neighbor has listed its retained ranges yet.
     pub(super) fn needs_a_list(&self) -> bool {
         self.is_exhaustive() && self.listing == Listing::Asked
     }
 
-    /// Returns whether only transient nodes answered, all with empty lists.
+    /// Returns whether no custodian answered, and all other answers were empty lists.
     pub(super) fn is_answered_by_transients_only(&self) -> bool {
         self.listing == Listing::Answered
             && !self.enough
@@ -205,7 +207,8 @@ impl Fetch {
             && self.parts.is_empty()
     }
 
-    /// Returns whether unanswered requests may have lost messages that no gap reports.
+    /// Returns whether the history may be incomplete without a reported gap, because neighbors did not
+    /// answer.
     pub(super) fn is_unanswered(&self, others_exist: bool) -> bool {
         let unheard = self.listing == Listing::Asked || (self.listing == Listing::Unasked && others_exist);
         let unlisted = (unheard || !self.asked.is_empty() || self.coverage.lost_all_custodians())
@@ -273,7 +276,8 @@ impl Fetch {
         self.enough |= matches!(self.wanted, Wanted::Last(count) if listed >= u64::from(count));
     }
 
-    /// Marks individual messages of a stream as wanted, up to the cut.
+    /// Marks individual messages of a stream as wanted, up to the stream's position at the start of the
+    /// fetch.
     fn want_values(&mut self, neighbor: Option<LinkId>, key: Key, mut named: Vec<Span>) {
         let cut = self.cut.get(&key).copied();
         named.retain(|(first, _)| cut.is_none_or(|cut| *first <= cut));
@@ -297,9 +301,9 @@ impl Fetch {
         (part.first, part.began, part.last, part.values) = (first, first, last, Some(values));
     }
 
-    /// Marks a range of a stream as wanted, up to the cut.
+    /// Marks a range of a stream as wanted, up to the stream's position at the start of the fetch.
     fn want(&mut self, key: Key, first: Sequence, last: Sequence) {
-        // Prefer the cut if it is known: a neighbor may be behind or ahead of it.
+        // Prefer the position at the start of the fetch, if known: a neighbor may be behind or ahead of it.
         let last = self.cut.get(&key).copied().unwrap_or(last);
         let none = matches!(self.wanted, Wanted::Last(0));
         let unwanted = none || first > last || Some(key.0) == self.excluded_origin;
@@ -318,8 +322,9 @@ impl Fetch {
         }
     }
 
-    /// Marks the tails of streams that no neighbor listed as wanted, once per fetch. A neighbor may have
-    /// skipped such a stream and can fetch it on demand. Returns whether there are any.
+    /// Adds the last messages of each known stream that no neighbor has listed to the wanted ranges. A
+    /// neighbor may have skipped such a stream, and can fetch it on demand. Runs once per fetch, and returns
+    /// whether there are such streams.
     pub(super) fn want_unlisted(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unlisted_wanted, true) {
@@ -446,7 +451,7 @@ impl Fetch {
         }
     }
 
-    /// Ends a pull that returned nothing, and adds `weight` to the neighbor's idle count.
+    /// Ends a pull that returned nothing, and adds `weight` to the neighbor's count of empty answers.
     pub(super) fn count_idle(&mut self, weight: u32) {
         if let Some(pulling) = self.pulling.take() {
             let times = self.idle.entry(pulling.link).or_default();
@@ -454,8 +459,8 @@ impl Fetch {
         }
     }
 
-    /// Resets the idle counts of an exhaustive fetch, to retry busy or silent neighbors. Returns whether
-    /// there were any.
+    /// Resets each neighbor's count of empty answers, so that a fetch that must report every gap retries busy
+    /// or silent neighbors. Returns whether any count was reset.
     pub(super) fn reset_idle_counts(&mut self) -> bool {
         self.is_exhaustive() && !std::mem::take(&mut self.idle).is_empty()
     }
@@ -582,7 +587,8 @@ impl Fetch {
     }
 }
 
-/// Returns a stream's read position in a cursor: zero if its origin joined after the cursor was made.
+/// Returns a stream's read position in a cursor. For a stream that the cursor does not list, returns zero if
+/// its origin joined after the cursor was made, and otherwise `None`.
 fn read_through(cursor: &Cursor, key: Key) -> Option<Sequence> {
     let joined_later = key.1.get() >= cursor.since_ms.saturating_sub(CLOCKS_DIFFER_MS);
     cursor.positions.get(&key).copied().or(joined_later.then_some(Sequence::ZERO))

@@ -35,10 +35,12 @@ use crate::time::Time;
 /// Timeout for the neighbors' lists of retained ranges (a guess: a few round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
-/// List timeout for an exhaustive history. By then a stalled neighbor has recovered or its link is lost.
+/// Timeout for the neighbors' lists of retained ranges if the fetch must report every gap. By then a stalled
+/// neighbor has recovered or its link is lost.
 const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
-/// How long a fetch waits for better informed neighbors while the node is still connecting (a guess).
+/// How long a fetch waits for neighbors that retain more messages, while this node is still connecting (a
+/// guess).
 const SETTLING: Duration = Duration::from_secs(1);
 
 /// Time after the join by which resolvers have been queried three times.
@@ -50,11 +52,11 @@ const SETTLING_POLL: Duration = Duration::from_millis(50);
 /// Timeout for a pull without progress (a guess: a message of 1 MiB at 2 Mbit/s).
 const PULL_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum time beyond `repair_limit` for a history that keeps arriving at `min_rate`. Live messages wait
-/// meanwhile (a guess: the default retention at 2 Mbit/s).
+/// Maximum time by which a fetch may exceed `repair_limit` while data keeps arriving at `min_rate`. Live
+/// messages wait meanwhile. A guess: enough to transfer the default retention at 2 Mbit/s.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(270);
 
-/// Backoff after an answer that only deferred ranges.
+/// Delay before the next pull after a neighbor postponed all requested ranges instead of sending them.
 const DEFERRED_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The past messages to deliver at the start of a subscription.
@@ -182,7 +184,7 @@ impl Histories {
         if list.last {
             fetch.asked.remove(&from);
             fetch.listing = Listing::Answered;
-            // A transient node, or one that is joining at the same time, knows no more than this node.
+            // A short-lived node, or one that is joining at the same time, knows no more than this node.
             let informed = |link: &Link| {
                 link.status.is_custodian() && !(link.status.is_joining() && now < link.since + DISCOVERY)
             };
@@ -335,7 +337,8 @@ impl Histories {
         self.advance_fetch(env, now, answer.nonce);
     }
 
-    /// Returns whether a history or backfill pull from this neighbor awaits the message.
+    /// Returns whether this node has pulled the message from this neighbor, for a history request or a
+    /// custody handoff, and still waits for it.
     pub(crate) fn awaits_history(&self, publish: &Publisher, from: LinkId, key: &MessageId) -> bool {
         let (stream, sequence) = key;
         let of = (stream.origin, stream.epoch);

@@ -1,6 +1,6 @@
 //! History for subscriptions that begin late, and the same service for neighbors.
 //!
-//! Owns the open history requests. Each takes a cut at the current stream positions, asks neighbors what
+//! Owns the open history requests. Each records the current stream positions (the *cut*), asks neighbors what
 //! they retain, pulls what is missing locally, and merges the streams by publish time. `gather` has the
 //! diagram. See docs/protocol.md section 4.11.
 //!

@@ -39,7 +39,8 @@ pub(crate) struct Part {
     pub(super) values_evicted: Vec<Span>,
     /// The values that each neighbor has listed and not refused since.
     pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
-    /// The union of what lost links had offered: a subset of the wanted values, however many links were lost.
+    /// The values that were listed by neighbors whose links have closed. They are a subset of the wanted
+    /// values, so the size is bounded however many links close.
     pub(super) orphaned: Vec<Span>,
     /// The value of `first` before any batch was evicted.
     pub(super) began: Sequence,
@@ -84,7 +85,8 @@ impl Part {
         without(&missing, &united(without(&missing, values)))
     }
 
-    /// Merges the offers of a lost link. They become gaps unless another neighbor sends them.
+    /// Moves the values that a closed link had listed to `orphaned`. They become gaps unless another neighbor
+    /// sends them.
     pub(super) fn forget_link(&mut self, link: LinkId) {
         if let Some(mut offered) = self.offered.remove(&link) {
             offered.append(&mut self.orphaned);
@@ -164,8 +166,9 @@ fn split_into_singles(spans: &[Span]) -> Vec<Span> {
     numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
 }
 
-/// Returns a stream's received latest values in order, with publish times, preceded by gaps for the missing
-/// ones. A value refused by every neighbor that listed it was superseded, and is not a gap.
+/// Returns the gaps for a stream's missing latest values, followed by the received values in order, with
+/// publish times. If every neighbor that listed a value has refused it, the value was superseded and is not a
+/// gap.
 pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {
@@ -190,8 +193,8 @@ pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     evicted.chain(late).map(gap).chain(wanted.filter_map(value)).collect()
 }
 
-/// Returns a stream's messages and gaps in order, with publish times. `end_known` is whether the stream's end
-/// is known locally, not just listed by a neighbor.
+/// Returns a stream's messages and gaps in order, with publish times. `end_known` is set if this node knows
+/// the stream's last sequence itself, and not only from a neighbor's list.
 pub(super) fn units(part: &Part, end_known: bool) -> Vec<(u64, HistoryItem)> {
     let mut units = Vec::new();
     let mut next = part.first;

@@ -79,8 +79,8 @@ impl Reader {
         }
     }
 
-    /// Drops the positions for which `is_obsolete` returns true. Unless the cursor's coverage accounts for
-    /// such a stream, its messages are unread again.
+    /// Drops the positions for which `is_obsolete` returns true. The messages of such a stream count as
+    /// unread again, unless the cursor's archive watermarks or time cover them.
     pub fn forget(&mut self, mut is_obsolete: impl FnMut(&(NodeId, Epoch), Sequence) -> bool) {
         for (key, _) in
             self.cursor.positions.extract_if(.., |key, at| Cursor::is_stream(key) && is_obsolete(key, *at))

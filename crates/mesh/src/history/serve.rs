@@ -22,8 +22,8 @@ use crate::publish::BACKFILL_NONCE;
 use crate::store::LISTED_MAX;
 use crate::time::Time;
 
-/// Byte budget per pull, which the last batch may exceed (a guess: one round trip of a fast link, a tenth of
-/// a second of a slow one).
+/// Maximum bytes sent in answer to one pull. The last batch may exceed it. A guess: this takes one round trip
+/// on a fast link, and a tenth of a second on a slow one.
 const PULL_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of list requests answered per neighbor in [`ASKS_WINDOW`]. Each scans all retained streams,
@@ -33,8 +33,8 @@ const ASKS_MAX: usize = 512;
 /// See [`ASKS_MAX`].
 const ASKS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of refused ranges in an answer before the rest is deferred, and also per batch. A frame
-/// holds 256 ranges in total.
+/// Maximum number of refused ranges in an answer, after which the rest of the pull is deferred. The same
+/// limit applies to the ranges refused within one batch. A frame holds 256 ranges in total.
 const REFUSED_RANGES_MAX: usize = 64;
 
 impl Histories {
@@ -62,8 +62,8 @@ impl Histories {
         }
     }
 
-    /// Lists the retained ranges of a channel. For a cursor request, also lists streams that have advanced
-    /// but are fully evicted, so that pulling them yields a gap.
+    /// Answers a neighbor's request for the retained ranges of a channel. For a cursor request, also lists
+    /// streams whose new messages were all evicted, so that the neighbor pulls them and learns of the gap.
     pub(super) fn list_history(
         &self,
         env: &Env<'_>,

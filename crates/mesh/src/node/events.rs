@@ -111,7 +111,7 @@ impl Node {
             BroadcastEvent::BaselineComplete { from } => {
                 if self.broadcast.fix_baseline(&mut self.cx) {
                     self.overlay.set_awaits_baseline(false);
-                    // Histories take their cut before anything is delivered.
+                    // History requests record their start positions before anything is delivered.
                     self.history.begin_histories(&mut history_env!(self), now);
                     self.broadcast.release_held(&mut broadcast_env!(self), now);
                     self.publish.ack_baseline(&mut publish_env!(self));

@@ -175,8 +175,9 @@ impl Node {
         self.links.get(id).is_some_and(Link::opened_by_us)
     }
 
-    /// Handles a neighbor-only frame that arrived on a direct link. Earlier releases forward a report to the
-    /// member concerned over any link, but never send messages on a direct link.
+    /// Handles a frame that is meant for neighbors but arrived on a direct link. Earlier releases forward a
+    /// report about a member to that member over any link, so such reports can occur here. They never send
+    /// broadcast messages on a direct link.
     fn on_neighbor_frame_on_direct_link(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {

@@ -161,8 +161,8 @@ impl Node {
         }
     }
 
-    /// Replaces an older duplicate link whose liveness test timed out with the newer link, unless a third
-    /// link has come up meanwhile and takes precedence.
+    /// Handles a timed-out liveness test of the older of two duplicate links. The newer link replaces it,
+    /// unless a third link has come up meanwhile and takes precedence.
     pub(super) fn on_duplicate_test_timeout(
         &mut self,
         now: Time,

@@ -73,7 +73,8 @@ impl Node {
         }
     }
 
-    /// Continues the leave of a formerly suspended node once it has a neighbor to notify.
+    /// Continues the leave of a node that was suspended, once it has a neighbor to which it can announce the
+    /// leave.
     pub(super) fn continue_leave_on_link_up(&mut self, now: Time) {
         if std::mem::take(&mut self.leave_needs_link) {
             self.disconnect_if_ready(now);

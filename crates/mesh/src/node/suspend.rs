@@ -82,8 +82,8 @@ impl Node {
             }
         }
     }
-    /// Returns whether a Connect is outstanding and every neighbor is the target of one. Suspending then
-    /// waits until those links either fail or come up and can carry the announcement.
+    /// Returns whether suspending must wait for outgoing handshakes. It must if a Connect is outstanding to
+    /// every neighbor. The wait ends when those links fail, or come up and can carry the announcement.
     fn awaits_resume_handshakes(&self) -> bool {
         let asked = |link: &Link| link.counts() && link.state == LinkState::Connecting;
         let asks = |peer: NodeId| self.links.iter().any(|link| link.peer == peer && asked(link));

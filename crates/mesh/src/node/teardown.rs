@@ -190,8 +190,8 @@ impl Node {
         }
     }
 
-    /// Notifies the application and the components of a lost neighbor. The link may stay open for its
-    /// farewell.
+    /// Notifies the application and the components of a lost neighbor. The link may stay open until its
+    /// Disconnect is sent.
     fn after_link_down(&mut self, now: Time, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let peer = link.peer;

@@ -13,18 +13,20 @@ use crate::membership::membership_env;
 use crate::output::{CloseCause, NeighborLoss, Output};
 use crate::time::Time;
 
-/// Minimum timeout for neighbors to answer a confirmation ping.
+/// Minimum timeout for the ping that checks each link after a pause or a network change.
 const CONFIRM_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum timeout for a confirmation ping: a paused node must recover within 5 s.
+/// Maximum timeout for the ping that checks each link after a pause or a network change. A paused node must
+/// recover within 5 s.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// Minimum pause after which links are confirmed. After a shorter one, connections are still open at both
-/// ends (idle timeout 6.3 s), and their own timers are more reliable than a ping to a peer that may also be
-/// paused.
+/// Minimum process pause after which this node pings all neighbors to check its links. After a shorter pause,
+/// connections are still open at both ends (idle timeout 6.3 s). Their own timers are then more reliable than
+/// a ping, since the peer may be paused too.
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
-/// Delay between confirming the links and suspecting members again, so that gossip can arrive first.
+/// Delay between checking the links after a pause and suspecting members again, so that gossip can arrive
+/// first.
 const SUSPICION_DELAY: Duration = Duration::from_secs(2);
 
 impl Node {

@@ -17,7 +17,8 @@ use crate::time::Time;
 /// Interval between checks for slow neighbors while messages are unconfirmed.
 const SLOW_CHECK: Duration = Duration::from_secs(1);
 
-/// Custody requests accepted from one neighbor per second: a handoff of 32,768 streams.
+/// Maximum number of custody requests accepted from one neighbor per second. It is enough to hand off 32,768
+/// streams.
 const REQUESTS_PER_SECOND: usize = 512;
 
 /// Minimum interval between position probes of a neighbor without `Features::CUSTODY`. Each reply lists every
@@ -29,13 +30,13 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Receiver {
     /// Whether the neighbor has stalled, and so no longer applies backpressure to `publish`.
     slow: bool,
-    /// Whether the neighbor is current on all origins' messages, or receives them at `min_rate` or faster.
-    /// Publishers wait for it only then.
+    /// Whether the neighbor has caught up with the messages of all origins, or receives them at `min_rate` or
+    /// faster. Publishers wait only for neighbors that do.
     pub(super) keeps_up: bool,
     /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
     pub(super) progress: Time,
     pub(super) lag: Lag,
-    /// Rate limit for roll calls from the neighbor.
+    /// Rate limit for the roll calls (requests for aggregated acknowledgements) that the neighbor sends.
     pub(super) calls: TokenBucket,
     /// Rate limit for the neighbor's custody requests, or for probes to it if it lacks `Features::CUSTODY`.
     requests: TokenBucket,
@@ -114,8 +115,11 @@ impl Publisher {
         }
     }
 
-    /// Acknowledges the baseline to neighbors with many channels. With few, the next message does that;
-    /// with many it may never come, and the skipped messages would stay in the publish window.
+    /// Acknowledges the baseline positions to each neighbor that publishes in many channels.
+    ///
+    /// With few channels, the acknowledgement of the next message covers the skipped ones. With many, a
+    /// channel may never get another message, and the skipped messages would stay in the neighbor's publish
+    /// window.
     pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
         for link in env.links.flooding() {
             if link
@@ -138,7 +142,7 @@ impl Publisher {
         env.cx.timers.set(Timer::SlowNeighbors, now + SLOW_CHECK);
     }
 
-    /// Sends uncommitted own messages, as if the new neighbor had pulled them.
+    /// Sends a new neighbor this node's uncommitted messages, as if the neighbor had pulled them.
     pub(crate) fn send_unconfirmed(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let ranges = self.uncommitted(env.cx).collect();
         env.broadcast.offer(&mut broadcast_env!(env), now, id, ranges);

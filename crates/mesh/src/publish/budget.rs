@@ -21,13 +21,13 @@ use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Maximum bytes of local messages in outputs that the driver has not taken. The driver may be executing one
-/// budget while the next is emitted: both fit into a half-full 1 MiB queue.
+/// Maximum bytes of local messages in outputs that the driver has not taken. The driver may still be sending
+/// one full budget while the next is emitted, so the value lets two budgets fit into a half-full 1 MiB queue.
 const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 
 /// Maximum time that a burst waits for a neighbor whose queue is more than half full. The burst then
-/// continues, and messages that do not fit are only announced to that neighbor (a guess: what a 20 Mbit/s
-/// link needs).
+/// continues, and messages that do not fit are only announced to that neighbor. A guess: a 20 Mbit/s link
+/// drains its queue in this time.
 const HIGH_QUEUE_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Retry interval for waiting channels, in case the driver does not call `send_waiting` sooner.
@@ -60,8 +60,8 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Returns the cost of a batch that is being signed. The minimum cost bounds the pending signatures of
-    /// small batches, which would otherwise leave no capacity for verifications.
+    /// Returns the cost of a batch that is being signed. Even a small batch has a minimum cost. Otherwise
+    /// many small batches could fill the signature queue and leave no capacity for verifications.
     pub(super) fn of_signing(lane: DataLane, bytes: usize) -> Self {
         Self { lane, bytes: bytes.max(BATCH_COST_MIN) }
     }

@@ -21,17 +21,18 @@ use crate::config::Config;
 use crate::input::LinkId;
 use crate::publish_error::PublishError;
 
-/// Maximum number of channels with separate roll calls. Above it, one call covers several channels, because a
-/// neighbor forwards only 1024 calls per second.
+/// Maximum number of channels that each get their own roll call (request for aggregated acknowledgements).
+/// With more channels, one call covers several, because a neighbor forwards only 1024 calls per second.
 pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 
-/// Sweeps that an idle channel survives. They are 30 s apart.
+/// Number of expiry sweeps for which a channel may be idle before it is released. Sweeps are 30 s apart.
 const IDLE_SWEEPS: u8 = 2;
 
 /// All channels this node publishes in.
 #[derive(Debug, Default)]
 pub(crate) struct Publishing {
-    /// Busy and idle channels. Whatever [`Load`] reads is changed only through [`Self::update`].
+    /// The busy and idle channels. Any field that contributes to [`Load`] must be changed through
+    /// [`Self::update`].
     pub(super) channels: BTreeMap<ChannelName, Outgoing>,
     released: BTreeMap<ChannelName, Released>,
     // Invariant: each set holds the channels whose `Load` has that property.
@@ -41,14 +42,16 @@ pub(crate) struct Publishing {
     uncalled: BTreeSet<ChannelName>,
     // Invariant: the sums of all loads, by priority.
     totals: [(usize, u64); 2],
-    /// Unreached bytes of channels that were released to free a slot, by priority. The next batch adopts
-    /// them.
+    /// Bytes that released channels had sent but that were not yet acknowledged mesh-wide, by priority. They
+    /// are added to the count of the next batch.
     orphaned: [u64; 2],
-    /// Channels with a reliable message in this epoch, released ones included.
+    /// Number of channels with a reliable message in this epoch, including released channels.
     pub(super) streams: usize,
-    /// Number of channels without a roll call that the last merge could not merge.
+    /// Number of channels that stayed in `uncalled` when `note_flooded` last moved their byte counts to
+    /// another channel.
     unmerged: usize,
-    /// The neighbors that the window waited for when all busy channels were last confirmed.
+    /// The neighbors whose acknowledgements were awaited when the confirmed positions of all busy channels
+    /// were last recomputed.
     pub(super) waited_for: Vec<LinkId>,
     /// Channels acknowledged or committed since confirmed positions were last recomputed.
     pub(super) acknowledged: Vec<ChannelName>,
@@ -178,11 +181,12 @@ impl Publishing {
         }
     }
 
-    /// Charges a sent batch to the mesh-wide window.
+    /// Charges a sent batch to the mesh-wide flow control window, which roll calls (aggregated
+    /// acknowledgements) reopen.
     ///
-    /// With many channels, the batch also adopts other channels' bytes that no roll call covers yet. They
-    /// were sent earlier along the same route, so a call about this batch covers them too. A channel with an
-    /// open call keeps its bytes, because a slow consumer may be delaying that call.
+    /// With many channels, this channel also takes over the bytes of other channels that no roll call covers
+    /// yet. Those bytes were sent earlier along the same route, so a call about this batch covers them too. A
+    /// channel with an open call keeps its bytes, because a slow consumer may be delaying that call.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
@@ -251,7 +255,8 @@ impl Publishing {
         self.uncommitted.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
 
-    /// Returns the channels with sent bytes that no roll call has asked about.
+    /// Returns the channels with sent bytes for which no mesh-wide acknowledgement (roll call) has been
+    /// requested yet.
     pub(super) fn uncalled(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.uncalled.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
@@ -260,12 +265,13 @@ impl Publishing {
         self.totals[0].0 + self.totals[1].0
     }
 
-    /// Returns the sent bytes that are not yet known to have reached every member that keeps up.
+    /// Returns the sent bytes that are not yet acknowledged by all members, not counting slow members.
     pub(super) const fn unreached_bytes(&self) -> u64 {
         self.totals[0].1 + self.totals[1].1
     }
 
-    /// Returns the unconfirmed and the unreached bytes of background channels.
+    /// Returns the bytes of background channels that neighbors have not acknowledged, and the bytes that are
+    /// not acknowledged mesh-wide.
     pub(super) const fn in_background(&self) -> (usize, u64) {
         self.totals[Priority::Background as usize]
     }

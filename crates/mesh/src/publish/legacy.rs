@@ -32,8 +32,8 @@ impl Publisher {
         Err(PublishError::TooManyChannels(streams))
     }
 
-    /// Returns the unconfirmed bytes that count against the publish window. Excludes up to one window of
-    /// bytes in channels that no custodian follows.
+    /// Returns the unconfirmed bytes that count against the publish window. Bytes in channels that no
+    /// custodian follows are exempt, up to the size of one window.
     pub(super) fn window_bytes(&self, env: &Env<'_>) -> usize {
         let (all, window) = (self.publishing.unconfirmed_bytes(), env.cx.config.publish_window_bytes);
         let may_block = all > window / 8 && self.publishing.streams > env.cx.config.legacy_channels();

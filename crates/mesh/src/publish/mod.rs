@@ -55,7 +55,8 @@ pub(crate) struct Publisher {
     custody: Custody,
     peers: PerLink<Receiver>,
     events: VecDeque<PublishEvent>,
-    /// The held batches that the driver has not seen; `None` if batches are sent at once.
+    /// The signed batches that the driver has not taken yet, or `None` if batches are sent without being
+    /// held.
     signed: Option<Vec<LoggedBatch>>,
 }
 

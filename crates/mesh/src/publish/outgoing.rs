@@ -25,14 +25,15 @@ const PACE: Duration = Duration::from_millis(1);
 /// Minimum bytes that a message counts against the window, so that empty messages are bounded too.
 const MESSAGE_COST_MIN: usize = 64;
 
-/// Minimum bytes that a batch counts against the window. A batch of one small message takes about 550 bytes
-/// of retention, and a full window of them must still fit there.
+/// Minimum bytes that a batch counts against the publish window. A batch of one small message takes about 550
+/// bytes of retention, and a full window of such batches must still fit in retention.
 pub(super) const BATCH_COST_MIN: usize = 192;
 
 /// Pending bytes at which a batch is full and is signed without pacing.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX;
 
-/// How far a value's stamp may be from the clock for messages without a key to share its batch, in ms.
+/// Maximum difference between a keyed value's timestamp and the clock, in ms, at which unkeyed messages may
+/// still share the value's batch.
 const STAMP_SHARED_MS: u64 = 1000;
 
 /// A reliable message that is in no batch yet.
@@ -70,7 +71,8 @@ pub(crate) struct Outgoing {
     pending_values: BTreeMap<Bytes, (Sequence, u64)>,
     // The pacer's virtual time: when the next batch would be due without the burst allowance.
     turn: Time,
-    /// The predecessor that the stream's first batch declares.
+    /// The last message of an earlier run that this stream continues from. The stream's first batch declares
+    /// it.
     pub(super) follows: Option<Box<Position>>,
     signing: Option<UnsignedBatch>,
     /// The send budget held by the batch that is being signed.
@@ -86,7 +88,7 @@ pub(crate) struct Outgoing {
     pub(super) striping: Striping,
     /// The priority relative to this node's other channels.
     pub(super) priority: Priority,
-    /// The last local and volatile message.
+    /// The sequences of the last hop-limited (`local`) and the last `volatile` message.
     pub(super) local: Sequence,
     pub(super) volatile: Sequence,
     /// Number of sweeps that found the channel idle since its last use.
@@ -97,13 +99,15 @@ pub(crate) struct Outgoing {
 /// cost.
 #[derive(Debug, Default)]
 pub(crate) struct MeshProgress {
-    /// Bytes sent, plus those adopted from other channels, minus those that other channels adopted.
+    /// Bytes sent, adjusted for byte counts that were moved to or from other channels so that they share a
+    /// roll call.
     pub(super) flooded: u64,
-    /// Offset covered by the latest roll call.
+    /// Byte offset up to which a mesh-wide acknowledgement (roll call) has been requested.
     pub(super) called: u64,
-    /// Offset received by every member that keeps up.
+    /// Byte offset that all members have acknowledged, not counting slow members.
     pub(super) reached: u64,
-    /// Bytes of this channel's batches since its last roll call, including those adopted by other channels.
+    /// Bytes that this channel has sent since its last roll call, including bytes whose count was moved to
+    /// other channels.
     pub(super) own_uncalled: u64,
 }
 
@@ -227,8 +231,8 @@ impl Outgoing {
         self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
     }
 
-    /// Starts the stream of a new epoch with the uncommitted messages, numbered from 1. `signed` are
-    /// their batches; messages that retention has evicted keep a number, so receivers report a gap.
+    /// Starts the stream of a new epoch with the uncommitted messages, numbered from 1. `signed` holds their
+    /// batches. A message that retention has evicted still takes a number, so that receivers report a gap.
     pub(super) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
         let old = std::mem::take(self);
         let mut messages = Vec::new();

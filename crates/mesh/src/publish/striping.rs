@@ -26,14 +26,16 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// A round lasts this long plus two round trips: several batches at the rate of a home uplink.
+/// Base duration of a rate measurement round, to which two round trips are added. A home uplink sends several
+/// batches in this time.
 const ROUND_MIN: Duration = Duration::from_millis(200);
 
-/// The smallest window. It is far above QUIC's initial one, so slow start is not delayed.
+/// Minimum limit on a channel's bytes in flight. It is far above QUIC's initial congestion window, so slow
+/// start is not delayed.
 const WINDOW_MIN: u64 = 4 * BATCH_BYTES_MAX as u64;
 
-/// Number of rounds over which striping is evaluated: one lost packet can stall all stripes for most of a
-/// round.
+/// Number of measurement rounds over which the striped rate is evaluated. One round is too short, since one
+/// lost packet can stall all stripes for most of it.
 const EVALUATION_ROUNDS: u32 = 5;
 
 /// Striping ends after this long under full load, so that the direct rate is measured again (a guess).
@@ -54,17 +56,18 @@ pub(crate) struct Striping {
     /// When a batch last arrived, or was sent with none in flight.
     progress: Time,
     round: Round,
-    /// Bytes that a round delivers at the recent rate.
+    /// Bytes delivered per measurement round at the recent rate.
     round_bytes: u64,
     /// Failures in a row, and the end of the backoff.
     failures: u32,
     not_before: Time,
 }
 
-/// Rates are in bytes per second.
+/// Whether a channel's batches are sent directly or striped. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy)]
 enum Mode {
-    /// Not striped. Holds the rate of the last round, if the window limited it.
+    /// The channel is not striped. Holds the rate of the last measurement round, if the in-flight limit was
+    /// reached in that round.
     Direct(Option<u64>),
     Striped(Striped),
 }
@@ -82,7 +85,7 @@ struct Striped {
 struct Round {
     since: Time,
     bytes: u64,
-    /// Whether a batch waited for the window.
+    /// Whether a batch had to wait for the in-flight limit during the round.
     limited: bool,
 }
 
@@ -105,7 +108,8 @@ impl Round {
 }
 
 impl Striping {
-    /// Returns whether the next batch has to wait for an acknowledgement. A stall lifts the window.
+    /// Returns whether the next batch must wait for an acknowledgement because too many bytes are in flight.
+    /// The limit does not apply once delivery has stalled.
     fn is_window_full(&mut self, now: Time, round: Duration) -> bool {
         self.end_if_stalled(now, round);
         let window = WINDOW_MIN.max(2 * self.round_bytes.max(self.round.bytes));
@@ -114,7 +118,7 @@ impl Striping {
         self.in_flight_bytes >= window && now < self.stalled_at(round)
     }
 
-    /// Records that a batch waits for the window, and returns the deadline of that wait.
+    /// Records that a batch waits for the in-flight limit, and returns the deadline of that wait.
     fn wait(&mut self, round: Duration) -> Time {
         self.round.limited = true;
         self.stalled_at(round)
@@ -233,7 +237,7 @@ fn round_time(links: &Links) -> Duration {
 }
 
 impl Publisher {
-    /// Returns the deadline of the wait if a channel's next batch is blocked by the striping window.
+    /// Returns the deadline of the wait if a channel's next batch is blocked by the limit on bytes in flight.
     pub(super) fn waits_for_window(
         &mut self,
         env: &Env<'_>,
@@ -253,8 +257,8 @@ impl Publisher {
         Some(self.publishing.channels.get_mut(channel)?.striping.wait(round))
     }
 
-    /// Updates a channel's delivery rate after an acknowledgement. Returns whether the striping window
-    /// advanced.
+    /// Updates a channel's delivery rate after an acknowledgement. Returns whether the bytes in flight
+    /// decreased.
     pub(super) fn measure_delivery(&mut self, env: &Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let busy = self.publishing.rejected.any();
         let Some(outgoing) = self.publishing.channels.get_mut(channel) else { return false };
@@ -292,8 +296,8 @@ impl Publisher {
         forwarders.get(number.checked_rem(forwarders.len())?).copied()
     }
 
-    /// Returns the neighbors that can forward. Empty unless there are two, every member is a neighbor, and
-    /// this node is not leaving.
+    /// Returns the neighbors that can forward stripes. The result is empty if there are fewer than two, if
+    /// any member is not a neighbor, or if this node is leaving.
     fn forwarders(&self, env: &Env<'_>) -> Vec<LinkId> {
         let is_able = |link: &&Link| {
             link.features.contains(Features::STRIPES)
@@ -316,7 +320,7 @@ mod tests {
     const ROUND: Duration = Duration::from_millis(400);
     const BATCH: u64 = 50_000;
 
-    /// A publisher on a path whose rate depends on the mode.
+    /// A simulated publisher on a network path whose rate depends on whether batches are striped.
     #[derive(Default)]
     struct Path {
         striping: Striping,
@@ -333,7 +337,8 @@ mod tests {
             self.queue.push_back((self.sent, striped));
         }
 
-        /// Sends as fast as the window allows, or 8 MB ahead. Returns the share of striped batches.
+        /// Sends as fast as the in-flight limit allows, with at most 8 MB queued. Returns the fraction of
+        /// batches that were striped.
         fn saturate(&mut self, seconds: u64, direct_rate: u64, striped_rate: u64) -> f64 {
             let (end, mut counts) = (self.now + Duration::from_secs(seconds), [0.0; 2]);
             while self.now < end {

@@ -1,4 +1,5 @@
-//! The limits of this node's knowledge of the past: its join, its absences, and the streams it expired.
+//! Tracks what this node may have missed: when it joined, when it had no neighbors, and which streams it has
+//! expired.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,7 +15,8 @@ pub(super) const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Approximate time from a member's last frame until it is declared failed.
 const FAILURE_DETECTION: Duration = Duration::from_secs(15);
 
-/// Maximum number of failed members to remember. It equals the number that are dialed to heal a partition.
+/// Maximum number of failed members to remember. It matches the number of past members that a node dials to
+/// heal a partition.
 const FAILURES_MAX: usize = 256;
 
 /// Time within which a returning node finds its neighbors and a partition heals.
@@ -33,7 +35,8 @@ pub(crate) struct Absence {
     forgotten: Option<Moment>,
     /// The members that were declared failed, and when, oldest first. They may be across a partition.
     failures: VecDeque<(NodeId, Moment)>,
-    /// The time of the last failure evicted from `failures`, which is assumed for all unlisted members.
+    /// The time of the last failure that was evicted from `failures`. Any member missing from that list is
+    /// assumed to have failed at this time.
     evicted_failure: Option<Moment>,
     reports: TokenBucket,
 }
@@ -54,7 +57,7 @@ impl Absence {
         }
     }
 
-    /// Accounts for time that this node's clock did not count.
+    /// Makes the recorded times older by `time`, a period in which this node's clock was stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
         for at in
@@ -70,7 +73,7 @@ impl Absence {
     }
 
     pub(crate) fn went_offline(&mut self, now: Time) {
-        // A brief contact with transient nodes does not end an absence.
+        // A brief contact with short-lived (`Role::Transient`) nodes does not end an absence.
         let window = if std::mem::take(&mut self.met_custodian) { Duration::ZERO } else { LINK_TIMEOUT };
         let since = self.absence_within(now, window).unwrap_or(Moment::at(now).minus(LINK_TIMEOUT));
         (self.absent_since, self.back) = (since.max(self.joined), None);
@@ -84,7 +87,7 @@ impl Absence {
         self.met_custodian = true;
     }
 
-    /// Records that a stream expired whose newest message dates from `newest`.
+    /// Records that a stream has expired. `newest` is the time of its newest message.
     pub(crate) fn note_expired(&mut self, newest: Option<Moment>) {
         self.forgotten = self.forgotten.max(newest);
     }
@@ -97,7 +100,7 @@ impl Absence {
         self.failures.push_back((node, Moment::at(now).minus(FAILURE_DETECTION)));
     }
 
-    /// Returns since when a member that is not known to be alive may have been across a partition.
+    /// Returns when a member was declared failed. It may have been in another partition since then.
     pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
     }
@@ -112,9 +115,11 @@ impl Absence {
         self.joined
     }
 
-    /// Returns since when this node has had no neighbor, or only links that may have died during a pause. An
-    /// absence still counts for a while after its end, because the first neighbor may have joined too
-    /// recently to know what was missed.
+    /// Returns the start of this node's current or recent absence: a period without a neighbor, or with only
+    /// links that may have died while the process was paused.
+    ///
+    /// An absence still counts for a while after it ends, because the first new neighbor may have joined too
+    /// recently to know what this node missed.
     pub(crate) fn absent_since(&self, now: Time) -> Option<Moment> {
         self.absence_within(now, HEALING_TIME)
     }
@@ -125,7 +130,7 @@ impl Absence {
         recent.then_some(self.absent_since).or(pause.map(|(began, _)| began.max(self.joined)))
     }
 
-    /// Returns this node's status, without its role.
+    /// Returns the status that this node reports to its neighbors. The role is not filled in.
     pub(crate) fn status(&self, now: Time) -> PeerStatus {
         let mut status = PeerStatus::default();
         status.was_offline = self.absent_since(now).is_some();

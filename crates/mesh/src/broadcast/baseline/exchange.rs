@@ -19,8 +19,8 @@ const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for a long baseline that keeps arriving: enough for 65,536 streams at 100 KB/s.
 const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Interval at which nodes that join together check whether to keep waiting for a neighbor with a baseline.
-/// The wait delays delivery, but loses no message.
+/// Interval at which a node whose neighbors are all joining too checks whether to keep waiting for a
+/// baseline. The wait delays delivery, but loses no message.
 const BASELINE_POLL: Duration = Duration::from_millis(20);
 
 /// Maximum wait for a baseline while a resolver query is outstanding (a guess).
@@ -30,16 +30,17 @@ const BASELINE_GRACE_RESOLVING: Duration = Duration::from_millis(250);
 /// leaving neighbor waits for acknowledgements.
 const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
 
-/// Maximum wait for a baseline when each node answers resolver queries for itself. Joining nodes then
-/// discover each other first, and would treat the mesh's earlier messages as new. Established members are
-/// discovered over a second later, and must still be dialed.
+/// Maximum wait for a baseline when resolver answers arrive in parts, because each node answers only for
+/// itself. Joining nodes then discover each other first, and without this wait would treat the mesh's earlier
+/// messages as new. Discovering the established members takes over a second longer, and they must still be
+/// dialed.
 const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 
-/// Age at the join, in ms, from which a message is history even if no baseline covers it. A guess: longer
-/// than a message is in flight, and wall clocks rarely differ by more.
+/// A message that is this much older than this node's join, in ms, is history even if no baseline covers it.
+/// A guess: no message is in flight that long, and wall clocks rarely differ by more.
 const HISTORY_AFTER_MS: u64 = 60_000;
 
-/// The state of the resolvers, which may still name a node that knows the baseline.
+/// The progress of resolver queries. A pending answer may still name a node that can send a baseline.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Discovery {
     /// Whether a query is outstanding.
@@ -124,7 +125,8 @@ impl JoinBaseline {
         !self.known && self.waiting_since.is_some()
     }
 
-    /// Starts streams after the positions of an undated baseline.
+    /// Applies a baseline that lists only positions, without timelines. Each stream starts after its
+    /// position.
     pub(crate) fn on_positions(
         &self,
         cx: &mut Context,
@@ -151,8 +153,8 @@ impl JoinBaseline {
         }
     }
 
-    /// Handles the end of a neighbor's baseline. A transient neighbor dates messages late, so a custodian
-    /// waits briefly for a better baseline.
+    /// Handles the end of a neighbor's baseline. If this node is a custodian and the neighbor is not, this
+    /// node waits briefly for a better baseline, because only custodians keep their timelines up to date.
     pub(crate) fn on_baseline_end(
         &mut self,
         env: &mut Env<'_>,
@@ -168,7 +170,7 @@ impl JoinBaseline {
         Some(self.await_baseline(env.cx, now))
     }
 
-    /// Handles the baseline timer. Completes the baseline once no neighbor with a better one can be expected.
+    /// Handles the baseline timer. Stops waiting once no neighbor is expected to send a better baseline.
     pub(crate) fn on_deadline(
         &mut self,
         env: &mut Env<'_>,
@@ -218,11 +220,11 @@ impl JoinBaseline {
     }
 }
 
-/// Returns whether a batch predates this node's join although no baseline covered it. If so, the messages
-/// before it are skipped as history too.
+/// Returns whether a batch was published before this node joined, although no baseline covered it. If so,
+/// also skips the earlier messages of its stream as history.
 ///
-/// This happens with sampled member tables: a neighbor that knows that a publisher is gone expires its
-/// streams long before other neighbors drop them from their digests.
+/// This happens when member tables hold only a sample of the mesh. A neighbor that knows that a publisher is
+/// gone expires its streams early, while other neighbors still list them in their digests.
 pub(crate) fn skip_if_history(
     env: &Env<'_>,
     streams: &mut StreamTable,
@@ -258,8 +260,8 @@ pub(crate) fn skip_if_history(
     is_history
 }
 
-/// Returns whether a stream of which no message can be recovered is presumed to be history: its publisher
-/// joined before this node and is not known to be alive.
+/// Returns whether to treat an unrecoverable stream as history instead of reporting a gap. This applies if
+/// its publisher joined before this node and is not known to be alive.
 pub(crate) fn is_presumed_history(env: &Env<'_>, streams: &StreamTable, stream: &StreamId) -> bool {
     !env.membership.members().is_complete()
         && stream.epoch <= env.cx.me.epoch

@@ -33,7 +33,8 @@ pub(crate) struct JoinBaseline {
     /// When a full frame of timelines last arrived, so that more of a baseline is likely to follow.
     last_full_frame: Option<Time>,
     absence: Absence,
-    /// By channel, the earliest time from which a subscription needs every message.
+    /// For each subscribed channel or pattern, the earliest time from which a subscription needs every
+    /// message.
     wanted_since: BTreeMap<Channels, Moment>,
     peers: PerLink<Neighbor>,
 }
@@ -41,9 +42,11 @@ pub(crate) struct JoinBaseline {
 /// The state of the baseline exchange with one neighbor.
 #[derive(Debug, Default)]
 struct Neighbor {
-    /// The local positions at link-up, if the neighbor is joining and still waits for this node's baseline.
+    /// This node's stream positions when the link came up. Set while the neighbor is joining and still waits
+    /// for this node's baseline.
     deferred_baseline: Option<Vec<Position>>,
-    /// Whether the neighbor sent its baseline as a transient node, whose timelines lag behind.
+    /// Whether the neighbor was not a custodian when it sent its baseline, so that its timelines may be
+    /// outdated.
     provisional_baseline: bool,
     timelines: TimelineQueue,
 }

@@ -15,12 +15,13 @@ use crate::links::{Arrival, NeighborStatus};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time after a member's return during which every new neighbor treats it as returning, not only the first.
+/// Time after a member reconnects during which each of its new neighbors, not only the first, treats it as
+/// returning from an absence.
 const RETURN_WINDOW: Duration = Duration::from_secs(60);
 
 impl JoinBaseline {
-    /// Returns a new neighbor's status as inferred before it sends one. Call this before its record is
-    /// merged.
+    /// Infers a new neighbor's status, for use until the neighbor sends its own. `apart` is set if the
+    /// neighbor returns from an absence or a partition. Call this before merging its member record.
     pub(crate) fn status_on_arrival(
         &self,
         membership: &Membership,
@@ -43,8 +44,9 @@ impl JoinBaseline {
         NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
     }
 
-    /// Reports that messages up to `age` old were published and expired while this node was unreachable. Also
-    /// notifies the neighbors on this side of a partition, which missed them too.
+    /// Reports a possible loss: while this node was unreachable, other nodes published and then expired
+    /// messages that are now at least `age` old. Also notifies the neighbors on this side of a partition,
+    /// which missed those messages too.
     pub(crate) fn report_absence(
         &mut self,
         env: &mut Env<'_>,
@@ -69,8 +71,8 @@ impl JoinBaseline {
     }
 }
 
-/// Returns whether a new neighbor may have missed messages since it joined, because it was gone or joined in
-/// another partition. Call this before its new record is merged.
+/// Returns whether a new neighbor may have missed messages, because it was absent or it joined in another
+/// partition. Call this before merging its new member record.
 pub(crate) fn is_returning(env: &Env<'_>, now: Time, id: LinkId, peer: NodeId, joining: bool) -> bool {
     if joining {
         return false;

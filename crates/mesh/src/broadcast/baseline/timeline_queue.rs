@@ -1,4 +1,4 @@
-//! The timelines that wait to be sent on one link, so that they never overflow its control lane.
+//! A per-link queue that paces the sending of timelines, so that they never overflow the control lane.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! The exchange of timelines, and the skipping of the messages that they date before the join.
+//! The exchange of timelines. A timeline is a stream's position plus checkpoints that give the minimum age of
+//! its messages. A node skips the messages that a timeline shows to be older than its own join.
 //!
-//! Timelines are sent to a joining neighbor, to one that was unreachable, on request, and for messages that
-//! this node will never forward because it skipped or lost them.
+//! This node sends timelines to a joining neighbor, to a neighbor that was unreachable, and on request. It
+//! also sends them for messages that it will never forward because it skipped or lost them.
 
 use std::time::Duration;
 
@@ -23,15 +24,16 @@ const FRAME_PAUSE: Duration = Duration::from_millis(1);
 /// Timeout for a requested timeline. At 5 % packet loss, retransmissions can exceed a second.
 const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
-/// Time after the join during which digests reveal old streams of publishers outside the sampled table. After
-/// it, their timelines are neither awaited nor requested again, since that would help neighbors that withhold
-/// messages (a guess).
+/// Time after the join during which digests may still reveal old streams of publishers that the sampled
+/// member table lacks (a guess). Later, this node neither waits for the timelines of such streams nor
+/// requests them again, since the delay would help neighbors that withhold messages.
 const NEWCOMER_FOR: Duration = Duration::from_secs(10);
 
 /// Time after which digests have revealed every existing stream of a known member (two rounds).
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
-/// Maximum age at the join, in ms, of a message that may still have been in flight (a guess).
+/// A message published at most this long before this node joined, in ms, may still have been in flight at the
+/// join (a guess).
 const IN_FLIGHT_MS: u64 = 2000;
 
 /// The effect of a received timeline on its stream.
@@ -46,7 +48,8 @@ pub(crate) enum TimelineOutcome {
 }
 
 impl JoinBaseline {
-    /// Sends a joining neighbor the timelines of live and recently ended streams.
+    /// Sends a joining neighbor its baseline: the timelines (positions and message ages) of live and recently
+    /// ended streams.
     pub(super) fn send_dated_baseline(
         &mut self,
         env: &mut Env<'_>,
@@ -63,8 +66,8 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Sends a neighbor that was unreachable the timelines of streams that advanced since its join and that
-    /// digests may omit.
+    /// Sends a formerly unreachable neighbor the timelines that it may have missed. These cover the streams
+    /// that advanced after the neighbor joined, but that digests may no longer list.
     pub(crate) fn send_missed_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -108,8 +111,8 @@ impl JoinBaseline {
         }
     }
 
-    /// Returns whether a stream that has not begun here probably predates the join, so that its timeline is
-    /// worth waiting for.
+    /// Returns whether a stream that is new to this node probably began before this node joined. If so, it is
+    /// worth waiting for the stream's timeline.
     pub(crate) fn may_be_history(&self, env: &Env<'_>, now: Time, stream: &StreamId) -> bool {
         let is_newcomer = Moment::at(now).since(self.absence.joined()) < NEWCOMER_FOR;
         has_ended(env.cx, env.membership, stream)
@@ -200,7 +203,8 @@ impl JoinBaseline {
         self.schedule_timelines(env, now + FRAME_PAUSE, id);
     }
 
-    /// Merges a neighbor's timeline, and skips the messages that it dates before this node's join.
+    /// Merges a neighbor's timeline, and skips the messages that the timeline shows to be older than this
+    /// node's join.
     pub(crate) fn apply_timeline(
         &mut self,
         env: &mut Env<'_>,
@@ -290,7 +294,8 @@ fn is_in_baseline(env: &Env<'_>, now: Time, stream: &StreamId, inbound: &Inbound
     !ended || inbound.advanced_since(Moment::at(now).minus(ENDED_STREAM_LIFETIME_CROWDED))
 }
 
-/// Asks `sources` for the timeline of a stream whose beginning is missing: it may predate the join.
+/// Asks `sources` for the timeline of a stream whose first messages are missing, to learn whether they were
+/// published before this node joined.
 pub(crate) fn request_timeline(
     env: &mut Env<'_>,
     streams: &mut StreamTable,
@@ -318,7 +323,8 @@ pub(crate) fn request_timeline(
     }
 }
 
-/// Returns whether a batch could be history, given its timestamp, and the neighbor can send its timeline.
+/// Returns whether to ask neighbor `from` for a timeline before accepting a batch. This is the case if the
+/// batch's timestamp precedes this node's join and the neighbor can send a timeline.
 pub(crate) fn needs_timeline(
     env: &Env<'_>,
     streams: &StreamTable,
@@ -345,8 +351,8 @@ fn lacks_timeline(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     inbound.known_through() > inbound.dated_through() && is_inactive_and_unseen(env, stream, inbound)
 }
 
-/// Returns whether a dated stream may have ended and none of its messages has arrived. The neighbor that
-/// dated its beginning may have been partitioned before its end.
+/// Returns whether this node knows a stream only from a timeline, and its publisher is not known to be alive.
+/// That timeline may be incomplete: its sender may have been partitioned before the stream ended.
 fn is_inactive_and_unseen(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     !inbound.is_proven() && inbound.is_dated() && !is_active(env, stream)
 }

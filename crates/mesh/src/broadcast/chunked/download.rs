@@ -298,7 +298,8 @@ impl ChunkTransfers {
         was_last
     }
 
-    /// Replaces the sources of a message that have timed out. Returns whether the repair limit has expired.
+    /// Replaces the timed-out sources of a message. Returns whether the reassembly has made no progress for
+    /// `repair_limit`.
     pub(crate) fn poll_reassembly(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) -> bool {
         let Some(reassembly) = self.reassemblies.get_mut(key) else { return false };
         if env.links.flooding().next().is_none() {
@@ -418,7 +419,8 @@ impl ChunkTransfers {
     }
 }
 
-/// Returns the size of a message, plus the held bytes if it will be held back and so shares their budget.
+/// Returns the memory that a message needs. An out-of-order message shares the hold-back budget, so the
+/// result then includes the bytes that are already held back.
 fn bytes_needed(streams: &StreamTable, large: &Large, is_next: bool) -> usize {
     large.manifest.size() + if is_next { 0 } else { streams.held_bytes() }
 }
@@ -429,7 +431,7 @@ pub(super) fn may_forward(policy: &Policy, key: &MessageId, reassembly: &Reassem
     reassembly.verified && reassembly.is_live() && !policy.filters_channel(&key.0.channel)
 }
 
-/// Cancels the chunks that a neighbor would send after its manifest without a request.
+/// Asks a neighbor not to send the chunks that would otherwise follow its manifest unrequested.
 pub(crate) fn decline_chunks(cx: &mut Context, link: LinkId, key: &MessageId, supply: Supply) {
     if supply != Supply::Asked {
         send_chunk_requests(cx, key, vec![(link, ChunkSet::default())]);

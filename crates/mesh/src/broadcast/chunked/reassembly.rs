@@ -24,8 +24,8 @@ use crate::time::Time;
 /// Maximum number of sources among which the missing chunks of a message are divided at once.
 const SOURCES_MAX: usize = 3;
 
-/// Minimum number of chunks in a share that is split again. Of a smaller share, half is already in flight (a
-/// guess).
+/// Minimum number of chunks assigned to one source for half of them to be reassigned to another. With fewer,
+/// half are already in flight (a guess).
 const SPLIT_MIN: usize = 8;
 
 /// Duration of a transfer after which a source with the complete message takes over part of it (a guess).
@@ -39,13 +39,13 @@ const STALLED: Duration = Duration::from_secs(2);
 enum SourceState {
     /// The source has the message, or is receiving it.
     Known,
-    /// The source is expected to send its share.
+    /// This node has requested chunks from the source, and waits for them.
     Asked,
     /// The source serves other neighbors first.
     Deferred,
     /// The source has a free upload slot now.
     Ready,
-    /// The source has sent its share.
+    /// The source has sent all chunks that were assigned to it.
     Done,
     /// The source did not send the requested chunks in time.
     TimedOut,
@@ -55,7 +55,7 @@ enum SourceState {
 struct Source {
     link: LinkId,
     state: SourceState,
-    /// The chunks that the source is to send. Once chunks arrive, the shares of asked sources do not overlap.
+    /// The chunks assigned to this source. Once chunks arrive, no chunk is assigned to two sources.
     share: ChunkSet,
     /// When the source was last asked, or last sent a chunk.
     heard: Time,
@@ -167,7 +167,8 @@ impl Reassembly {
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
 
-    /// Returns whether an invalid chunk from a neighbor is a violation, because it sent the manifest too.
+    /// Returns whether a neighbor also sent the manifest, so that an invalid chunk from it is a protocol
+    /// violation.
     pub(super) fn is_accountable(&self, link: LinkId) -> bool {
         self.sources.iter().any(|source| source.link == link && source.sent_manifest)
     }
@@ -282,9 +283,9 @@ impl Reassembly {
         eligible.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }
 
-    /// Gives half of the largest remaining share to a source that has finished its own. In a long transfer, a
-    /// source with the complete message qualifies too, since the sender or its path from the publisher may be
-    /// slow.
+    /// Moves half of the chunks of the source with the most outstanding ones to a source that has finished.
+    /// In a long transfer, any source with the complete message may take them, since the current sender or
+    /// its path from the publisher may be slow.
     fn rebalance(&mut self, now: Time, eligible: &[(usize, usize)]) -> Vec<ChunkRequest> {
         let long = self.began.is_some_and(|began| now.since(began) >= SLOW_TRANSFER);
         let helps = |source: &Source| source.state == SourceState::Done || long && source.whole;

@@ -28,8 +28,9 @@ use crate::time::Time;
 /// 20 ms, about as long as a request to another source (a guess).
 const UNCHUNKED_MAX: usize = 256 * 1024;
 
-/// Number of neighbors to which a chunked message is uploaded at a time. With two, each would start
-/// forwarding sooner, and with four, more would start at once (protocol.md section 4: out-degree 2 to 3).
+/// Number of neighbors to which a chunked message is uploaded at a time. This is a tradeoff: with two, each
+/// neighbor could start forwarding sooner, and with four, more neighbors would start at once (protocol.md
+/// section 4: out-degree 2 to 3).
 const UPLOAD_SLOTS: usize = 3;
 
 /// Time after which an unfinished upload stops occupying a slot, so that a slow neighbor blocks no other.
@@ -146,8 +147,8 @@ impl UploadQueue {
         self.by_message.get(key).is_none_or(|uploads| may_begin(uploads, UNCHUNKED_MAX + 1, now))
     }
 
-    /// Assigns the free slots of a message to waiting neighbors, and returns those. They must request the
-    /// chunks again.
+    /// Assigns a message's free upload slots to waiting neighbors, and returns those neighbors. They must
+    /// request the chunks again.
     fn begin_next(&mut self, key: &MessageId, size: usize, now: Time) -> Vec<LinkId> {
         let Some(uploads) = self.by_message.get_mut(key) else { return Vec::new() };
         let mut begun = Vec::new();
@@ -196,8 +197,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Sends a message that was pulled as history and fits no frame. Returns `false` if it cannot be sent to
-    /// this neighbor in chunks.
+    /// Sends a history message that is too large for one frame. Returns `false` if the message cannot be sent
+    /// to this neighbor in chunks.
     pub(crate) fn send_large_history(
         &mut self,
         env: &mut Env<'_>,
@@ -245,8 +246,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Returns the manifest frame that answers a pull, or `None` if the message is unavailable or is sent to
-    /// this neighbor whole.
+    /// Returns the manifest frame that answers a pull. Returns `None` if the message is unavailable, or if
+    /// this neighbor gets it in one frame.
     pub(crate) fn manifest_frame(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
         if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;

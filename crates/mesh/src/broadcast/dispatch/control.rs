@@ -48,7 +48,8 @@ impl Broadcast {
         self.recovery.send_grafts(env, &mut recovery_parts!(self), now, grafts);
     }
 
-    /// Replaces a congested neighbor as the parent, since it announces messages instead of pushing them.
+    /// Handles a change in a neighbor's congestion. A congested neighbor announces messages instead of
+    /// pushing them, so this node replaces it as a tree parent.
     pub(crate) fn on_congestion(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, congested: bool) {
         if congested {
             let grafts = self.tree.demote_parent(from);
@@ -136,7 +137,8 @@ impl Broadcast {
         }
     }
 
-    /// Handles a frame of timelines, and delivers the messages that follow skipped history.
+    /// Handles a frame of timelines: skips the messages that predate the join, and delivers the held messages
+    /// that follow them.
     pub(crate) fn on_timelines(
         &mut self,
         env: &mut Env<'_>,

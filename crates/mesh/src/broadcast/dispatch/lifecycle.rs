@@ -55,7 +55,8 @@ impl Broadcast {
         self.tree.advertise_trees(env, now, id);
     }
 
-    /// Resumes the streams that a new neighbor relies on this node for: its own, or all if it lacks trees.
+    /// Ends the suppression of the streams that a new neighbor needs this node to receive. These are the
+    /// neighbor's own streams, or all streams if it does not support broadcast trees.
     pub(crate) fn resume_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
         let all = !env.links.supports(id, Features::TREES);
@@ -134,7 +135,7 @@ impl Broadcast {
         self.baseline.absence_mut().resumed(now, paused);
     }
 
-    /// Accounts for time that this node's clock did not count.
+    /// Makes all timelines older by `lasted`, a period in which this node's clock was stopped.
     pub(crate) fn age_timelines(&mut self, lasted: Duration) {
         self.baseline.absence_mut().age_by(lasted);
         self.streams.age_by(lasted);

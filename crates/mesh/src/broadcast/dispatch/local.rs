@@ -27,7 +27,8 @@ impl Broadcast {
         self.tree.own_route(env, now)
     }
 
-    /// Retains an own batch and sends it along the current route, or through a forwarder.
+    /// Retains a batch that this node published. Sends it to `forwarder` if there is one, and otherwise along
+    /// the current route.
     pub(crate) fn send_own(
         &mut self,
         env: &mut Env<'_>,
@@ -156,7 +157,8 @@ impl Broadcast {
         self.baseline.want_since(channels, since);
     }
 
-    /// Returns the last message that a stream's timeline dates before `moment`, by default this node's join.
+    /// Returns the last message of a stream that is known to have been published before `moment`. `None`
+    /// stands for this node's join.
     pub(crate) fn published_before(&self, stream: &StreamId, moment: Option<Moment>) -> Sequence {
         self.streams.last_before(stream, moment.unwrap_or_else(|| self.baseline.absence().joined()))
     }

@@ -35,7 +35,7 @@ pub(crate) struct Broadcast {
     events: VecDeque<BroadcastEvent>,
 }
 
-/// Borrows the parts below [`Striping`] from a [`Broadcast`].
+/// Borrows the fields of a [`Broadcast`] that [`Striping`] depends on.
 macro_rules! striping_parts {
     ($owner:expr) => {
         $crate::broadcast::stripes::StripingParts {
@@ -47,7 +47,7 @@ macro_rules! striping_parts {
 }
 use striping_parts;
 
-/// Borrows the parts below [`LossRecovery`] from a [`Broadcast`].
+/// Borrows the fields of a [`Broadcast`] that [`LossRecovery`] depends on.
 macro_rules! recovery_parts {
     ($owner:expr) => {
         $crate::broadcast::repair::RecoveryParts {

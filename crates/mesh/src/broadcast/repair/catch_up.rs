@@ -22,8 +22,9 @@ const ENDED_STREAMS_MAX: usize = 1024;
 /// sent to it too (a guess, as for baselines).
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
-/// Sends a neighbor without timeline support the positions of streams that ended during its absence. Wall
-/// clocks decide which of them ended before it joined.
+/// Sends a returning neighbor the positions of the streams that ended during its absence. This is the
+/// fallback for neighbors without timeline support, and uses wall clocks to omit streams that ended before
+/// the neighbor joined.
 pub(crate) fn send_ended_positions(env: &mut Env<'_>, streams: &StreamTable, now: Time, id: LinkId) {
     if env.links.supports(id, Features::CUSTODY) {
         return;

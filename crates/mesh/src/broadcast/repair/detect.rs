@@ -35,7 +35,7 @@ pub(crate) struct Advertised {
 }
 
 impl Advertised {
-    /// Returns a range of which the neighbor has every byte.
+    /// Describes a range of messages that the neighbor has in full.
     pub(crate) const fn complete(first: Sequence, last: Sequence) -> Self {
         Self { first, last, is_complete: true }
     }
@@ -205,8 +205,8 @@ impl LossRecovery {
         }
     }
 
-    /// Adapts the reorder delay when a pulled message arrives. The delay shrinks if the asked neighbor sent
-    /// the message, and doubles if it was pushed after all, since the pull was premature.
+    /// Adapts the reorder delay when a pulled message arrives. If the asked neighbor sent the message, the
+    /// delay shrinks. If another neighbor pushed it, the pull was premature and the delay doubles.
     pub(crate) fn update_reorder_delay(
         &mut self,
         streams: &StreamTable,
@@ -227,10 +227,12 @@ impl LossRecovery {
         }
     }
 
-    /// Requests the timeline for a batch that looks older than this node's join, and returns whether to drop
-    /// the batch meanwhile. The batch is pulled again unless the timeline marks it as history, so clocks only
-    /// decide whether to wait. Accepting it would date it as new, here and on every neighbor that it is
-    /// forwarded to.
+    /// Requests a stream's timeline if a batch's timestamp precedes this node's join. Returns whether to drop
+    /// the batch until the timeline arrives.
+    ///
+    /// A dropped batch is pulled again unless the timeline marks it as history, so a wrong wall clock only
+    /// causes a delay. Accepting the batch at once would make this node, and every neighbor that it forwards
+    /// to, record the batch as new.
     pub(crate) fn defer_until_dated(
         &mut self,
         env: &mut Env<'_>,
@@ -270,7 +272,8 @@ impl LossRecovery {
         }
     }
 
-    /// Fetches a skipped message that a neighbor has requested, and all messages after it.
+    /// Fetches a suppressed stream again from `first` on, because a neighbor has requested a message that
+    /// this node skipped.
     pub(crate) fn fetch_skipped(
         &mut self,
         env: &mut Env<'_>,

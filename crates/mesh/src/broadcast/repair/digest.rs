@@ -40,29 +40,33 @@ const LISTED_MAX: usize = 64;
 /// Number of subranges into which a range with different fingerprints is split.
 const PARTS: usize = 16;
 
-/// Number of streams above which digests on a link are spaced by [`PAUSE_PER_STREAM`] for each stream.
+/// Number of streams above which digests are rate limited: the interval on a link is then
+/// [`PAUSE_PER_STREAM`] times the number of streams.
 const MANY_STREAMS: usize = 256;
 
-/// Digest spacing per stream above [`MANY_STREAMS`]. It keeps the share of time spent on comparisons about
-/// constant.
+/// Time that each stream adds to the digest interval, if there are more than [`MANY_STREAMS`]. This keeps the
+/// share of time spent on comparisons about constant.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// Upper bound of the digest spacing. It is below the time for which a repair waits for a comparison.
+/// Upper bound of the per-stream digest interval. A repair waits longer than this for a digest exchange
+/// before it reports a gap.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum number of streams compared for one neighbor within [`COMPARED_WINDOW`]: eight times the table of a
-/// busy mesh, or about 50 ms of CPU time. One comparison visits each stream at most four times.
+/// Maximum number of streams that one neighbor's digests may make this node compare within
+/// [`COMPARED_WINDOW`]. This is eight times the stream table of a busy mesh, or about 50 ms of CPU time. One
+/// digest exchange visits each stream at most four times.
 const COMPARED_MAX: usize = 1 << 17;
 
-/// Growth of the comparison limit for each stream above 8192: five passes in each [`PAUSE_MAX`], plus a
-/// reserve.
+/// Increase of the per-neighbor comparison limit for each stream above 8192. It allows five passes over the
+/// stream table in each [`PAUSE_MAX`], plus a reserve.
 const COMPARED_PER_STREAM: usize = 32;
 
 /// The window of the rate limit [`COMPARED_MAX`].
 const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
-/// Number of streams per join that are listed to a legacy neighbor. A neighbor with a raised limit follows
-/// the surplus, and is then sent all streams.
+/// Maximum number of streams per origin and epoch that digests list to a neighbor of release 0.1.0. This
+/// exceeds that release's default limit. A neighbor that follows the extra streams must have raised its
+/// limit, and is then sent all streams.
 const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 
 /// Minimum interval between two counts of the streams that a legacy neighbor follows. Each count scans the
@@ -169,8 +173,8 @@ impl LossRecovery {
         }
     }
 
-    /// Postpones the next digest after a neighbor's fingerprint matched. In an idle mesh one comparison
-    /// serves both ends of a link, which then alternate at random.
+    /// Postpones this node's next digest after a neighbor's fingerprint matched. In an idle mesh one
+    /// comparison serves both ends of a link, so the two ends take turns at random.
     fn postpone_digest(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let quiet = now.since(self.active) > ACTIVE_WINDOW;
         // Do not postpone if the member tables differ, since those are compared again soon.
@@ -199,8 +203,8 @@ impl LossRecovery {
         if !parts.baseline.is_known() {
             return;
         }
-        // A transient node dates messages once it knows that a custodian is there to receive them. With many
-        // streams a comparison takes many frames, and only the first one counts.
+        // A non-custodian records timeline checkpoints once it knows that a custodian can receive the
+        // messages. With many streams a comparison takes many frames, and only the first one counts.
         let begins =
             parts.streams.len() <= MANY_STREAMS || ranges.first().is_some_and(|range| range.from.is_none());
         if !parts.streams.is_custodian()
@@ -253,8 +257,8 @@ impl LossRecovery {
         }
     }
 
-    /// Returns whether a neighbor runs a legacy release and has not advertised more streams of a join than
-    /// that release follows by default.
+    /// Returns whether a neighbor runs release 0.1.0 and appears to use its default limit on streams per
+    /// origin. This is assumed until the neighbor advertises more streams than that limit allows.
     fn has_legacy_limit(&mut self, env: &Env<'_>, streams: &StreamTable, now: Time, id: LinkId) -> bool {
         let Some(link) = env.links.get(id).filter(|link| !link.features.contains(Features::CUSTODY)) else {
             return false;
@@ -326,8 +330,9 @@ fn digest_round(links: &Links) -> Duration {
     DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
 }
 
-/// Retains only the positions that a legacy neighbor can follow: the streams that it listed, and the first
-/// ones of each join. All others would be sent again in every comparison.
+/// Removes from `mine` the positions that a neighbor of release 0.1.0 cannot follow, which would otherwise be
+/// resent in every comparison. The streams that the neighbor listed remain, and so do the first streams of
+/// each origin and epoch.
 fn omit_beyond_legacy_limit(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
     let own_limit = streams.local().channels().nth(LEGACY_LISTED);
     let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();

@@ -41,7 +41,7 @@ pub(crate) struct LossRecovery {
     peers: PerLink<Neighbor>,
 }
 
-/// The parts that [`LossRecovery`] works with during one call.
+/// The other broadcast state that [`LossRecovery`] borrows for one call.
 pub(crate) struct RecoveryParts<'a> {
     pub(crate) streams: &'a mut StreamTable,
     pub(crate) baseline: &'a mut JoinBaseline,
@@ -60,13 +60,15 @@ struct Neighbor {
     duplicates_expected: u8,
     /// The ranges that the neighbor has pulled and that are still to be served.
     serving: VecDeque<StreamRange>,
-    /// Uncommitted local messages that are served after `serving`. At most one range per channel.
+    /// Uncommitted local messages to send to the neighbor unrequested, once `serving` is empty. At most one
+    /// range per channel.
     offered: VecDeque<StreamRange>,
     pulls: PullWindow,
     digest_interval: Duration,
     /// When the neighbor was last sent a fingerprint of all positions.
     digest_sent: Option<Time>,
-    /// Whether the neighbor runs release 0.1.0 and follows more streams of a join than that release's default.
+    /// Whether the neighbor runs release 0.1.0 and has raised that release's default limit on streams per
+    /// origin.
     follows_many: bool,
     /// The rate limit on recomputing `follows_many`.
     recounts: TokenBucket,

@@ -28,8 +28,8 @@ const GAP_GRACE: Duration = Duration::from_millis(2500);
 /// Interval at which a repair is retried while no neighbor can be asked.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-/// Time without an answer after which an asked neighbor is no longer assumed to be working through a queue (a
-/// guess: a slow link of 64 KiB/s carries 320 KiB in that time).
+/// Time after which a neighbor that has not answered a pull counts as unresponsive rather than busy (a guess:
+/// a slow link of 64 KiB/s carries 320 KiB in that time).
 const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The first and the last message of each hole in a stream, in order.
@@ -42,7 +42,7 @@ struct PullPlan {
     is_arriving: bool,
     /// The expected time for the next batch, if the parent is congested.
     slow_batch_time: Option<Duration>,
-    /// Whether the fallback against withholding neighbors applies.
+    /// Whether the eager-push fallback is active, because neighbors are withholding messages.
     fallback: bool,
 }
 
@@ -214,9 +214,11 @@ impl LossRecovery {
         }
     }
 
-    /// Selects the nearest untried source of the first missing message, and returns whether that ends the
-    /// first round of pulls. Returns `None` if all sources have refused, or if some have and the others lack
-    /// the message too.
+    /// Selects the nearest neighbor that has not yet been asked for the first missing message. The flag in
+    /// the result is set when the first round of pulls has ended.
+    ///
+    /// Returns `None` if no source is left: all have refused, or some have refused and the rest lack the
+    /// message too.
     fn select_source(
         &mut self,
         env: &Env<'_>,
@@ -309,7 +311,8 @@ impl LossRecovery {
         env.cx.timers.set(Timer::Repair(stream.clone()), next_poll);
     }
 
-    /// Handles a repair whose known sources have all refused or gone. Returns the loss after a last wait.
+    /// Handles a repair whose known sources have all refused or disconnected. Returns the lost range once a
+    /// grace period has passed.
     fn on_sources_exhausted(
         &mut self,
         env: &mut Env<'_>,
@@ -341,8 +344,8 @@ impl LossRecovery {
     }
 }
 
-/// Reports a possible loss if messages were announced only on links that have closed. No gap would ever name
-/// them.
+/// Reports a possible loss if the only neighbors that announced some messages have disconnected. Without this
+/// report the loss would be silent, since no gap event covers those messages.
 fn report_lost_source(cx: &mut Context, streams: &mut StreamTable, now: Time, stream: &StreamId) {
     let absent = cx.is_suspended() || now.since(cx.woke) < cx.config.repair_limit;
     let Some(inbound) = streams.get_mut(stream) else { return };

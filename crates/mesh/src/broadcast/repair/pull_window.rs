@@ -20,15 +20,15 @@ use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Time without a completed stream after which a neighbor is no longer assumed to be working through a queue
-/// (a guess).
+/// Time after which a neighbor that has completed no pulled stream counts as stalled rather than busy (a
+/// guess).
 const STALLED: Duration = Duration::from_secs(2);
 
 /// Maximum time for which a pull is assumed to be queued, so that a neighbor cannot stall one stream by
 /// serving others.
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
-/// Minimum interval between two scans of a window for free slots.
+/// Minimum interval between two scans of a neighbor's outstanding pulls for completed ones.
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
 /// Spacing between the retries of waiting streams: at most 10,000 pulls a second.
@@ -42,12 +42,12 @@ const CATCHING_UP: usize = SERVING_MAX * 3 / 4;
 pub(crate) struct PullWindow {
     /// The time of each stream's first pull. At most [`SERVING_MAX`] entries.
     open: BTreeMap<StreamId, Time>,
-    /// When a stream was last completed, or the first was pulled.
+    /// When the neighbor last completed a stream or, before that, when the first pull was sent.
     progress: Time,
-    /// The time of the latest pull that was completed.
+    /// The send time of the newest pull that the neighbor has completed.
     answered: Time,
     swept: Time,
-    /// When the last waiting stream retries.
+    /// The retry time assigned to the last of the streams that wait for a slot.
     next_retry: Time,
 }
 
@@ -138,8 +138,8 @@ impl LossRecovery {
         true
     }
 
-    /// Returns whether this node has more streams to pull than its windows allow, and a neighbor is busy
-    /// serving them. A digest exchange with that neighbor would only list those streams again.
+    /// Returns whether streams are waiting for a pull slot while this neighbor is busy serving earlier pulls.
+    /// A digest exchange with the neighbor would then only list the same streams again.
     pub(super) fn is_catching_up_from(&self, now: Time, id: LinkId) -> bool {
         let window = &self.peers.by_id(id).pulls;
         let is_busy = window.is_catching_up() && now.since(window.progress) < STALLED;

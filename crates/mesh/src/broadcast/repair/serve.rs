@@ -38,7 +38,8 @@ impl LossRecovery {
         self.serve(env, parts, now, to);
     }
 
-    /// Sends a new child the recent messages of its trees, as many ranges as it could pull at once.
+    /// Sends a new child the recent messages of the trees that it grafted. The number of ranges is limited as
+    /// for a pull.
     pub(crate) fn serve_graft(
         &mut self,
         env: &mut Env<'_>,
@@ -171,7 +172,7 @@ impl LossRecovery {
     }
 }
 
-/// Extends a range by one that directly follows it. Returns whether `by` does.
+/// Extends `range` with `by` if `by` directly follows it. Returns whether it did.
 fn extend(range: &mut StreamRange, by: &StreamRange) -> bool {
     let follows = range.last() == by.first().previous() && range.stream() == by.stream();
     if follows && let Some(both) = StreamRange::new(by.stream().clone(), range.first(), by.last()) {

@@ -16,8 +16,8 @@ use crate::context::{Context, Timer};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Pulls at once the messages that the parent has announced instead of pushing them. The parent sends them
-/// after those in its queue.
+/// Handles an announcement from a congested parent by pulling the announced messages at once. The parent
+/// sends them after the messages that it has already queued.
 pub(super) fn on_parent_ihave(
     cx: &mut Context,
     parts: &mut RecoveryParts<'_>,
@@ -48,7 +48,8 @@ pub(super) fn on_parent_ihave(
     cx.send_control(from, ControlFrame::Pull(vec![news]));
 }
 
-/// Pulls one message from a neighbor other than the congested parent, if a trial is due.
+/// Starts a trial if one is due: pulls one message from another neighbor, to compare its speed with the
+/// congested parent's.
 pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time, stream: &StreamId) {
     let parent = parts.tree.parent_of(parts.streams, stream);
     let Some(inbound) = parts.streams.get_mut(stream) else { return };
@@ -81,8 +82,8 @@ pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now:
     env.cx.send_control(next, ControlFrame::Pull(vec![request]));
 }
 
-/// Measures a batch of a stream whose parent is congested, and replaces the parent if the batch answers a
-/// trial much faster.
+/// Updates the speed comparison between a congested parent and a trial neighbor when a batch arrives.
+/// Replaces the parent if the trial neighbor was much faster.
 pub(crate) fn compare_with_parent(
     env: &mut Env<'_>,
     parts: &mut RecoveryParts<'_>,
@@ -108,8 +109,8 @@ pub(crate) fn compare_with_parent(
     }
 }
 
-/// Handles a refusal from the neighbor on trial, and returns whether `from` was on trial. If the parent is
-/// stalled too, pulls all missing messages to learn which of them are gone.
+/// Handles a refused pull, and returns whether `from` was being tried as a replacement for a congested
+/// parent. If the parent has stalled too, pulls all missing messages to learn which of them are gone.
 pub(super) fn on_trial_refused(
     cx: &mut Context,
     streams: &mut StreamTable,

@@ -12,7 +12,7 @@ fn at(secs: u64) -> Time {
     Time::ZERO + Duration::from_secs(secs)
 }
 
-/// Runs `test` after link 1 has announced a message that is missing here, and has been pulled for it.
+/// Runs `test` after link 1 has announced a missing message and this node has sent it a pull.
 fn after_first_pull(test: impl FnOnce(&mut LossRecovery, &mut Env<'_>, &mut RecoveryParts<'_>, StreamRange)) {
     let mut lower = Lower::new();
     let parts = &mut RecoveryParts {

@@ -23,9 +23,9 @@ const TEST_STREAMS_MAX: usize = 8;
 const TEST_LOCAL_STREAMS_MAX: usize = 256;
 
 impl LossRecovery {
-    /// Checks for withholding when a pulled message arrives. A neighbor that announced the message, has never
-    /// sent data and ignored the pull is withholding. Before the message arrived, the announcement could have
-    /// been false.
+    /// Checks for withholding neighbors when a pulled message arrives. A neighbor is withholding if it
+    /// announced the message, ignored the pull, and has never sent any message. The check waits for the
+    /// arrival, because only that proves that the announced message exists.
     pub(crate) fn detect_withholding(
         &mut self,
         env: &mut Env<'_>,
@@ -53,10 +53,11 @@ impl LossRecovery {
         }
     }
 
-    /// Tests a neighbor that has sent no message recently, by pulling an advertised message that this node
-    /// already has. This runs only while neighbors are selected by score, or few of them deliver. A neighbor
-    /// that answers is trusted, and one that does not is soon evicted. Returns `false` if another message
-    /// should be tried instead.
+    /// Tests whether a silent neighbor withholds messages, by pulling a message that it advertised and that
+    /// this node already has. A neighbor that answers is trusted, and one that does not is soon evicted.
+    /// Tests run only while neighbors are selected by score, or while few of them deliver messages.
+    ///
+    /// Returns `false` if the caller should try another message.
     pub(super) fn send_test_pull(
         &mut self,
         env: &mut Env<'_>,
@@ -121,7 +122,7 @@ impl LossRecovery {
         true
     }
 
-    /// Tests a neighbor whose fingerprint matches, by pulling one of the latest messages.
+    /// Tests whether a neighbor with a matching digest withholds messages, by pulling one of the latest ones.
     pub(super) fn test_neighbor(
         &mut self,
         env: &mut Env<'_>,

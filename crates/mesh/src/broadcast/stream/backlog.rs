@@ -1,4 +1,5 @@
-//! The pace of a congested parent, and the schedule for trying other neighbors in its place.
+//! Measures the throughput of a congested parent, and schedules trials: test pulls that show whether another
+//! neighbor is faster.
 
 use std::time::Duration;
 
@@ -8,17 +9,19 @@ use super::repair::PULL_TIMEOUT_MIN;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Delay from the start of a parent's backlog to the first trial of another neighbor. It doubles for later
-/// trials.
+/// Delay from the start of a parent's congestion until this node first tests whether another neighbor is
+/// faster. The delay doubles for later tests.
 pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
 
-/// Maximum interval between two trials, each of which costs a slow link one duplicate batch.
+/// Maximum interval between two speed tests of other neighbors. Each test may add one duplicate batch to a
+/// slow link.
 const TRIAL_DELAY_MAX: Duration = Duration::from_secs(8);
 
 /// Factor by which a neighbor must be faster than the parent to replace it.
 const SPEEDUP_MIN: u128 = 4;
 
-/// Length of the measurement window at which it is halved, together with its byte count.
+/// Maximum length of the throughput measurement. When it is reached, the measured duration and byte count are
+/// both halved.
 const RATE_WINDOW: Duration = Duration::from_secs(8);
 
 /// The throughput of a congested parent, and the state of the trials of other neighbors.
@@ -30,7 +33,8 @@ pub(crate) struct Backlog {
     /// When the next trial is due. `pause` is the current interval between trials.
     try_at: Time,
     pause: Duration,
-    /// The neighbor on trial, and when it was asked for one message.
+    /// The neighbor that is being tested as a replacement for the parent, and when it was asked for one
+    /// message.
     trial: Option<(LinkId, Time)>,
 }
 
@@ -47,8 +51,9 @@ impl Backlog {
         }
     }
 
-    /// Returns the time that a full batch takes at the parent's recent rate, or `None` if that is short or
-    /// the parent has stalled. `most` is the time for the largest batch at the minimum rate.
+    /// Returns how long the parent takes to send a full batch at its recent rate. Returns `None` if that time
+    /// is short or the parent has stalled. The result is capped at `most`, the time for the largest batch at
+    /// the minimum rate.
     pub(crate) fn batch_time(&self, now: Time, most: Duration) -> Option<Duration> {
         let since = now.since(self.since);
         if self.pushed == 0 {
@@ -63,8 +68,9 @@ impl Backlog {
         self.try_at
     }
 
-    /// Returns whether a trial is due, and schedules the next one. While the parent delivers, an unanswered
-    /// trial blocks new ones, since its answer may share a slow link with the parent.
+    /// Returns whether it is time to test another neighbor's speed, and schedules the next test. While the
+    /// parent delivers and a test is unanswered, no new test starts, since the answer may be sharing a slow
+    /// link with the parent's messages.
     pub(crate) fn is_due(&mut self, now: Time) -> bool {
         if now < self.try_at {
             return false;
@@ -77,8 +83,9 @@ impl Backlog {
         self.pushed == 0 || !self.trial.is_some_and(waits)
     }
 
-    /// Returns whether the neighbor on trial, which sent `bytes` in the time `after`, is much faster than the
-    /// parent. The parent is credited with `bytes` more, since one of its batches may be partly received.
+    /// Returns whether the tested neighbor, which sent `bytes` in the time `after`, is much faster than the
+    /// parent. The comparison adds `bytes` to the parent's total, since one of the parent's batches may be
+    /// partly received.
     pub(crate) fn is_outperformed(&mut self, now: Time, bytes: usize, after: Duration) -> bool {
         let parent = (self.pushed + bytes) as u128 * after.as_micros().max(1000);
         let outdone = bytes as u128 * now.since(self.since).as_micros() >= SPEEDUP_MIN * parent;
@@ -94,12 +101,13 @@ impl Backlog {
         self.trial = Some((link, now));
     }
 
-    /// Ends the trial if it is this neighbor's, and returns when it began.
+    /// Ends the speed test of `link`, and returns when it began. Returns `None` if that neighbor is not being
+    /// tested.
     pub(crate) fn end_trial(&mut self, link: LinkId) -> Option<Time> {
         self.trial.take_if(|(tried, _)| *tried == link).map(|(_, began)| began)
     }
 
-    /// Returns the neighbor that is on trial.
+    /// Returns the neighbor that is being tested as a replacement for the parent.
     pub(crate) fn trial_link(&self) -> Option<LinkId> {
         self.trial.map(|(link, _)| link)
     }

@@ -1,4 +1,5 @@
-//! The timelines of streams, which date their messages, and the skipping of messages that predate the join.
+//! Maintains the timelines of streams, which record how old their messages are, and skips messages that
+//! predate the join.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ impl StreamTable {
         self.custodian
     }
 
-    /// Sets whether this node is a custodian. Only a custodian dates messages as they arrive.
+    /// Sets whether this node is a custodian. Only a custodian adds a timeline checkpoint whenever messages
+    /// arrive.
     pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
         self.custodian = custodian;
         if custodian {
@@ -23,21 +25,22 @@ impl StreamTable {
         }
     }
 
-    /// Dates all messages received so far.
+    /// Adds a checkpoint to each stream's timeline, which records that the messages received so far existed
+    /// at `now`.
     pub(crate) fn checkpoint_all(&mut self, now: Time) {
         for (_, inbound) in self.table.iter_mut() {
             inbound.checkpoint(now);
         }
     }
 
-    /// Ages all timelines by time that this node's clock did not count.
+    /// Makes all timelines older by `lasted`, a period in which this node's clock was stopped.
     pub(crate) fn age_by(&mut self, lasted: Duration) {
         self.table.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
         self.local.age_by(lasted);
     }
 
     /// Returns the position and timeline of a stream that has begun. Uncommitted local messages are omitted,
-    /// since they are not history to any node.
+    /// since no joining node may skip them as history.
     pub(crate) fn timeline_of(&self, cx: &Context, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
         let found = if cx.is_own(stream) {
             self.local.committed(&stream.channel)
@@ -48,12 +51,13 @@ impl StreamTable {
         found.filter(|(position, _)| *position > Sequence::ZERO)
     }
 
-    /// Returns the last message that a stream's timeline dates before `moment`.
+    /// Returns the last message of a stream that its timeline shows to be older than `moment`.
     pub(crate) fn last_before(&self, stream: &StreamId, moment: Moment) -> Sequence {
         self.table.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
     }
 
-    /// Starts a stream after a position of an undated baseline, and dates the skipped messages at `dated`.
+    /// Starts a stream after a position from a baseline without timelines. Records `dated` as the time of the
+    /// skipped messages.
     pub(crate) fn start_after(
         &mut self,
         now: Time,
@@ -80,8 +84,9 @@ impl StreamTable {
         }
     }
 
-    /// Skips the messages up to `history`, which the timeline of a neighbor at `position` dates before the
-    /// join. `is_late` is set if the timeline arrived after the baseline.
+    /// Skips a stream's messages up to `history`, which a neighbor's timeline shows to be older than this
+    /// node's join. `position` is that neighbor's position. `is_late` is set if the timeline arrived after
+    /// the baseline.
     pub(crate) fn skip_dated(
         &mut self,
         now: Time,

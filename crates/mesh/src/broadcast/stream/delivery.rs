@@ -208,7 +208,7 @@ impl StreamTable {
     pub(crate) fn record_progress(&mut self, now: Time, stream: &StreamId) -> bool {
         let Some(inbound) = self.table.get_mut(stream) else { return false };
         inbound.progress = now;
-        // Messages that only transient nodes hold must not be dated as history.
+        // A joining node must not skip messages as history while no custodian holds them.
         if self.custodian {
             inbound.checkpoint(now);
         }

@@ -10,9 +10,9 @@ use crate::context::{Context, Moment, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
-/// Time for which a stream of an ended epoch is retained after its last message, for nodes that were
-/// partitioned and still miss some (`repair::catch_up`). A guess: twice the duration of a partition that
-/// still heals within seconds.
+/// Time for which a stream of an ended epoch is retained after its last message, so that partitioned nodes
+/// can catch up (`repair::catch_up`). A guess: twice the longest partition after which the mesh still
+/// reconnects within seconds.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Time for which a stream of an ended epoch is retained when the table is more than half full.
@@ -71,8 +71,8 @@ impl StreamTable {
         (status != Some(MemberStatus::Alive)).then_some(silent)
     }
 
-    /// Returns whether an unknown, ended stream may have expired here earlier. Its messages must not be
-    /// delivered again.
+    /// Returns whether an unknown stream that has ended may be one that this node followed and then expired.
+    /// If so, its messages must not be delivered again.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
     }

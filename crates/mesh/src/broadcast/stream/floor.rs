@@ -1,12 +1,13 @@
 //! The retired epochs of one origin, whose messages must not be delivered again.
 //!
-//! All epochs up to the highest retired one are barred. A node restored from a backup may publish below that
-//! floor before it detects the restore, so one epoch that was never retired here can be exempted.
+//! The highest retired epoch is the floor: it and all lower epochs are rejected. A node restored from a
+//! backup may publish in an epoch below the floor before it detects the restore. For that case, one epoch
+//! that this node never retired can be exempted.
 
 use peerchannel_wire::Epoch;
 
-/// Maximum number of retired epochs that are stored individually. It bounds the runs that a restore may undo
-/// while its first messages are still accepted (a guess).
+/// Maximum number of retired epochs that are stored individually (a guess). If an origin is restored from a
+/// backup that is more runs old than this, its first messages are rejected.
 const EXACT_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ impl Floor {
         }
     }
 
-    /// Accepts an epoch below the floor, if it is certain that it was never retired.
+    /// Accepts an epoch below the highest retired one, provided that this epoch was certainly never retired.
     pub(super) fn exempt(&mut self, epoch: Epoch) {
         if self.retired.binary_search(&epoch).is_err_and(|place| place > 0 || self.retired.len() < EXACT_MAX)
             && self.bars(epoch)

@@ -8,13 +8,14 @@ use peerchannel_wire::{Batch, Sequence};
 use super::backlog::{Backlog, TRIAL_DELAY};
 use crate::time::Time;
 
-/// Size in bytes above which the missing tail of an active stream is assumed to be in flight. A smaller tail
-/// is pulled at once, since duplicates of it cost little and infrequent messages should not wait.
+/// Size in bytes above which the messages missing at the end of an active stream are assumed to be in flight.
+/// Smaller amounts are pulled at once, since duplicates then cost little and infrequent messages should not
+/// wait.
 const QUEUED_MIN: u64 = 16 << 10;
 
-/// Minimum number of messages in a missing tail that is assumed to be in flight. QUIC is slowest to detect
-/// the loss of the last message of a burst, and the publisher may be waiting for it (measured:
-/// `cargo xtask bench flood-64k`).
+/// Minimum number of messages missing at the end of a stream for them to be assumed in flight. Fewer are
+/// pulled, because QUIC is slowest to detect the loss of a burst's last message, and the publisher may be
+/// waiting for it (measured: `cargo xtask bench flood-64k`).
 const QUEUED_MESSAGES: u64 = 3;
 
 /// Time after which an advertised message is no longer assumed to be in flight, even if earlier ones keep
@@ -34,9 +35,11 @@ pub(crate) struct Flow {
     backlog: Option<Box<Backlog>>,
     /// The last known message at the start of the current wait, and when that wait began.
     awaited: Option<(Sequence, Time)>,
-    /// The last message that its publisher has striped.
+    /// The last message that the publisher sent as a stripe, which is a batch that one neighbor forwards to
+    /// all others.
     striped: Sequence,
-    /// The last message that arrived and cannot have overtaken another.
+    /// The last message that arrived, ignoring small messages that may have overtaken earlier ones on the
+    /// bulk lane.
     arrived_through: Sequence,
     has_bulk: bool,
 }
@@ -48,8 +51,8 @@ impl Flow {
         self.message_bytes = (batch.payload_bytes() / batch.count().max(1)) as u64;
     }
 
-    /// Records a striped batch, and returns the end of the previous one. Returns `None` unless it comes after
-    /// that one.
+    /// Records a striped batch, and returns the last sequence of the previous striped batch. Returns `None`
+    /// and records nothing if the batch is not newer.
     pub(crate) fn note_striped(&mut self, first: Sequence, last: Sequence) -> Option<Sequence> {
         (first > self.striped).then(|| std::mem::replace(&mut self.striped, last))
     }
@@ -63,7 +66,8 @@ impl Flow {
         }
     }
 
-    /// Returns whether a missing message cannot be queued at the parent, because a later one has arrived.
+    /// Returns whether a later message has arrived, which shows that `missing` is not just waiting in the
+    /// parent's queue.
     pub(crate) fn is_hole(&self, missing: Sequence) -> bool {
         missing < self.arrived_through && !self.is_striped(missing)
     }
@@ -111,13 +115,14 @@ impl Flow {
         self.backlog.as_ref().and_then(|backlog| backlog.batch_time(now, most))
     }
 
-    /// Returns when to poll the repair next: at `time`, or at the next trial if that is earlier.
+    /// Returns when to poll the repair next: at `time`, or earlier if a speed test of another neighbor is due
+    /// before then.
     pub(crate) fn next_poll(&self, time: Time) -> Time {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
-    /// Starts a backlog if a stalled stream misses enough messages to suggest a long queue rather than a
-    /// loss. Returns whether it did.
+    /// Starts treating the parent as congested if so many messages are missing that a long queue is more
+    /// likely than a loss. Returns whether this call did so.
     pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
@@ -134,14 +139,14 @@ impl Flow {
         self.awaited.map(|(_, since)| since + OVERDUE * health)
     }
 
-    /// Returns since when messages have been awaited without a new one arriving. Duplicates do not count,
-    /// since any peer can send those.
+    /// Returns the time since which this node has waited without receiving a new message. Duplicates do not
+    /// count, since any peer can send those.
     pub(crate) fn stalled_since(&self) -> Time {
         self.awaited.map_or(self.last_arrival, |(_, since)| since.max(self.last_arrival))
     }
 
-    /// Returns until when more messages are assumed to be in flight if none arrives. `late` is the expected
-    /// delay of a message.
+    /// Returns the time at which this node stops assuming that more messages are in flight, unless one
+    /// arrives first. `late` is the expected delay of a message.
     pub(crate) fn in_flight_until(&self, late: Duration, health: u32) -> Time {
         let until = self.last_arrival + late;
         self.due(health).map_or(until, |due| due.min(until))

@@ -35,7 +35,7 @@ pub(super) struct Held {
     pub(super) lost: Option<GapReason>,
 }
 
-/// Maximum ratio of one stream's held bytes to the hold-back capacity that remains free.
+/// Limits one stream's held-back bytes to this multiple of the hold-back capacity that is still free.
 const SHARE: usize = 4;
 
 /// Bytes charged for a held message beyond its payload, so that empty messages are bounded too.
@@ -65,13 +65,14 @@ impl Held {
 pub(crate) struct Inbound {
     /// Every message up to here was delivered, is history, or was reported as a gap.
     pub(super) contiguous: Sequence,
-    /// Every message after this one and up to `contiguous` has arrived.
+    /// The start of the gap-free range: every message after this sequence, up to `contiguous`, has arrived.
     pub(super) gapless_after: Sequence,
     // Invariant: every key is above `contiguous`, once the baseline is known.
     held: BTreeMap<Sequence, Held>,
     // Invariant: the sum of the costs of `held`.
     held_bytes: usize,
-    /// The batches whose signature is being verified: by first sequence, the last sequence and the senders.
+    /// The batches whose signature is being verified. Maps each batch's first sequence to its last sequence
+    /// and its senders.
     pub(super) verifying: BTreeMap<Sequence, (Sequence, Vec<LinkId>)>,
     /// The position up to which each neighbor can probably serve the stream.
     pub(super) sources: Sources,
@@ -94,18 +95,18 @@ pub(crate) struct Inbound {
     pub(super) over: bool,
     /// The route of the last message.
     pub(super) route: Route,
-    /// The position that neighbors advertised before any message arrived and without a baseline. Messages up
-    /// to it may predate this node's join.
+    /// The highest position that neighbors advertised outside a baseline, before any message had arrived.
+    /// Messages up to it may predate this node's join.
     pub(super) hearsay: Sequence,
     /// Number of consecutive batches that neither this node nor a neighbor needed.
     pub(super) unused_batches: u8,
     /// The suppression state, if this node has ever opted out of the stream.
     pub(super) suppression: Option<Box<Suppression>>,
     pub(super) timeline: Timeline,
-    /// The furthest position of which a neighbor has sent a timeline.
+    /// The highest position that any timeline from a neighbor has covered.
     pub(super) dated_through: Sequence,
-    /// Whether the stream was skipped as history without a timeline, so that its own timeline makes it look
-    /// new.
+    /// Whether this node skipped messages as history without having received a timeline. Its own timeline of
+    /// the stream then understates their age.
     pub(super) presumed_old: bool,
     /// The last message that the application has consumed, while it lags behind.
     pub(super) consumed: Option<Sequence>,
@@ -140,7 +141,7 @@ impl Inbound {
         }
     }
 
-    /// Dates the messages received so far.
+    /// Adds a timeline checkpoint, which records that the messages received so far existed at `now`.
     pub(super) fn checkpoint(&mut self, now: Time) {
         self.timeline.record(Moment::at(now), self.processed());
     }
@@ -154,9 +155,10 @@ impl Inbound {
         self.timeline.before(moment) < self.processed()
     }
 
-    /// Records that a neighbor can serve the stream up to `through`. If no message has arrived and all
-    /// earlier sources were lost, the repair restarts, because the new source has had no time to send a
-    /// timeline.
+    /// Records that a neighbor can serve the stream up to `through`.
+    ///
+    /// If no message has arrived yet and all earlier sources are gone, restarts the repair. This gives the
+    /// new source time to send a timeline.
     pub(super) fn note_source(&mut self, from: LinkId, through: Sequence) {
         if !self.proven && through > self.contiguous && self.first_missing().is_none() {
             self.repair = None;
@@ -183,8 +185,8 @@ impl Inbound {
         self.heard = now;
     }
 
-    /// Records a neighbor's timeline. Its checkpoints are adopted if they may mark messages as history, or if
-    /// the stream was skipped without a timeline.
+    /// Records a neighbor's timeline. Merges its checkpoints if `may_skip` is set, or if this node skipped
+    /// messages earlier without a timeline.
     pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, may_skip: bool) {
         let contiguous = received.position.contiguous;
         self.dated_through = self.dated_through.max(contiguous);

@@ -62,8 +62,8 @@ impl LocalStreams {
         advanced
     }
 
-    /// Drops the acknowledgements of a released channel. Those of legacy neighbors are retained, because they
-    /// show which streams such a neighbor follows.
+    /// Drops the acknowledgements of an idle channel that was released. Acknowledgements from neighbors of
+    /// release 0.1.0 stay, because they show which streams those neighbors follow.
     pub(crate) fn remove_acks(&mut self, links: &Links, channel: &ChannelName) {
         for link in links.iter().filter(|link| link.features.contains(Features::CUSTODY)) {
             self.acked.of_mut(link).remove(channel);
@@ -105,7 +105,8 @@ impl LocalStreams {
         self.streams.get(channel).map(|local| (local.committed, &local.timeline))
     }
 
-    /// Returns the committed positions, for a baseline. Uncommitted messages are not history to any node.
+    /// Returns the committed positions, for a baseline. A joining node must not skip uncommitted messages as
+    /// history.
     pub(crate) fn committed_positions(&self, cx: &Context) -> Vec<Position> {
         let position = |(channel, local): (&ChannelName, &LocalStream)| Position {
             stream: cx.own_stream(channel),

@@ -13,13 +13,13 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Time after its end at which a stream is dropped from digests, since nodes expire it at different times.
-/// `repair::catch_up` sends such streams to a returning neighbor.
+/// Time for which digests still list a stream after it has ended. They omit it later, since nodes expire it
+/// at different times. `repair::catch_up` sends such streams to a returning neighbor.
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
-/// Time for which the fingerprint of all positions is cached while none of them changes. At one digest per
-/// second in each direction, most digests hit the cache. An ended stream may leave the fingerprint this much
-/// later.
+/// Time for which the fingerprint of all positions is cached while no position changes. At one digest per
+/// second in each direction, most digests hit the cache. Caching may delay the removal of an ended stream
+/// from the fingerprint by this long.
 const FINGERPRINT_LIFETIME: Duration = Duration::from_secs(2);
 
 pub(crate) type Positions = Vec<(StreamId, Sequence)>;
@@ -45,7 +45,8 @@ impl StreamTable {
         self.fingerprint = None;
     }
 
-    /// Returns this node's position in a stream, and the message after which it has no gap.
+    /// Returns this node's position in a stream, and the sequence after which every message up to that
+    /// position has arrived.
     pub(crate) fn position_and_gap(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return (self.local.sent(&stream.channel), Sequence::ZERO);
@@ -68,8 +69,8 @@ impl StreamTable {
         own || self.get(stream).is_some()
     }
 
-    /// Returns whether a neighbor runs a legacy release, and a join has more streams than that release
-    /// follows.
+    /// Returns whether a neighbor runs release 0.1.0, and `origin` has more streams in `epoch` than that
+    /// release follows.
     pub(crate) fn exceeds_legacy_limit(
         &self,
         cx: &Context,
@@ -82,8 +83,8 @@ impl StreamTable {
         !link.features.contains(Features::CUSTODY) && count() > LEGACY_CHANNELS_MAX
     }
 
-    /// Returns whether the publisher has striped this message or a later one. The path of such a message says
-    /// nothing about the tree.
+    /// Returns whether the publisher sent this message or a later one through a stripe forwarder. Such
+    /// messages bypass the broadcast tree, so their arrival reveals nothing about it.
     pub(crate) fn is_striped(&self, stream: &StreamId, sequence: Sequence) -> bool {
         self.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
     }

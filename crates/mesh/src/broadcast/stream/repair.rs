@@ -41,7 +41,7 @@ pub(crate) struct Repair {
     advertised_by: BTreeSet<LinkId>,
     /// The neighbors that have refused the missing message, with the reason and the end of the refused range.
     refused: BTreeMap<LinkId, (GapReason, Sequence)>,
-    /// Since when every source has refused.
+    /// When the repair ran out of sources, because all of them had refused.
     refused_by_all: Option<Time>,
     /// Whether digests were sent to all neighbors, after a full round of pulls failed.
     compared: bool,
@@ -89,12 +89,13 @@ impl Repair {
         *self = Self { asked, asked_to: self.asked_to, ..Self::new(missing, now) };
     }
 
-    /// Restarts the repair limit.
+    /// Restarts the time limit (`repair_limit`) after which the repair gives up.
     pub(crate) const fn restart_deadline(&mut self, now: Time) {
         self.since = now;
     }
 
-    /// Counts a neighbor as tried if the round has not begun, so that another one is asked first.
+    /// Marks a neighbor as already tried, so that another one is asked first. Has no effect once the round of
+    /// pulls has begun.
     pub(crate) fn skip_as_first_choice(&mut self, link: LinkId) {
         if self.tried.is_empty() {
             self.tried.insert(link);
@@ -117,7 +118,8 @@ impl Repair {
         self.refused.insert(link, (reason, last));
     }
 
-    /// Records that no source is left to ask. Returns since when, if that was already recorded.
+    /// Records that no source is left to ask. Returns the time at which this was first recorded, or `None` on
+    /// the first call.
     pub(crate) fn mark_refused_by_all(&mut self, now: Time) -> Option<Time> {
         let earlier = self.refused_by_all;
         self.refused_by_all.get_or_insert(now);
@@ -128,7 +130,8 @@ impl Repair {
         self.refused_by_all = None;
     }
 
-    /// Returns the part of the first hole, which ends at `gap_end`, that every refusal covers.
+    /// Returns the messages at the start of the first hole that all refusing neighbors have refused. The hole
+    /// ends at `gap_end`.
     pub(crate) fn refused_loss(&self, gap_end: Sequence) -> Loss {
         let is_filtered = self.refused.values().any(|(reason, _)| *reason == GapReason::Filtered);
         let last = self.refused.values().map(|(_, last)| *last).fold(gap_end, Sequence::min);

@@ -1,4 +1,4 @@
-//! Reports of possible loss, for messages that no gap can name.
+//! Reports possible message loss when the affected sequences are unknown, so that no gap can be reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -12,7 +12,8 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 impl StreamTable {
-    /// Rolls a stream back to just before a range that disproves its position. `from` sent the range.
+    /// Rolls a stream back to just before `range`, whose arrival from the neighbors `from` proved the
+    /// stream's position false.
     pub(crate) fn roll_back(&mut self, stream: &StreamId, range: (Sequence, Sequence), from: &[LinkId]) {
         if let Some(inbound) = self.table.get_mut(stream) {
             inbound.roll_back(range, from);
@@ -22,8 +23,9 @@ impl StreamTable {
 }
 
 impl Inbound {
-    /// Returns whether a message with this sequence and timestamp proves that the position was advanced by a
-    /// false claim. No later message has ever arrived, so a rollback delivers nothing twice.
+    /// Returns whether a message proves that a neighbor's false claim advanced the position. It does if its
+    /// sequence was skipped, but it was published after the skip. No later message may have arrived, so that
+    /// a rollback delivers nothing twice.
     pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
         let unseen = self.seen < first && first <= self.contiguous;
         if !unseen || self.is_unsubscribed() {

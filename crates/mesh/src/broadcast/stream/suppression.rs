@@ -10,8 +10,8 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// Number of consecutive unneeded batches after which this node opts out of a stream (a guess: the next two
-/// batches save the cost of opting out).
+/// Number of consecutive unneeded batches after which this node opts out of a stream (a guess). Opting out
+/// pays off once two further batches are suppressed.
 const UNUSED_BATCHES_MAX: u8 = 8;
 
 /// The suppression state of one stream: what this node skips, or has skipped.
@@ -21,7 +21,8 @@ pub(crate) struct Suppression {
     by: Vec<LinkId>,
     /// The range of messages that may have been skipped, exclusive at the start and inclusive at the end.
     skipped: (Sequence, Sequence),
-    /// The position of the application before a rewind. Messages up to it are fetched only for neighbors.
+    /// The stream's position before it was rewound. Messages up to this position are fetched only for
+    /// neighbors, and are not delivered.
     done: Sequence,
 }
 
@@ -84,8 +85,8 @@ impl StreamTable {
         true
     }
 
-    /// Returns the retained history of a channel. A request for the last messages omits ranges that are
-    /// followed by skipped messages, since those are not the newest.
+    /// Returns the retained history of a channel. For a request for the most recent messages, omits each
+    /// range after which this node skipped messages, since that range is not the newest.
     pub(crate) fn retained_history(
         &self,
         store: &Store,

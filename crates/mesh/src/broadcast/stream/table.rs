@@ -28,8 +28,8 @@ use crate::time::Time;
 /// Number of streams that are always examined in the search for an idle one (a guess).
 const EXAMINED_MIN: usize = 16;
 
-/// Maximum number of further scans per second over the streams of a join, which bounds the work that refused
-/// streams cause (a guess).
+/// Rate limit on the search for an idle stream to release, in scans of one origin's streams per second. It
+/// bounds the work that refused streams cause (a guess).
 const PASSES_PER_SECOND: usize = 4;
 
 /// The evidence that a stream exists.
@@ -65,27 +65,29 @@ pub(crate) struct StreamTable {
     pub(super) reports: RecentReports,
     /// The retired epochs of each origin, whose streams have expired.
     floors: BTreeMap<NodeId, Floor>,
-    /// The highest retired epoch whose floor was evicted for lack of capacity.
+    /// The highest retired epoch among the entries that were evicted from `floors`.
     floor_lost: Option<Epoch>,
-    /// The eviction order and position of each stream that was idle for so long that its other state was
-    /// dropped. Its publisher may still be alive outside a sampled table.
+    /// The dormant streams, which were idle for so long that only their position is stored. Maps each to its
+    /// key in `dormant_order` and its position. The publisher may still be alive but missing from a sampled
+    /// member table.
     dormant: BTreeMap<StreamId, (u64, Sequence)>,
     // Invariant: the streams of `dormant` in eviction order, the longest idle first.
     dormant_order: BTreeMap<u64, StreamId>,
-    /// The highest epoch of each origin for which a dormant position was evicted. Further messages of it are
-    /// refused and reported, since they could be old or new.
+    /// For each origin, the highest epoch of a stream that was evicted from `dormant`. Further messages of
+    /// that epoch could be duplicates, so this node refuses them and reports a possible loss.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
-    /// For each join with at least `per_origin_max` streams: up to that many unreleased channels, the next to
-    /// examine first, and the rate limit on examining them.
+    /// The channels that count against `per_origin_max`, for each origin and epoch that has reached this
+    /// limit. They are queued in the order in which the search for an idle stream examines them. The token
+    /// bucket rate-limits that search.
     counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
-    /// The indices that held only proven streams at the last change of the table. This saves searching them
-    /// again for every refused message.
+    /// A range of table indices in which every stream has received a verified message, so that none can be
+    /// evicted. Caching it until the table changes saves a search for every refused message.
     all_proven: Range<usize>,
     /// Bytes in all hold-back buffers.
     pub(super) held_bytes: usize,
     streams_max: usize,
     per_origin_max: usize,
-    /// Maximum number of streams of one join, including released ones.
+    /// Maximum number of streams per origin and epoch, including idle streams that were released.
     per_join_max: usize,
 }
 
@@ -155,12 +157,12 @@ impl StreamTable {
         self.table.of_origin(origin)
     }
 
-    /// Returns the number of followed streams of one join.
+    /// Returns the number of followed streams of an origin in one epoch.
     pub(crate) fn count(&self, origin: NodeId, epoch: Epoch) -> usize {
         self.table.places_of(origin, epoch).len()
     }
 
-    /// Returns the number of streams of the same join that sort before this one.
+    /// Returns the number of streams with the same origin and epoch that sort before this one.
     pub(crate) fn rank(&self, id: &StreamId) -> usize {
         self.table.place(id).unwrap_or_else(|place| place) - self.table.places_of(id.origin, id.epoch).start
     }
@@ -264,8 +266,8 @@ impl StreamTable {
         Ok(())
     }
 
-    /// Counts a new stream against its origin's limit in place of an idle one. Failing that, a stream with a
-    /// message evicts one that was only advertised.
+    /// Frees a slot for a new stream under its origin's limit, by releasing an idle stream. If none is idle
+    /// and a message of the new stream has arrived, evicts a stream that was only advertised.
     fn release_idle(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
@@ -349,7 +351,8 @@ impl StreamTable {
         }
     }
 
-    /// Accepts an epoch in which an origin is known to have joined: see [`Floor::exempt`].
+    /// Accepts streams of an epoch in which an origin is known to have joined, even if a higher epoch is
+    /// retired. See [`Floor::exempt`].
     pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
         if let Some(floor) = self.floors.get_mut(&origin) {
             floor.exempt(epoch);
@@ -361,8 +364,8 @@ impl StreamTable {
         self.floors.get(&origin).is_some_and(|floor| floor.bars(epoch))
     }
 
-    /// Returns the highest epoch of an origin that is retired, dormant, or has messages that arrived at a
-    /// time for which `counts` holds.
+    /// Returns the highest known epoch of an origin, from its retired, dormant and followed streams. A
+    /// followed stream is included only if `counts` accepts the time of its last progress.
     pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
         let followed =
             self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
@@ -374,13 +377,13 @@ impl StreamTable {
             .max(self.evicted_epochs.get(&origin).copied())
     }
 
-    /// Returns whether an unknown stream may belong to a retired epoch whose floor was evicted.
+    /// Returns whether an unknown stream may belong to a retired epoch whose entry was evicted from `floors`.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
         self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
     }
 }
 
-/// Numbers the streams of each join from zero, in a list where they are adjacent.
+/// Counts the streams of each origin and epoch from zero, while a sorted list of streams is iterated.
 #[derive(Debug, Default)]
 pub(crate) struct JoinRanks {
     join: Option<(NodeId, Epoch)>,

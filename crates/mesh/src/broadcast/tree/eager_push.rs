@@ -111,7 +111,8 @@ impl Plumtree {
             })
     }
 
-    /// Returns the neighbors to which a roll call is forwarded: the eager peers for this publisher and route.
+    /// Returns the neighbors to which a roll call (a publisher's request for acknowledgements) is forwarded:
+    /// the eager peers for this publisher and route.
     pub(crate) fn roll_call_peers(
         &self,
         cx: &Context,
@@ -227,8 +228,8 @@ fn is_edge(
     }
 }
 
-/// Removes the neighbors to which a late-repaired batch is history. Their baseline may have omitted its
-/// stream, and they would treat it as new.
+/// Removes from `links` the neighbors that joined after an old, repaired batch was published. Their baseline
+/// may have omitted its stream, so they would deliver the batch as new.
 fn omit_later_joiners(
     env: &Env<'_>,
     streams: &StreamTable,

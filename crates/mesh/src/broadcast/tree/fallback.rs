@@ -37,7 +37,7 @@ impl Plumtree {
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 
-    /// Removes and returns the lazy peers to which the fallback pushes a batch.
+    /// Removes and returns the lazy peers that also get a batch pushed while neighbors withhold messages.
     pub(super) fn take_fallback_peers(
         &self,
         env: &Env<'_>,

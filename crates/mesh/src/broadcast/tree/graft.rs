@@ -21,16 +21,16 @@ use crate::time::Time;
 /// Minimum interval between two prunes of one link from a tree, since duplicates are still in flight.
 const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Minimum age up to which a tree's recent batches are sent to a new child without a pull. This may cause
+/// Lower bound of the period whose batches are resent to a new child without a pull. Resending may cause
 /// duplicates, but saves a round trip.
 const CATCH_UP: Duration = Duration::from_millis(200);
 
-/// Maximum bytes sent to a new child without a pull. Of a larger amount the child usually has most, so it
-/// gets an announcement and pulls the rest (measured: `cargo xtask bench flood-1k-50`).
+/// Maximum bytes sent to a new child without a pull. If the recent batches are larger, the child usually has
+/// most of them, so it gets an announcement and pulls the rest (measured: `cargo xtask bench flood-1k-50`).
 const CATCH_UP_MAX: usize = 16 << 10;
 
-/// Maximum number of trees that one neighbor may graft within [`GRAFTS_WINDOW`]: all that can exist. Each
-/// graft may cost the tree's recent batches.
+/// Maximum number of trees that one neighbor may graft within [`GRAFTS_WINDOW`]. It equals the maximum number
+/// of trees. The limit exists because each graft may make this node resend the tree's recent batches.
 const GRAFTS_MAX: usize = TREES_MAX;
 
 const GRAFTS_WINDOW: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub(crate) type Grafts = BTreeMap<LinkId, Vec<Tree>>;
 /// The work that an accepted graft leaves to the caller.
 #[derive(Debug)]
 pub(crate) struct Grafted {
-    /// The grafts that replace the new child in the trees where it was the parent.
+    /// The grafts to send for a new parent, in the trees where the new child was this node's parent.
     pub(crate) grafts: Grafts,
     /// Recent messages to send to the new child.
     pub(crate) to_send: Vec<StreamRange>,
@@ -203,7 +203,8 @@ impl Plumtree {
         env.cx.send_control(from, ControlFrame::Cut(vec![tree]));
     }
 
-    /// Makes a neighbor that has a missed message the parent on the publisher's own tree.
+    /// Makes a neighbor this node's parent on the publisher's own tree, because it has a message that this
+    /// node missed.
     pub(crate) fn graft_to_source(
         &mut self,
         env: &mut Env<'_>,
@@ -242,7 +243,8 @@ impl Plumtree {
         }
     }
 
-    /// Counts a hole in the messages that the parent pushed. Returns whether the parent is still tolerated.
+    /// Records that the parent failed to push a message. Returns whether such failures are still few enough
+    /// to keep the parent.
     pub(crate) fn tolerate_hole(&mut self, origin: NodeId, route: Route) -> bool {
         route.tree(origin).and_then(|tree| self.trees.get_mut(&tree)).is_some_and(TreeState::count_hole)
     }
@@ -275,9 +277,11 @@ fn tree_peers_except(links: &Links, except: LinkId) -> Vec<LinkId> {
     others.filter(|link| link.features.contains(Features::TREES)).map(|link| link.id).collect()
 }
 
-/// Grafts to the next best neighbor in a tree whose parent is lost. If all neighbors may depend on this node,
-/// grafts to all of them. Its children then look for another parent, the first neighbor to deliver a message
-/// becomes the parent, and duplicates prune the others.
+/// Grafts to the next best neighbor in a tree whose parent is lost.
+///
+/// If every neighbor may be a descendant of this node, grafts to all of them. This node's children then look
+/// for another parent. The first neighbor to deliver a message becomes the parent, and duplicates prune the
+/// others.
 fn regraft(grafts: &mut Grafts, tree: Tree, state: &mut TreeState, neighbors: &[LinkId]) {
     if let Some(next) = state.change_parent() {
         return grafts.entry(next).or_default().push(tree);

@@ -60,8 +60,9 @@ impl Plumtree {
         self.interest.includes(channel) || self.patterns.iter().any(|pattern| pattern.matches(channel))
     }
 
-    /// Counts a new batch from `sources` towards suppressing its stream, unless it was needed. `relayed` is set
-    /// if a neighbor depends on this node for it. Returns whether the stream must be resumed.
+    /// Counts a new batch from `sources` towards opting out of its stream, unless the batch was needed.
+    /// `relayed` is set if a neighbor depends on this node for the batch. Returns whether this node must opt
+    /// back in.
     pub(crate) fn update_suppression(
         &self,
         env: &mut Env<'_>,
@@ -110,8 +111,8 @@ impl Plumtree {
         true
     }
 
-    /// Prunes a former parent that suppresses a stream. It sends no duplicate, which would have pruned it
-    /// otherwise.
+    /// Prunes a former parent that sends only the positions of a suppressed stream. Normally a duplicate
+    /// triggers the prune, but this neighbor sends no messages.
     fn prune_former_parent(
         &mut self,
         env: &mut Env<'_>,

@@ -57,9 +57,9 @@ impl Announcements {
 }
 
 impl Plumtree {
-    /// Announces a batch to a few lazy peers, which then detect a dead tree link long before its connection
-    /// times out. On a shared tree, a publisher announces a small batch to all lazy peers, since its few
-    /// eager peers could withhold it from the whole mesh.
+    /// Announces a batch to a few lazy peers, so that they detect a dead tree link long before its connection
+    /// times out. On a shared tree, the publisher announces a small batch to all lazy peers, since its few
+    /// eager peers could withhold the batch from the whole mesh.
     pub(super) fn lazy_push(
         &mut self,
         env: &mut Env<'_>,

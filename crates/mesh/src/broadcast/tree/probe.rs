@@ -18,20 +18,22 @@ use crate::input::LinkId;
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Delay from the message that makes a round due to the start of that round. A node that changes its parent
-/// while a message is in flight may miss it or receive it twice.
+/// Delay before a root starts a new probe round, counted from the message that made the round due. The delay
+/// lets that message arrive first: a node that changes its parent meanwhile may miss it or receive it twice.
 const RENEW_DELAY: Duration = Duration::from_secs(1);
 
 /// Time after which an unused tree expires. Its next message is then flooded on every link, like the first.
 const TREE_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Maximum number of probes from one neighbor per [`ROUND`]: one for each tree, and as many again for new
-/// links and for busy trees, which renew up to six times. That allows about 300 busy trees with 2000 messages
-/// a second in total. Beyond that, some rounds are dropped and the next one applies.
+/// Maximum number of probes from one neighbor per [`ROUND`]. Half of the limit allows one probe for each
+/// tree. The other half is for new links and for busy trees, which are probed up to six times as often. This
+/// is enough for about 300 busy trees with 2000 messages a second in total. Excess probes are dropped, and a
+/// later round updates those trees.
 const PROBES_MAX: usize = 2 * TREES_MAX;
 
-/// Maximum burst of probes for idle trees from one neighbor: all trees that can exist, since a new neighbor
-/// sends them all. The budget refills within [`IDLE_PROBES_WINDOW`], for new trees.
+/// Maximum burst of probes for idle trees from one neighbor. It equals the maximum number of trees, since a
+/// new neighbor sends a probe for each. The budget refills within [`IDLE_PROBES_WINDOW`], to allow for new
+/// trees.
 const IDLE_PROBES_MAX: usize = TREES_MAX;
 
 const IDLE_PROBES_WINDOW: Duration = Duration::from_secs(600);

@@ -11,8 +11,8 @@ use peerchannel_wire::{NodeId, StreamRange, Tree, TreeProbe};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of trees. Beyond it, the own tree of the longest-idle publisher is evicted, and its
-/// children here learn of its messages from other neighbors.
+/// Maximum number of trees. Beyond it, the tree of the longest-idle publisher is evicted. This node's
+/// children in that tree then learn of its messages from other neighbors.
 pub(super) const TREES_MAX: usize = 1024;
 
 /// Interval after which a root probes again if its tree is in use. Links change, but most survive a minute of
@@ -20,15 +20,15 @@ pub(super) const TREES_MAX: usize = 1024;
 pub(super) const ROUND: Duration = Duration::from_secs(60);
 
 /// Interval after which a root probes again if its tree has carried [`BUSY_MESSAGES`]. Every closed link
-/// lengthens the paths below it until the next probe (measured: `cargo xtask sim hot-origin`, from 1.06 to
-/// 1.3 times the shortest within 20 s).
+/// lengthens the paths below it until the next probe. Measured with `cargo xtask sim hot-origin`, paths grow
+/// from 1.06 to 1.3 times the shortest path within 20 s.
 const BUSY_ROUND: Duration = Duration::from_secs(10);
 
-/// Number of batches per round from which a tree is busy. A probe costs a node about eight small frames, plus
-/// one duplicate if its parent changes, which is a few percent of this traffic.
+/// Number of batches per probe round at which a tree counts as busy. A probe costs a node about eight small
+/// frames, plus one duplicate if its parent changes. That is a few percent of the traffic of these batches.
 const BUSY_MESSAGES: u32 = 64;
 
-/// Time after a round fell due at which a root that has not probed is assumed to be gone or partitioned.
+/// How long a root's next probe may be overdue before the root is assumed to be gone or partitioned.
 const OVERDUE: Duration = Duration::from_secs(10);
 
 /// Time from a tree's first probe until it carries this node's messages: enough for the probe to cross the
@@ -52,7 +52,8 @@ struct ProbePath {
 /// Maximum number of recent batches recorded per tree, for a new child that may lack them.
 const LATEST_MAX: usize = 16;
 
-/// Number of holes in one round after which the parent is assumed to drop messages (a guess).
+/// Number of times per probe round that the parent may fail to push a message before it is assumed to drop
+/// messages (a guess).
 const HOLES_MAX: u8 = 16;
 
 /// The classification of a received probe.
@@ -62,7 +63,7 @@ pub(crate) enum ProbeOutcome {
     New,
     /// The probe is a copy of the current round's, from another neighbor.
     Copy,
-    /// The probe's root loses against the current one.
+    /// The probe names another root, but the current root takes precedence.
     Worse,
     /// The probe belongs to an earlier round.
     Old,
@@ -203,9 +204,9 @@ impl TreeState {
         self.paths.push(ProbePath { link, distance_us: probe.distance_us, through_us, limb: probe.limb });
     }
 
-    /// Returns the neighbor on the shortest path from the root that does not descend from this node: it is
-    /// nearer to the root, or in another subtree. A neighbor that changed its parent since may form a loop,
-    /// which the next round breaks.
+    /// Returns the best replacement parent: the neighbor with the shortest path from the root, excluding this
+    /// node's descendants. A neighbor qualifies if it is nearer to the root or in another subtree. If it has
+    /// changed its parent since the last probe, a loop may form, which the next round breaks.
     fn next_parent(&self) -> Option<LinkId> {
         let apart = |path: &&ProbePath| path.distance_us < self.distance_us || path.limb != self.limb;
         let candidates = self.paths.iter().filter(apart).filter(|path| !self.children.contains(&path.link));
@@ -304,7 +305,8 @@ impl TreeState {
         now >= self.established_at
     }
 
-    /// Returns the probe that describes this node's position in the last round.
+    /// Returns the probe that this node forwards for the last round, with its own distance from the root and
+    /// its subtree.
     pub(super) fn probe(&self, tree: Tree) -> Option<TreeProbe> {
         let root = self.root.filter(|_| self.round > 0)?;
         Some(TreeProbe { tree, root, round: self.round, distance_us: self.distance_us, limb: self.limb })

@@ -37,8 +37,9 @@ impl Node {
         self.store.keep_values(&logged.stream, &replayed(logged));
     }
 
-    /// Ensures that this node's future values of a key are stamped later than a verified value that it may
-    /// not retain, such as a banned member's. `published_ms` is in ms since 1970.
+    /// Records the timestamp of a key's verified value, so that this node's future values of the key get
+    /// later timestamps. Use it for a value that this node may not retain, such as a banned member's.
+    /// `published_ms` is in ms since 1970.
     pub fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.store.note_value_publish_time(channel, key, published_ms);
     }

@@ -32,8 +32,8 @@ impl Node {
         self.publish.take_signed()
     }
 
-    /// Sends the waiting batch that begins at `first`, as soon as the earlier ones of its stream are sent.
-    /// Has no effect after a [`rejoin`](Self::rejoin), which signs its messages again.
+    /// Sends the held batch that begins at `first`, as soon as the earlier batches of its stream are sent.
+    /// Has no effect after a [`rejoin`](Self::rejoin), which signs the held messages again.
     pub fn send_signed(&mut self, now: Time, stream: &StreamId, first: Sequence) {
         self.publish.send_signed(&mut publish_env!(self), now, stream, first);
         self.dispatch(now);
@@ -125,8 +125,9 @@ impl Node {
         self.enqueue_stamped(now, channel, key, payload, None)
     }
 
-    /// Like [`enqueue`](Self::enqueue), for a value that was [stamped](Self::value_stamp) earlier. The stamp
-    /// is raised to that of this node's previous value of the key. It is ignored for a message without a key.
+    /// Like [`enqueue`](Self::enqueue), for a value that was [stamped](Self::value_stamp) earlier. If this
+    /// node's previous value of the key has a later stamp, that stamp is used instead. A message without a
+    /// key ignores the stamp.
     ///
     /// # Errors
     /// Returns [`PublishError`] if the message is rejected. No state changes.

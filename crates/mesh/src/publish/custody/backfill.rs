@@ -15,7 +15,7 @@ use crate::time::Time;
 /// The nonce of backfill pulls. The nonces of subscription history pulls count up from zero.
 pub(crate) const BACKFILL_NONCE: u64 = u64::MAX;
 
-/// A pull is repeated after this long without progress, as a repair is.
+/// Time without progress after which a pull is repeated. Repairs use the same timeout.
 const STALLED: Duration = Duration::from_millis(250);
 
 /// Maximum number of retained batches scanned per step, which bounds the work per frame.
@@ -33,12 +33,12 @@ struct Backfill {
     retry_at: Time,
 }
 
-/// At most one backfill per followed stream.
+/// The backfills in progress, at most one per followed stream.
 #[derive(Debug, Default)]
 pub(crate) struct Backfills(BTreeMap<StreamId, Backfill>);
 
 impl Backfills {
-    /// Returns the last sequence up to which a range has been retained contiguously.
+    /// Returns the sequence up to which this node retains `range` without a hole.
     pub(super) fn through(&self, range: &StreamRange, retention: &Store) -> Sequence {
         let known = self.0.get(range.stream()).filter(|fill| fill.first <= range.first());
         let known = known.map_or(Sequence::ZERO, |fill| fill.through).max(range.first().previous());

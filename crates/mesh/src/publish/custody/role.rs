@@ -7,8 +7,10 @@ use peerchannel_wire::ChannelName;
 
 use crate::time::Time;
 
-/// A one-shot publisher publishes within this time of its first link, and leaves within this time of
-/// its last commit (a guess). Half of the default `leave_timeout`, so an idle node commits in time.
+/// Idle time after which a node with `Role::Auto` becomes a custodian. A one-shot publisher is assumed to
+/// publish within this time of its first link, and to leave within this time of its last commit (a guess).
+/// The value is half of the default `leave_timeout`, so an idle node can commit a leaving publisher's
+/// messages in time.
 const IDLE: Duration = Duration::from_millis(500);
 
 /// Uptime after which a node no longer counts as a one-shot publisher: twice the CLI's publish timeout.
@@ -33,7 +35,7 @@ pub(super) struct RoleState {
     /// Since when the node has been linked and without uncommitted messages.
     idle_since: Option<Time>,
     custodian: bool,
-    /// Channels for which the node is a custodian even while it is transient.
+    /// Channels for which the node is a custodian regardless of its role.
     channels: BTreeSet<ChannelName>,
 }
 

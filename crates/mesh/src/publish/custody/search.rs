@@ -13,7 +13,7 @@ use crate::time::Time;
 /// Minimum retry interval: a request can overtake its messages by about this much.
 const RETRY_MIN: Duration = Duration::from_millis(25);
 
-/// Maximum retry interval, as for the resolver queries of an isolated node.
+/// Maximum retry interval. It equals the maximum interval between the resolver queries of an isolated node.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Minimum interval between attempts to discover other members: the rate limit of mDNS answers.
@@ -25,10 +25,11 @@ const ROUTES_MAX: usize = 1024;
 /// Maximum number of replies per request. Each custodian may hold a different part of the ranges (a guess).
 const REPLIES_MAX: u8 = 16;
 
-/// Maximum number of streams per page of requests: at most 100 KiB, under half of a control lane's queue.
+/// Maximum number of streams per page, a group of custody requests that are sent together. A page takes at
+/// most 100 KiB, which is under half of a control lane's queue.
 const PAGE_STREAMS: usize = 512;
 
-/// Minimum interval between pages.
+/// Minimum interval between two groups (pages) of custody requests.
 const PAGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Maximum number of requests in a burst and per [`REQUESTS_WINDOW`], or 400 per second. A neighbor accepts
@@ -46,11 +47,13 @@ pub(super) struct Retry {
     discovered: Time,
     /// Ranges that the current attempt has yet to request. Bounded by local channels and followed streams.
     unasked: VecDeque<StreamRange>,
-    /// When the next page is due or, after the last of several pages, when its replies are due.
+    /// When the next group (page) of requests is due. After the last of several pages, it is the deadline for
+    /// the replies.
     page_due: Time,
-    /// Time allowed for replies to the last page. Zero for a single-page attempt.
+    /// Time allowed for replies after the last group (page) of requests. Zero if the attempt fits in one
+    /// page.
     reply_time: Duration,
-    /// Duration of the search at the start of the current attempt.
+    /// How long the search had been running when the current attempt began.
     elapsed: Duration,
     requests: TokenBucket,
 }
@@ -83,7 +86,8 @@ impl Retry {
         self.due = now + (self.elapsed / 4).max(rtt * 2).clamp(RETRY_MIN, RETRY_MAX);
     }
 
-    /// Returns the next page of ranges to request, or none if it is not due or is rate limited.
+    /// Returns the next group of ranges to request. The result is empty if the group is not due or is rate
+    /// limited.
     pub(super) fn next_page(&mut self, now: Time) -> Vec<StreamRange> {
         if now < self.page_due || self.unasked.is_empty() {
             return Vec::new();
@@ -104,7 +108,7 @@ impl Retry {
         self.unasked.drain(..count).collect()
     }
 
-    /// Returns whether the search began before the current attempt.
+    /// Returns whether the current attempt is a retry rather than the first attempt.
     pub(super) const fn is_repeated(&self) -> bool {
         !self.elapsed.is_zero()
     }

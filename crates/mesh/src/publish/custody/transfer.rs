@@ -18,7 +18,8 @@ use crate::publish::{Env, PublishEvent, Publisher};
 use crate::store::Store;
 use crate::time::Time;
 
-/// Transient nodes that a request may cross: more than the diameter of a mesh of 10,000.
+/// Maximum number of non-custodian nodes that may forward a custody request. It exceeds the diameter of a
+/// mesh of 10,000 nodes.
 const HOPS_MAX: u32 = 8;
 
 impl Publisher {
@@ -99,7 +100,8 @@ impl Publisher {
         }
     }
 
-    /// Builds the acknowledgement for a publisher, and takes custody of the messages if it commits them.
+    /// Builds the acknowledgement for a publisher. Takes custody of the messages if the publisher will treat
+    /// the acknowledgement as a commit.
     pub(in crate::publish) fn acknowledge(
         &mut self,
         env: &Env<'_>,
@@ -150,9 +152,9 @@ impl Publisher {
         }
     }
 
-    /// Sends a custody request to all neighbors but `except`. Neighbors without `Features::CUSTODY` are
-    /// probed for their positions instead, for the next attempt. Returns the positions that those are already
-    /// known to hold.
+    /// Sends a custody request to all neighbors but `except`. A neighbor without `Features::CUSTODY` is asked
+    /// for its positions instead, which the next attempt uses. Returns the requested positions that such
+    /// neighbors are already known to hold.
     fn ask_neighbors(
         &mut self,
         env: &mut Env<'_>,

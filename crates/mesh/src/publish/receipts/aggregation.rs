@@ -10,8 +10,8 @@ use peerchannel_wire::{Sequence, StreamId, StreamRange};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of open roll calls, and of remembered ended ones. At the limit, the oldest call of the
-/// neighbor with the most calls is answered with its partial result.
+/// Maximum number of open roll calls, and also of ended calls that are remembered. At the limit, this node
+/// picks the neighbor with the most open calls, and answers its oldest call with a partial result.
 pub(in crate::publish) const CALLS_MAX: usize = 1024;
 
 /// A downstream neighbor that a roll call was sent to.
@@ -20,7 +20,8 @@ pub(crate) struct Downstream {
     pub(in crate::publish) link: LinkId,
     /// The neighbor's own position, once it has reported one.
     position: Option<Sequence>,
-    /// Number of members in the neighbor's subtree, including itself, reported to have the messages.
+    /// Number of members in the neighbor's subtree that have the messages, as the neighbor reported it. The
+    /// count includes the neighbor.
     members: u32,
     /// Whether the neighbor has sent its final receipt or its link was lost.
     complete: bool,
@@ -29,7 +30,8 @@ pub(crate) struct Downstream {
     from: Option<Sequence>,
     /// When the neighbor was first known to be at `from`.
     heard: Time,
-    /// This node's position at the start of the measurement: the most that the neighbor could have received.
+    /// The position that the neighbor must reach to count as caught up: this node's own position at the start
+    /// of the measurement.
     goal: Sequence,
 }
 
@@ -97,7 +99,7 @@ pub(crate) struct Call {
     pub(super) asked: Vec<Downstream>,
     /// For a local call, the byte offset in the stream that it covers.
     pub(in crate::publish) bytes: u64,
-    /// The total bytes that the store had ever retained when the call began.
+    /// The store's cumulative count of retained bytes when the call began.
     pub(super) kept: u64,
     /// The position and member count last reported upstream.
     pub(super) reported: (Sequence, u32),
@@ -127,7 +129,8 @@ struct Ended {
     had: Sequence,
 }
 
-/// This node's position and the queried neighbors in earlier roll calls about a stream.
+/// A summary of the older roll calls about one stream: this node's position when they began, and the
+/// neighbors that they queried.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierCalls {
     pub(super) had: Sequence,
@@ -184,8 +187,8 @@ impl AckAggregation {
         Some(call)
     }
 
-    /// Summarizes, per stream, the calls that are at least `age` old: this node's position then, and the
-    /// neighbors queried by those that are still open.
+    /// Summarizes the calls that are at least `age` old, per stream. Each summary holds this node's position
+    /// when the calls began, and the neighbors that the still open calls have queried.
     pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, EarlierCalls> {
         let old = |since: Time| now.since(since) >= age;
         let mut before: BTreeMap<StreamId, EarlierCalls> = BTreeMap::new();
@@ -233,7 +236,8 @@ impl AckAggregation {
         Some((since, last))
     }
 
-    /// Applies a neighbor's position to all open calls about a stream, since it is reported only once.
+    /// Applies a neighbor's position to all open calls about a stream, since the neighbor reports it once per
+    /// stream and not per call.
     fn note_position(&mut self, from: LinkId, stream: &StreamId, position: Sequence, now: Time) {
         for call in self.open.iter_mut().filter(|call| call.messages.stream() == stream) {
             for asked in call.asked.iter_mut().filter(|asked| asked.link == from) {

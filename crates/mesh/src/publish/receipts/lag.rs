@@ -1,12 +1,13 @@
-//! Unresponsive neighbors, which publishers do not wait for while retention covers what they lack.
-//!
+//! Detects unresponsive neighbors. Publishers do not wait for them as long as retention holds the messages
+//! that they miss.
 //! ```text
 //!             owes a roll call,        no frame within         a frame, and back within
 //!             and is quiet             the timeout             half a publish window
 //!  Current ──────────────► Pinged ───────────────► Lagging ──────────────────────► Current
 //! ```
-//! A slow neighbor answers the ping, and paces the publisher as before. Roll calls end without a lagging
-//! one until retention is about to evict what it lacks (docs/protocol.md section 4.6).
+//! A neighbor that is merely slow answers the ping, and still applies backpressure to the publisher. Roll
+//! calls end without the answer of a lagging neighbor, until retention is about to evict messages that it
+//! misses (docs/protocol.md section 4.6).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -38,7 +39,7 @@ const RESERVE_DIVISOR: u64 = 32;
 /// Minimum reserve in bytes: one batch being signed and one being filled.
 const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 
-/// How far one neighbor is behind the roll calls.
+/// How far one neighbor is behind in answering roll calls (requests for aggregated acknowledgements).
 #[derive(Debug, Default)]
 pub(crate) struct Lag {
     pinged: Option<Time>,
@@ -52,7 +53,8 @@ impl Lag {
         self.silent || !self.excused.is_empty()
     }
 
-    /// Returns how many retained bytes the neighbor may lack, as of a call that began at store total `kept`.
+    /// Returns how many retained bytes the neighbor may lack. `kept` is the store's cumulative byte count at
+    /// the time in question.
     fn bytes_at(&self, kept: u64) -> u64 {
         self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
     }
@@ -107,8 +109,9 @@ impl Publisher {
         }
     }
 
-    /// Returns whether a call may end without a lagging neighbor's answer. It may if retention will still
-    /// hold the neighbor's missing messages after the publisher has used the window that this frees.
+    /// Returns whether a roll call may end without a lagging neighbor's answer. Ending the call lets the
+    /// publisher send more. That is allowed only if the messages that the neighbor misses will still be in
+    /// retention afterwards.
     pub(super) fn may_excuse(&self, env: &Env<'_>, id: LinkId, call: &Call) -> bool {
         let lag = &self.peers.by_id(id).lag;
         if call.count || !lag.is_lagging() || lag.excused.len() >= CALLS_MAX {
@@ -125,7 +128,7 @@ impl Publisher {
         lag.bytes_at(call.kept) + ahead + reserve <= room
     }
 
-    /// Records a call as unanswered for each lagging neighbor that it ends without.
+    /// Records, for each lagging neighbor, that a roll call is ending without its answer.
     pub(super) fn note_excused(&mut self, env: &Env<'_>, call: &Call) {
         for link in call.pending_links().filter_map(|id| env.links.get(id)).filter(|_| !call.count) {
             let lag = &mut self.peers.of_mut(link).lag;

@@ -35,15 +35,16 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// departed member.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Roll calls per second with many channels, for queries and for a blocked publisher. The sum stays below the
-/// 1024 that a neighbor forwards.
+/// Maximum roll calls per second when this node has many channels: one limit for delivery queries, and one
+/// for a blocked publisher. Their sum stays below the 1024 calls per second that a neighbor forwards.
 const CALLS_PER_SECOND: [usize; 2] = [384, 128];
 
-/// Above this many queries, a pass over them for each event costs too much (a guess).
+/// Number of pending delivery queries above which scanning all of them on every event costs too much (a
+/// guess).
 const MANY_QUERIES: usize = 64;
 
-/// With many channels, the minimum interval between scans of many queries, and the retry delay at the rate
-/// limit.
+/// Minimum interval between scans of the delivery queries when there are many channels and many queries. Also
+/// the retry delay for a roll call that was rate limited.
 const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The limit of pending delivery queries was reached. Holds the limit.
@@ -62,7 +63,7 @@ struct DeliveryQuery {
     of: Option<usize>,
     /// Highest number of other members seen during the query.
     most: usize,
-    /// Highest number of members that any one call found to have the message.
+    /// Highest number of members with the message that any single roll call has counted.
     have: usize,
     /// Highest delivery count since the member count last changed.
     confirmed: usize,
@@ -99,7 +100,8 @@ pub(crate) struct DeliveryQueries {
     waiting: Vec<DeliveryQuery>,
     /// Earliest time of the next scan, when there are many channels and many queries.
     next_scan: Time,
-    /// Rate limits with many channels, for query calls and for the calls of a blocked publisher.
+    /// The roll call rate limits that apply with many channels: one for delivery queries, and one for a
+    /// blocked publisher.
     calls: [TokenBucket; 2],
 }
 
@@ -294,8 +296,8 @@ impl Publisher {
         self.call_if_blocked(env, now);
     }
 
-    /// Starts roll calls immediately if a publisher is blocked, in the channels that have sent all accepted
-    /// messages.
+    /// Starts roll calls immediately if flow control blocks the application. Only channels that have sent all
+    /// their accepted messages get a call.
     pub(in crate::publish) fn call_if_blocked(&mut self, env: &mut Env<'_>, now: Time) {
         if !self.publishing.rejected.any() {
             return;
@@ -336,11 +338,12 @@ impl Publisher {
         }
     }
 
-    /// Returns the mesh-wide window: the bytes that members that keep up may lack.
+    /// Returns the mesh-wide flow control window: the maximum bytes that this node may send ahead of the
+    /// slowest member that it waits for.
     ///
-    /// It is twice the neighbor window, since these bytes are in flight for longer. It is capped at half of
-    /// this node's share of three quarters of retention, since earlier publishers had larger shares. It
-    /// always fits two messages of the maximum size.
+    /// The window is twice the neighbor window, since these bytes are in flight for longer. Active publishers
+    /// share three quarters of retention, and the window is capped at half of this node's share, since
+    /// earlier publishers had larger shares. It always fits two messages of the maximum size.
     pub(in crate::publish) fn mesh_window(&self, cx: &Context) -> u64 {
         self.mesh_window_for(cx, self.publishing.active_publishers.count())
     }

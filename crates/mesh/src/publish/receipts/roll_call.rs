@@ -22,12 +22,13 @@ use crate::time::Time;
 /// Interval between progress reports and rate checks while a call is open.
 const TICK: Duration = Duration::from_millis(250);
 
-/// How long a counting call waits for slow neighbors, which may have caught up.
+/// How long a roll call that counts members waits for neighbors marked as slow, in case they have caught up.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Probation period for a lagging neighbor that switched over from another upstream: it was not queried here
-/// [`slow_after`](crate::Config::slow_after) ago and lacks messages from then. It must reach a quarter of
-/// `min_rate` within this time. Otherwise each new upstream would wait for it as long as the first (a guess).
+/// Probation period for a neighbor that was already behind when it switched to this node as its upstream (a
+/// guess). Such a neighbor lacks messages from [`slow_after`](crate::Config::slow_after) ago, and this node
+/// did not query it then. It must reach a quarter of `min_rate` within this period. Without the probation,
+/// each new upstream would wait for it as long as the first one did.
 const PROBATION: Duration = Duration::from_secs(2);
 
 /// Maximum lifetime of a roll call: 8 MiB at 64 KiB/s take 128 s.
@@ -111,8 +112,9 @@ impl Publisher {
         self.end_if_done(env, now, nonce);
     }
 
-    /// Returns this node's position in a call's stream. If the upstream neighbor suppresses the stream for
-    /// this node, the messages count as received, since that neighbor knows whether it has them.
+    /// Returns this node's position in a roll call's stream. If this node has opted out of the stream at the
+    /// upstream neighbor, the messages count as received, since that neighbor knows whether it has them
+    /// itself.
     fn effective_position(
         &self,
         env: &Env<'_>,
@@ -341,8 +343,9 @@ impl Publisher {
     }
 }
 
-/// Returns whether a neighbor may have dropped a call's stream: the origin exceeds its legacy stream limit,
-/// and it has acknowledged nothing of the stream.
+/// Returns whether a neighbor of release 0.1.0 may be ignoring a roll call's stream. That is possible if the
+/// origin has more streams than that release follows, and the neighbor has acknowledged nothing of this
+/// stream.
 fn may_never_answer(env: &Env<'_>, id: LinkId, call: &Call) -> bool {
     let stream = call.messages.stream();
     env.links.get(id).is_some_and(|link| {
