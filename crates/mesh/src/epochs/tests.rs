@@ -27,7 +27,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn higher_epoch_is_requested_and_messages_are_held_meanwhile() {
+fn messages_are_held_while_a_higher_epoch_is_requested() {
     let mut lower = lower();
     let mut epochs = Epochs::new(NonZeroU32::MIN);
     let env = &mut epochs_env!(lower);

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn message_after_its_gap_is_delivered_once() {
+    fn message_arriving_after_its_gap_report_is_delivered_once() {
         let mut reader = reader(&[(1, 7)]);
         let (origin, epoch) = key(1);
         let seq = |n| Sequence::new(n).unwrap();

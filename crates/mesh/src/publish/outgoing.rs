@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_splits_at_byte_limit_but_is_never_empty() {
+    fn batch_is_split_at_the_byte_limit_but_never_empty() {
         let mut outgoing = Outgoing::default();
         for _ in 0..3 {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from(vec![0; BATCH_BYTES_MAX / 2 + 1])));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn value_with_distant_stamp_gets_its_own_batch() {
+    fn value_stamped_far_from_the_clock_gets_its_own_batch() {
         let mut outgoing = Outgoing::default();
         for stamp_ms in [None, Some(4999), Some(4999), None, Some(7), None, Some(9000)] {
             outgoing.accept(Unsent { stamp_ms, ..Unsent::new(Bytes::new(), "x".into()) });

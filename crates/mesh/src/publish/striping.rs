@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn striping_ends_when_the_load_does() {
+    fn striping_ends_when_the_publish_load_drops() {
         for pause in [Duration::from_millis(300), Duration::from_secs(5)] {
             let mut path = Path::default();
             path.saturate(5, 500_000, 2_000_000);

@@ -26,7 +26,7 @@ fn stream_starts_after_its_baseline_position() {
 }
 
 #[test]
-fn joining_neighbors_alone_complete_the_baseline() {
+fn baseline_wait_ends_if_all_neighbors_are_joining() {
     let mut lower = Lower::new();
     let (mut baseline, streams) = (JoinBaseline::new(at(0)), StreamTable::new(&lower.cx.config));
     let discovery = Discovery { asking: false, in_parts: false };
@@ -44,7 +44,7 @@ fn joining_neighbors_alone_complete_the_baseline() {
 }
 
 #[test]
-fn full_timeline_frames_extend_the_timeout() {
+fn full_timeline_frame_extends_the_baseline_timeout() {
     let mut baseline = JoinBaseline::new(at(0));
     assert!(!baseline.has_timed_out(at(4), at(0)) && baseline.has_timed_out(at(5), at(0)));
     baseline.record_timeline_frame(at(4), EXTENSION_STREAMS_MAX);

@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn first_source_to_send_cancels_the_others() {
+    fn first_chunk_cancels_requests_to_other_sources() {
         let (mut reassembly, body) = reassembly(8);
         reassembly.record_manifest(LinkId(1), Supply::Later, at(0));
         assert_eq!(reassembly.assign_shares(at(0), &NEAREST), [], "there is no other source");

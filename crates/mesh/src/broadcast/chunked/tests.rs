@@ -23,7 +23,7 @@ fn begin(lower: &mut Lower) -> (ChunkTransfers, MessageId, Large) {
 }
 
 #[test]
-fn last_chunk_completes_the_batch_and_frees_memory() {
+fn last_chunk_completes_and_removes_the_reassembly() {
     let mut lower = Lower::new();
     let mut streams = StreamTable::new(&lower.cx.config);
     let (mut chunks, key, large) = begin(&mut lower);

@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_cover_the_range_without_a_hole() {
+    fn split_subranges_cover_the_whole_range() {
         for count in [0, 1, 15, 16, 17, 500] {
             let parts = split(positions(count), PARTS, None, None);
             assert_eq!(parts.iter().map(|(p, _, _)| p.len() as u64).sum::<u64>(), count);

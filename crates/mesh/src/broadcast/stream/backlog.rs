@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn open_trial_blocks_new_ones_while_parent_sends() {
+    fn no_second_trial_starts_while_the_parent_delivers() {
         let mut backlog = Backlog::new(at(0), at(250));
         assert!(!backlog.is_due(at(249)) && backlog.is_due(at(250)));
         backlog.trial = Some((LinkId(1), at(250)));

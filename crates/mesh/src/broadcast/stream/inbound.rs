@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn barred_ranges_merge_and_are_bounded() {
+    fn filtered_ranges_are_merged_and_limited_in_number() {
         let mut inbound = inbound(0, &[]);
         for n in 1..=3 {
             inbound.bar(seq(n));

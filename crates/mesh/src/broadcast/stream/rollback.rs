@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_newer_unseen_messages_disprove_a_position() {
+    fn only_a_message_published_after_a_skip_causes_rollback() {
         let seq = |n| Sequence::new(n).unwrap();
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         // Messages arrived up to 5, and a neighbor claimed position 100 when the wall clock showed 12 s.

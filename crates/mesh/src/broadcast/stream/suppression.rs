@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn rewind_refetches_without_moving_the_application() {
+    fn rewind_leaves_the_processed_position_unchanged() {
         let mut inbound = Inbound::new(seq(10), Time::ZERO);
         inbound.skip_unwanted(seq(20));
         inbound.skip_unwanted(seq(15));

@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_streams_count_only_against_the_share_of_their_join() {
+    fn idle_streams_do_not_count_against_the_channel_limit() {
         let id = |number: usize| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn received_stream_evicts_an_advertised_one() {
+    fn stream_with_a_message_evicts_one_only_advertised() {
         let id = |channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_stream_is_found_behind_many_busy_ones() {
+    fn search_finds_an_idle_stream_among_many_busy_ones() {
         let id = |number: usize| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),

@@ -64,7 +64,7 @@ fn duplicate_prunes_its_link_once() {
 }
 
 #[test]
-fn lost_parent_is_replaced_by_the_next_probe_path() {
+fn lost_parent_is_replaced_by_the_next_best_neighbor() {
     let mut lower = Lower::new();
     let (mut plumtree, stream, tree) = join(&mut lower);
     assert_eq!(plumtree.on_neighbor_down(&lower.links, LinkId(1)), Grafts::from([(LinkId(2), vec![tree])]));

@@ -35,7 +35,7 @@ fn offer(fetch: &mut Fetch, link: u64, epoch: u64) -> Key {
 }
 
 #[test]
-fn offers_of_lost_links_are_merged_and_reported_as_a_gap() {
+fn value_listed_only_on_closed_links_becomes_one_gap() {
     let mut fetch = started(Wanted::Latest);
     for link in 0..1000 {
         offer(&mut fetch, link, 1);

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_and_their_replies_are_bounded() {
+    fn reply_routing_limits_stored_requests_and_replies() {
         let mut routes = ReplyRoutes::default();
         assert!((0..=ROUTES_MAX as u64).all(|nonce| routes.insert(nonce, Requester::Local)));
         assert!(!routes.insert(1, Requester::Neighbor(LinkId(1))));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_large_attempt_fits_leave_timeout() {
+    fn retry_after_requesting_many_streams_precedes_leave_timeout() {
         let stream = crate::context::Context::for_tests().own_stream(&ChannelName::new("c").unwrap());
         let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
         let (mut now, mut retry, mut limit) = (Time::ZERO, Retry::new(Time::ZERO), TokenBucket::default());

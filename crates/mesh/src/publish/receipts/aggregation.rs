@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_link_keeps_its_count_and_is_not_awaited() {
+    fn member_count_of_a_lost_link_becomes_final() {
         let mut calls = AckAggregation::default();
         calls.begin(call(7, 1, &[2, 3]));
         assert_eq!(calls.note(LinkId(2), 7, seq(10), (5, false), at(1)), Some((at(0), seq(10))));
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbor_missing_goal_after_period_is_behind() {
+    fn neighbor_is_behind_if_it_does_not_catch_up_in_time() {
         let span = Duration::from_secs(10);
         let mut asked = Downstream::new(LinkId(1), at(0), seq(10));
         assert_eq!(asked.pace(at(9), span, seq(20)), Pace::Fine);
