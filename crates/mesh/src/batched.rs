@@ -11,7 +11,7 @@ use crate::output::{Delivery, DeliveryLane, Output};
 pub enum Batched {
     /// Any output, including the delivery of a single message.
     Output(Output),
-    /// Stands for one [`Output::Deliver`] per message.
+    /// Several consecutive messages, equivalent to one [`Output::Deliver`] for each.
     Deliver(Deliveries),
 }
 

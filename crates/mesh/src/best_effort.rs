@@ -29,7 +29,7 @@ pub(crate) struct BestEffort {
     events: VecDeque<BestEffortEvent>,
 }
 
-/// The lower components that [`BestEffort`] works with during one call.
+/// References to the other components that a method of [`BestEffort`] needs.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -37,7 +37,7 @@ pub(crate) struct Env<'a> {
     pub(crate) policy: &'a mut Policy,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from a struct.
 macro_rules! best_effort_env {
     ($owner:expr) => {
         $crate::best_effort::Env {

@@ -49,23 +49,25 @@ pub struct Config {
     /// Bytes of out-of-order messages that may be buffered. Default 16 MiB, at least `max_message`. When the
     /// buffer is full, the latest messages are dropped and pulled again.
     pub hold_back_bytes: usize,
-    /// Bytes of local messages that a neighbor may leave unacknowledged before `publish` waits. Other members
-    /// may lag by twice this amount. Default 8 MiB (a guess: 80 MB/s at 100 ms); from `max_message` to half
-    /// of `retention_bytes`.
+    /// Maximum bytes of this node's messages that a neighbor may leave unacknowledged before `publish` waits.
+    /// Members that are not neighbors may lag by twice as much. Default 8 MiB (a guess: 80 MB/s at 100 ms).
+    /// The value must be between `max_message` and half of `retention_bytes`.
     pub publish_window_bytes: usize,
-    /// Bytes of local messages that may be buffered until the node has a neighbor. Default 4 MiB (a guess);
-    /// from `max_message` to half of `retention_bytes`.
+    /// Maximum bytes of its own messages that the node buffers while it has no neighbor. Default 4 MiB (a
+    /// guess). The value must be between `max_message` and half of `retention_bytes`.
     pub held_alone_bytes: usize,
-    /// Maximum number of other origins' streams that a node tracks. Default 65 536; at the limit, new streams
-    /// are refused and reported. In one epoch, an origin may use half this number of channels, idle ones
-    /// included, or `channels_per_origin_max` if that is higher. All members should agree.
+    /// Maximum number of other origins' streams that a node tracks. Default 65 536. At the limit, the node
+    /// refuses new streams and reports that. All members should agree.
+    ///
+    /// This also limits the channels that one origin may use in one epoch, including idle ones. That limit is
+    /// `streams_max / 2` or `channels_per_origin_max`, whichever is higher.
     pub streams_max: usize,
     /// Maximum number of channels in which one origin may have messages in flight; idle channels do not
     /// count. Default 0, which means half of `streams_max`, at most 16 384. The value is capped at
     /// `streams_max`.
     ///
-    /// While only neighbors of release 0.1.0 can commit its messages, a node opens no more channels than they
-    /// are expected to track: this value, or 256 by default.
+    /// Neighbors that run release 0.1.0 track fewer channels. While they are the only ones that can commit
+    /// this node's messages, the node opens at most this many channels in total, or 256 with the default.
     pub channels_per_origin_max: usize,
     /// Maximum number of member records that a node stores. Default 10 000 (protocol.md section 5). In a
     /// larger mesh, the node stores a uniform sample of about this size and estimates the total. All members
@@ -82,9 +84,9 @@ pub struct Config {
     /// Time without progress after which a neighbor no longer applies backpressure to `publish`. It then has
     /// to pull messages and may see gaps. Default 10 s (protocol.md section 4, flow control).
     pub slow_after: Duration,
-    /// Minimum rate in bytes per second at which a member must accept messages for origins to wait for it.
-    /// This node applies it to its neighbors, and slower ones may see gaps. Default 64 KiB/s (a guess); with
-    /// 0, any progress is enough.
+    /// Minimum rate, in bytes per second, at which a member must accept messages. Publishers do not wait for
+    /// a slower member, which may then see gaps. This node checks the rate of its own neighbors. Default 64
+    /// KiB/s (a guess); with 0, any progress is enough.
     pub min_rate: usize,
     /// Interval between resolver queries while the node has enough neighbors, with 25 % jitter. Default 5 min
     /// (Peer Channel's maintainer interval).
@@ -95,7 +97,8 @@ pub struct Config {
     /// Time after which a missing range that no peer could serve is reported as a gap. Default 30 s (a
     /// guess).
     pub repair_limit: Duration,
-    /// Maximum time that `leave` waits for messages to be committed. Default 1 s, so that leaving takes 2 s.
+    /// Maximum time that `leave` waits for messages to be committed. Default 1 s, which keeps the whole of
+    /// leaving within 2 s.
     pub leave_timeout: Duration,
 }
 
@@ -215,7 +218,8 @@ const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 /// fit the address space.
 const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
 
-/// Default number of streams per origin that a member without the custody feature (release 0.1.0) tracks.
+/// Default number of streams per origin that a member running release 0.1.0 tracks. Such a member lacks the
+/// custody feature.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
 
 /// Maximum configurable number of neighbors. Further connections cost more than they are worth (29 to 36 KB
@@ -280,8 +284,8 @@ impl Config {
         }
     }
 
-    /// Returns the time to transfer `bytes` at the minimum rate. A member that keeps up may be silent this
-    /// long.
+    /// Returns the time to transfer `bytes` at `min_rate`. A member may be silent for this long without
+    /// counting as slow.
     pub(crate) fn transfer_time_at_min_rate(&self, bytes: usize) -> Duration {
         // `min_rate` may be zero, but the time must be finite.
         let rate = self.min_rate.max(1024) as u64;
@@ -363,8 +367,8 @@ impl Config {
         }
     }
 
-    /// Returns how many channels per origin a member of release 0.1.0 tracks if it is configured like this
-    /// node.
+    /// Returns the number of channels per origin that a member running release 0.1.0 tracks, assuming that it
+    /// has the same configuration as this node.
     pub(crate) const fn legacy_channels(&self) -> usize {
         if self.channels_per_origin_max == 0 { LEGACY_CHANNELS_MAX } else { self.channels_per_origin_max }
     }

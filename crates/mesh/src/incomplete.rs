@@ -8,7 +8,7 @@ use std::fmt;
 pub enum IncompleteReason {
     /// A stream was refused because of `streams_max` or `channels_per_origin_max`.
     StreamLimit,
-    /// A neighbor announced messages and disappeared, and no other has offered them.
+    /// A neighbor announced messages and then disappeared, and no other neighbor has offered them.
     SourceLost,
     /// This node was unreachable for longer than its neighbors retain stream state.
     LongAbsence,
@@ -19,9 +19,10 @@ pub enum IncompleteReason {
     HistoryTruncated,
     /// The channel name is invalid, so nothing can be received.
     InvalidChannel,
-    /// The subscription ended while its history was being replayed. Its cursor is accurate.
+    /// The subscription ended before all of its history was replayed. Its cursor is still correct.
     HistoryInterrupted,
-    /// The archives that a cursor refers to were replaced or restored, so older messages count as read.
+    /// The archives that the cursor refers to were replaced or restored from a backup. Older messages are
+    /// treated as already read.
     ArchiveReplaced,
 }
 

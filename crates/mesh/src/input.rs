@@ -137,7 +137,7 @@ pub enum Input {
         /// The link of the lane.
         link: LinkId,
     },
-    /// A send queue is more than half full. Further frames may be refused.
+    /// A send queue is more than half full. The driver may refuse further frames.
     QueueHigh {
         /// The link of the queue.
         link: LinkId,
@@ -151,7 +151,7 @@ pub enum Input {
         /// The lane of the queue.
         lane: Lane,
     },
-    /// A queue that was high or full has fallen below a quarter.
+    /// A send queue that was reported as high or full is now less than a quarter full.
     QueueDrained {
         /// The link of the queue.
         link: LinkId,
@@ -179,8 +179,8 @@ pub enum Input {
         /// Whether the signature is valid.
         valid: bool,
     },
-    /// A verified record is authentic, but its certificate does not admit its node to the mesh. The peer that
-    /// forwarded the record is not at fault.
+    /// A member record has a valid signature, but its certificate does not admit the node to the mesh. The
+    /// peer that forwarded the record is not at fault.
     Unwelcome {
         /// The verification job.
         job: JobId,

@@ -17,6 +17,7 @@ pub struct Me {
     pub name: MemberName,
     /// The addresses at which this node can be dialed.
     pub addresses: Vec<SocketAddr>,
-    /// The wall-clock time at `now`, in ms since 1970. Used only for advisory message timestamps.
+    /// The wall-clock time when the node is created, in ms since 1970. Used only for advisory message
+    /// timestamps.
     pub wall_ms: u64,
 }

@@ -27,8 +27,8 @@ pub enum Output {
     /// Send a small hole-punching packet to this address. The receiver ignores it, but this node's NAT then
     /// accepts packets from that address (docs/protocol.md section 5.11).
     Knock(SocketAddr),
-    /// Open the link's data lanes and accept the peer's. Comes before this node's Welcome, or after the
-    /// peer's.
+    /// Open the link's data lanes and accept the peer's. The node outputs this before it sends Welcome, or
+    /// after it receives Welcome.
     Establish {
         /// The link.
         link: LinkId,
@@ -50,7 +50,8 @@ pub enum Output {
         /// The frame.
         frame: DataFrame,
     },
-    /// Close the link gracefully: send the queued frames, finish the data lanes, then send the farewell.
+    /// Close the link gracefully: send the queued frames, finish the data lanes, then send `farewell` as the
+    /// last frame.
     Finish {
         /// The link.
         link: LinkId,
@@ -121,9 +122,9 @@ pub enum CloseCause {
 /// The last frame of a link that closes gracefully.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Farewell {
-    /// The link was up.
+    /// Ends a link that was up.
     Disconnect(Disconnect),
-    /// The link was never up.
+    /// Rejects a link during its handshake.
     Refuse(Refuse),
 }
 
@@ -155,8 +156,8 @@ pub enum DeliveryLane {
 pub struct Delivery {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// The sequence number in the stream, counted separately for each lane. Zero for this node's own message
-    /// if the propagation filter did not let it leave the node.
+    /// The sequence number in the stream, counted separately for each lane. It is zero for a message of this
+    /// node that the propagation filter kept from being sent.
     pub sequence: Sequence,
     /// The delivery mode.
     pub lane: DeliveryLane,
@@ -197,9 +198,9 @@ pub enum PastItem {
         last: Sequence,
         /// The reason why the messages are missing.
         reason: GapReason,
-        /// Whether the only evidence of these messages is a neighbor's listing. Such a gap is reported to the
-        /// application but not to its [`Reader`](crate::Reader), because a false listing would move the
-        /// cursor past future messages.
+        /// Whether this node knows of the messages only because a neighbor listed them. Such a gap is
+        /// reported to the application but not to its [`Reader`](crate::Reader). Otherwise a false listing
+        /// would move the cursor past future messages.
         hearsay: bool,
     },
 }
@@ -216,8 +217,8 @@ pub enum GapReason {
     /// The message exceeds `Config::hold_back_bytes`: this node is configured for smaller messages than the
     /// origin.
     TooLarge,
-    /// The history exceeds the limit for the start of a subscription. These are the oldest of the messages
-    /// after its cursor, or of the latest values.
+    /// The history, or the set of latest values, is larger than a subscription may start with. Its oldest
+    /// messages were omitted.
     TooMuch,
 }
 
@@ -310,11 +311,12 @@ pub enum Event {
         loss: NeighborLoss,
     },
     /// A member joined with a new epoch, or returned after being declared failed. A return is reported at
-    /// least 10 s after the failure, since its evidence may predate a crash.
+    /// least 10 s after the failure, because the record that shows the member alive may predate a crash.
     ///
-    /// Above `members_max`, only members in the sample are reported. Members that enter or exit the sample
-    /// because the mesh shrank or grew are not; `Node::members` lists the current sample. For five minutes
-    /// after the sample grows, joins in the added part are not reported either.
+    /// In a mesh larger than `members_max`, only members in this node's sample are reported. No event is
+    /// emitted when a member enters or exits the sample because the mesh shrank or grew; `Node::members`
+    /// lists the current sample. For five minutes after the sample grows, joins in the added part are not
+    /// reported either.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -339,8 +341,8 @@ pub enum Event {
         /// Whether the table holds every member. If not, `members` is an estimate.
         complete: bool,
     },
-    /// A member left or failed. Removal from the sample is not reported. The departure of a member that
-    /// entered the sample silently is reported, even though it had no `MemberUp`.
+    /// A member left or failed. This is not emitted when a member only drops out of this node's sample. It
+    /// may come without an earlier `MemberUp`, if the member entered the sample without an event.
     MemberDown {
         /// The node.
         node: NodeId,
@@ -392,8 +394,9 @@ pub enum Event {
         token: u64,
         /// The number of members that have the message, excluding this node.
         members: usize,
-        /// The number of members that should have the message, excluding this node: those present both at the
-        /// time of the query and now. An estimate if the member table is a sample.
+        /// The number of members that should have the message, excluding this node. These are the members
+        /// that were present at the time of the query and still are. An estimate if the member table is a
+        /// sample.
         of: usize,
     },
     /// This node has left, and no custodian acknowledged this range of its messages. They are lost unless a
@@ -419,7 +422,7 @@ pub enum Event {
     DirectDone {
         /// The token that `Node::send_direct` returned.
         token: u64,
-        /// Whether the member's node acknowledged it.
+        /// Whether the recipient's node acknowledged the message.
         result: Result<(), DirectError>,
     },
     /// A neighbor or connecting peer violated the protocol, and its link was closed.
@@ -452,9 +455,9 @@ pub enum Event {
         /// The reason why messages may be missing.
         reason: IncompleteReason,
     },
-    /// The mesh remembers a join of this identity that is not older than this one. The driver
-    /// should store an epoch above `known` and pass it to [`Node::rejoin`](crate::Node::rejoin).
-    /// Otherwise the node keeps its epoch, and members may refuse it.
+    /// Other members know this identity with the same or a higher epoch, from an earlier join. The driver
+    /// should store an epoch above `known` and pass it to [`Node::rejoin`](crate::Node::rejoin). Otherwise
+    /// the node keeps its epoch, and members may refuse it.
     EpochStale {
         /// The epoch that the mesh remembers.
         known: Epoch,
@@ -465,7 +468,7 @@ pub enum Event {
         epoch: Epoch,
         /// The addresses that the other process advertises.
         addresses: Vec<SocketAddr>,
-        /// Whether this node stays offline until the other one ends.
+        /// Whether this node stays offline until the other process exits.
         displaced: bool,
     },
 }

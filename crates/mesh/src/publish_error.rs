@@ -8,8 +8,8 @@ use thiserror::Error;
 pub struct Published {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// The sequence number in the stream, counted separately for each lane. Zero if the propagation filter
-    /// did not let the message leave this node.
+    /// The sequence number in the stream, counted separately for each lane. It is zero if the propagation
+    /// filter kept the message from being sent.
     pub sequence: Sequence,
 }
 
@@ -28,8 +28,8 @@ pub enum PublishError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Backpressure: too many earlier messages are unacknowledged by members that keep up, or a neighbor's
-    /// queue is full. `Event::PublishReady` signals when to retry.
+    /// Backpressure: too many earlier messages are unacknowledged, or a neighbor's queue is full. Members
+    /// that are too slow do not count. `Event::PublishReady` signals when to retry.
     #[error("the publish window is full: try again when members have acknowledged earlier messages")]
     Busy,
     /// The node has no neighbor yet, and its offline buffer is full.
@@ -59,8 +59,8 @@ pub enum PublishError {
     /// The number of channels with unacknowledged messages has reached `channels_per_origin_max`. While there
     /// is a neighbor, a reliable message gets [`Busy`](Self::Busy) instead.
     ///
-    /// Also returned if only neighbors of release 0.1.0 can commit messages and they cannot track another
-    /// channel. In that case no `Event::PublishReady` follows.
+    /// This error also occurs if all neighbors that can commit messages run release 0.1.0, and they cannot
+    /// track another channel. In that case no `Event::PublishReady` follows.
     #[error(
         "{0} channels are in use by this node, which is the limit: wait for acknowledgements, upgrade neighbors of release 0.1.0, or raise channels_per_origin_max at all members"
     )]
@@ -68,8 +68,8 @@ pub enum PublishError {
     /// The node is leaving the mesh.
     #[error("the node is leaving the mesh")]
     Leaving,
-    /// This join has used the maximum number of channels that members track per origin. The existing channels
-    /// still work.
+    /// Since it joined, this node has used as many channels as members track per origin. It cannot publish in
+    /// a new channel, but the existing ones still work.
     #[error(
         "{0} channels were used in this join, which is the limit: reuse channels, join again, or raise streams_max at all members"
     )]

@@ -20,7 +20,7 @@ pub struct Stats {
     pub published: u64,
     /// Payload bytes of messages received for the first time.
     pub payload_bytes_in: u64,
-    /// Probes this node sent as the root of a tree.
+    /// Probes that this node sent to build or renew a broadcast tree rooted at itself.
     pub tree_rounds: u64,
     /// Grafts: times this node chose a new parent in a broadcast tree.
     pub grafts: u64,
@@ -56,9 +56,10 @@ pub struct Stats {
     pub isolated_retries: u64,
     /// Inbound links refused because the neighbor limit was reached.
     pub refused_full: u64,
-    /// Inbound links refused to reserve slots for outbound far links.
+    /// Inbound links refused because the remaining slots were reserved for far links that this node dials
+    /// itself.
     pub refused_by_quota: u64,
-    /// Inbound trial links refused, whose peers were only looking for a nearer neighbor.
+    /// Refused inbound links from peers that were only looking for a neighbor with a lower RTT.
     pub refused_trials: u64,
     /// Neighbors evicted to admit an isolated node.
     pub evicted_for_urgent: u64,
@@ -66,19 +67,19 @@ pub struct Stats {
     pub unhelpful_dropped: u64,
     /// Surplus neighbors dropped because neither end needed the link.
     pub pruned: u64,
-    /// Near neighbors replaced by nearer ones.
+    /// Neighbors replaced by ones with a lower RTT.
     pub swaps: u64,
-    /// Failed attempts to find a nearer neighbor.
+    /// Failed attempts to find a neighbor with a lower RTT.
     pub swaps_failed: u64,
     /// Far links opened to replace older ones.
     pub rotations: u64,
-    /// Shuffles that this node started.
+    /// Shuffles (random walks that advertise known nodes) that this node started.
     pub shuffles_sent: u64,
     /// Shuffles received, including those that were then forwarded.
     pub shuffles_received: u64,
     /// Members this node reported as failed.
     pub members_failed: u64,
-    /// Suspects that another member had a link to.
+    /// Times another member reported a link to a member that this node suspected of having failed.
     pub suspects_vouched: u64,
     /// Suspicions cleared because the suspect proved to be alive.
     pub suspects_refuted: u64,
@@ -86,7 +87,7 @@ pub struct Stats {
     pub refutations: u64,
     /// Comparisons of member tables that found a difference.
     pub members_merged: u64,
-    /// Members that were asked to refute a neighbor's report of their failure.
+    /// Times this node asked a member to refute a neighbor's report that it had failed.
     pub members_doubted: u64,
     /// Neighbor-only frames that arrived on direct links and were ignored.
     pub direct_ignored: u64,
@@ -94,7 +95,7 @@ pub struct Stats {
     pub health_raised: u64,
     /// Times this node resumed after a detected pause or a suspension.
     pub resumes: u64,
-    /// Links closed because the neighbor did not answer after a pause.
+    /// Links closed because the neighbor did not answer a ping after this node was paused.
     pub links_unconfirmed: u64,
     /// Times a partition was suspected.
     pub splits_suspected: u64,
@@ -108,7 +109,7 @@ pub struct Stats {
     pub audits_failed: u64,
     /// Batches of reliable messages that this node published. Each costs every receiver one signature check.
     pub batches_sent: u64,
-    /// Published batches that one neighbor forwarded to the others, because this node's uplink was the
-    /// bottleneck.
+    /// Published batches that this node sent to only one neighbor, which forwarded them to the others. This
+    /// happens when this node's uplink is the bottleneck.
     pub batches_striped: u64,
 }

@@ -23,7 +23,7 @@ pub(crate) enum DialPurpose {
 /// A dial that has not been answered.
 #[derive(Debug)]
 pub(crate) struct Dial {
-    /// The candidate being dialed, if any.
+    /// The passive view entry that is being dialed, if the dial came from one.
     pub(crate) candidate: Option<CandidateKey>,
     pub(crate) node: Option<NodeId>,
     /// The kind of link requested.

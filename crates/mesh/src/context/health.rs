@@ -11,9 +11,9 @@ use crate::time::Time;
 /// Timer delay that counts against local health. The usual delays of a busy machine are far shorter.
 pub(crate) const LATE: Duration = Duration::from_millis(500);
 
-/// Timer delay at which the node must have been stopped, so that neighbors may have dropped it. A driver
-/// reports pauses of at least this length ([`Input::Resumed`](crate::Input::Resumed), docs/protocol.md
-/// section 3.10).
+/// Timer delay from which the node assumes that its process was stopped and that neighbors may have dropped
+/// it. A driver reports pauses of at least this length ([`Input::Resumed`](crate::Input::Resumed),
+/// docs/protocol.md section 3.10).
 pub const STOPPED: Duration = Duration::from_secs(2);
 
 /// Maximum score, at which timeouts are 8 times as long (Lifeguard's value).
@@ -41,7 +41,8 @@ impl Health {
         self.add(now, points.saturating_sub(reported))
     }
 
-    /// Records an unanswered ping, which may be this node's fault. Returns whether the score rose.
+    /// Records an unanswered ping. It counts against local health, because the fault may be this node's.
+    /// Returns whether the score rose.
     pub(crate) fn unanswered(&mut self, now: Time) -> bool {
         self.add(now, 1)
     }

@@ -9,7 +9,7 @@ pub(crate) enum Depth {
     Full,
 }
 
-/// Asserts in debug builds that a collection that peers can grow is within its limit.
+/// Asserts in debug builds that `size` is at most `max`. Used for collections that peers can make grow.
 pub(crate) fn check_bound(what: &str, size: usize, max: usize) {
     debug_assert!(size <= max, "{what}: {size} of at most {max}");
 }

@@ -102,8 +102,8 @@ impl Jobs {
         self.pending.len() < VERIFY_JOBS_MAX && self.bytes + bytes <= self.bytes_max
     }
 
-    /// Returns whether there is capacity to verify a member record. Records arrive by the thousand, so half
-    /// of the jobs are reserved for messages.
+    /// Returns whether there is capacity to verify a member record. Records can arrive by the thousand, so
+    /// they may use only half of the job slots. The rest is reserved for messages.
     pub(crate) fn has_capacity_for_record(&self, bytes: usize) -> bool {
         self.records < VERIFY_JOBS_MAX / 2 && self.has_room(bytes)
     }
@@ -115,7 +115,8 @@ impl Jobs {
     }
 
     /// Returns whether there is capacity to verify a message from `origin`. An origin may use at most half of
-    /// the capacity that the others leave free, so one that publishes too fast delays only itself.
+    /// the capacity that other origins leave free. An origin that publishes too fast therefore delays only
+    /// itself.
     pub(crate) fn has_capacity_for_origin(&self, origin: NodeId, bytes: usize) -> bool {
         let (jobs, own) = self.shares.get(&origin).copied().unwrap_or_default();
         let fair = |own: usize, all: usize, max: usize| own * 2 + (all - own) <= max;
@@ -141,12 +142,13 @@ impl Jobs {
         id
     }
 
-    /// Discards pending signatures of own batches: their answers will be ignored.
+    /// Cancels the signing jobs for this node's batches. Signatures that the driver still returns are
+    /// ignored.
     pub(crate) fn cancel_batch_signatures(&mut self) {
         self.pending.retain(|_, job| !matches!(**job, Job::SignBatch(_)));
     }
 
-    /// Returns whether a local or volatile message of this node is awaiting its signature.
+    /// Returns whether a hop-limited or volatile message of this node is awaiting its signature.
     pub(crate) fn is_signing_aside(&self) -> bool {
         self.pending.values().any(|job| matches!(**job, Job::SignLocal { .. } | Job::SignVolatile { .. }))
     }
@@ -163,8 +165,8 @@ impl Jobs {
         );
     }
 
-    /// Marks a member's records that await verification as left, because the member has disconnected
-    /// meanwhile.
+    /// Sets the status to `Left` in the records of `node` and `epoch` that are still being verified. Called
+    /// when the member disconnects before the verification finishes.
     pub(crate) fn note_left(&mut self, node: NodeId, epoch: Epoch) {
         for job in self.pending.values_mut() {
             if let Job::VerifyMember { member, .. } = &mut **job

@@ -4,14 +4,14 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leaving {
     No,
-    /// Messages wait for a custodian.
+    /// The node is waiting for another member to take custody of its messages.
     Committing(Handoff),
     /// The links are being closed.
     Closing,
     Done,
 }
 
-/// How long a leaving node tries to hand off the messages in its custody.
+/// How long a leaving node tries to hand over the messages that it is responsible for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handoff {
     /// Until the timeout, or until no known member remains in the mesh.
@@ -22,7 +22,8 @@ pub(crate) enum Handoff {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suspension {
     Active,
-    /// The record that announces the suspension is being signed, or has no neighbor to go to yet.
+    /// The node is about to suspend. The member record that announces this is still being signed, or there is
+    /// no neighbor to send it to.
     Pausing,
     Suspended,
 }

@@ -53,7 +53,7 @@ use crate::output::{Event, Output};
 use crate::stats::Stats;
 use crate::time::Time;
 
-/// What every component needs from the node.
+/// The shared state and services that the node passes to every component.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
@@ -67,7 +67,8 @@ pub(crate) struct Context {
     pub(crate) health: Health,
     /// No member is suspected before this time, because this node was paused or its network changed.
     pub(crate) suspicion_paused_until: Time,
-    /// Whether link failures before `suspicion_paused_until` are attributed to this node.
+    /// Whether this node treats link failures before `suspicion_paused_until` as its own fault, not the
+    /// peer's.
     pub(crate) blames_self: bool,
     /// When the node last resumed after a pause.
     pub(crate) woke: Time,
@@ -120,7 +121,8 @@ impl Context {
         self.send_paced(link, frame, paced);
     }
 
-    /// Sends a control frame, which may have to wait unless `paced` is `None`.
+    /// Sends a control frame. If `paced` is set, the frame may be queued while the link's control lane is
+    /// busy.
     pub(crate) fn send_paced(&mut self, link: LinkId, frame: ControlFrame, paced: Option<Paced>) {
         match paced {
             Some(paced) => self.pacing.send(&mut self.outputs, link, frame, paced),
@@ -156,8 +158,8 @@ impl Context {
         stream.origin == self.me.node && stream.epoch == self.me.epoch
     }
 
-    /// Returns whether new links are refused because the node is leaving. While local messages wait to be
-    /// committed, links are still accepted.
+    /// Returns whether the node refuses new links because it is leaving. A leaving node still accepts links
+    /// while it waits for its messages to be committed.
     pub(crate) fn is_closing(&self) -> bool {
         matches!(self.leaving, Leaving::Closing | Leaving::Done)
     }

@@ -21,7 +21,7 @@ impl Outputs {
         self.items.push_back(Batched::Deliver(deliveries));
     }
 
-    /// Appends all items to `to`, without copying if that is empty.
+    /// Moves all items to the end of `to`. Nothing is copied if `to` is empty.
     pub(crate) fn move_to(&mut self, to: &mut VecDeque<Batched>) {
         if to.is_empty() {
             std::mem::swap(to, &mut self.items);

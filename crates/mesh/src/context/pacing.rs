@@ -13,31 +13,34 @@ use super::outputs::Outputs;
 use crate::input::LinkId;
 use crate::output::Output;
 
-/// Bytes output on a link before the driver can report a busy lane. Together with one 64 KiB frame, they fit
-/// into the half of the queue that is still free when it reports.
+/// Maximum bytes to output on a link before the driver gets a chance to report congestion. The driver reports
+/// it when the control queue is half full. One burst plus one 64 KiB frame fits into the other half.
 const BURST: usize = 32 * 1024;
 
-/// Bytes that may wait for one link: an acknowledgement for each of 16,384 busy channels.
+/// Maximum bytes queued for one link. Enough for one acknowledgement in each of 16,384 busy channels.
 const LINK_MAX: usize = 4 << 20;
 
-/// Bytes that may wait for all links together (a guess).
+/// Maximum bytes queued for all links together (a guess).
 const TOTAL_MAX: usize = 16 << 20;
 
-/// Repeatable frames may use one over this value of `LINK_MAX` and `TOTAL_MAX`.
+/// Divisor of `LINK_MAX` and `TOTAL_MAX` that gives the limits for `Paced::Repeatable` frames.
 const REPEATABLE_SHARE: usize = 4;
 
-/// Bytes of a list entry without its channel name, on the wire or in memory.
+/// Size in bytes of one per-stream entry in a frame, excluding the channel name. Used for both the wire and
+/// memory.
 const ENTRY_BYTES: usize = 72;
 
 /// The pacing class of a frame, with its size in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Paced {
-    /// A frame that is retried if it has no effect, so it may be dropped.
+    /// A frame that may be dropped, because the sender retries when it has no effect.
     Repeatable(usize),
-    /// A frame that is never dropped. If the queue is full, it goes to the driver, which may close the link.
+    /// A frame that is never dropped. If the pacing queue is full, the frame goes straight to the driver,
+    /// which may then close the link.
     Essential(usize),
-    /// Part of a listing of the stream table, which waits as long as necessary and counts against no limit.
-    /// The sender bounds it: a link has at most one baseline and one listing of acknowledgements.
+    /// One frame of a sequence that lists all streams. It stays queued as long as necessary and counts
+    /// against no limit. The sender bounds the memory: each link has at most one baseline and one list of
+    /// acknowledgements queued.
     Listing(usize),
 }
 
@@ -154,7 +157,7 @@ impl Pacing {
         self.queues.retain(|_, queue| !queue.frames.is_empty());
     }
 
-    /// Drops the unsent part of an acknowledgement listing, which a new listing replaces.
+    /// Drops the queued frames of a link's full list of acknowledgements, because a new list replaces it.
     pub(crate) fn cancel_ack_listing(&mut self, link: LinkId) {
         let Some(queue) = self.queues.get_mut(&link) else { return };
         queue.frames.retain(|waiting| !(waiting.is_listing && matches!(waiting.frame, ControlFrame::Ack(_))));

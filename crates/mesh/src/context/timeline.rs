@@ -1,9 +1,9 @@
 //! A stream's timeline: upper bounds on when its messages were published, on this node's clock.
 //!
-//! A joining node skips exactly the messages that a timeline proves older than its join. Timelines
-//! travel as ages, so clocks need not agree. Every approximation (transit time, rounding, thinning,
-//! clock drift) makes a message look younger: it can cause an extra delivery, never a loss.
-//! docs/protocol.md section 4.16.
+//! A joining node skips a message only if a timeline proves that it was published before the join. Nodes send
+//! timelines as ages, so their clocks need not agree. Every approximation (transit time, rounding, dropped
+//! checkpoints, clock drift) makes a message look younger. That can cause an extra delivery, but never a
+//! loss. See docs/protocol.md section 4.16.
 
 use std::time::Duration;
 
@@ -12,13 +12,15 @@ use peerchannel_wire::{Checkpoint, Sequence};
 
 use crate::time::Time;
 
-/// Maximum clock drift, as one part in this number: twice NTP's slew limit of 500 ppm.
+/// Maximum clock drift as a divisor: elapsed time may be off by `1 / DRIFT`. That is twice NTP's slew limit
+/// of 500 ppm.
 const DRIFT: u32 = 1000;
 
-/// Checkpoints closer than this are merged, which keeps thinning off the per-batch path.
+/// Checkpoints that are closer together than this are merged, so that `thin` need not run for every batch.
 const RESOLUTION: Duration = Duration::from_millis(5);
 
-/// Thinning gives no extra precision to ages below this, as few joins are faster (a guess).
+/// Duration of a fast join (a guess). `thin` adds it to every age, because few joins are faster and so more
+/// precision for recent checkpoints would be wasted.
 const JOIN_TIME: Duration = Duration::from_millis(100);
 
 /// A point on this node's clock in microseconds. Unlike [`Time`], it can precede the clock's start.
@@ -69,7 +71,7 @@ impl Timeline {
         }
     }
 
-    /// Drops the checkpoint that leaves the shortest interval relative to its age.
+    /// Removes the checkpoint that matters least: the one that leaves the smallest gap relative to its age.
     fn thin(&mut self) {
         let Some(&(newest, _)) = self.checkpoints.last() else { return };
         let cost = |index: &usize| {
@@ -90,7 +92,7 @@ impl Timeline {
         }
     }
 
-    /// Ages all checkpoints by time that this node's clock did not count.
+    /// Moves all checkpoints back by `time`, which passed while this node's clock was stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         self.checkpoints.iter_mut().for_each(|(at, _)| *at = at.minus(time));
     }
@@ -102,7 +104,7 @@ impl Timeline {
         }
     }
 
-    /// Returns the checkpoints to send to a neighbor, capped at `position`.
+    /// Returns the checkpoints to send to a neighbor, with their sequence numbers capped at `position`.
     pub(crate) fn export(&self, now: Time, position: Sequence) -> Vec<Checkpoint> {
         let checkpoint = |&(at, through): &(Moment, Sequence)| Checkpoint {
             through: through.min(position),

@@ -20,13 +20,13 @@ pub(crate) enum Timer {
     Prune,
     /// Starts a shuffle, which sends peers a sample of known nodes.
     Shuffle,
-    /// Looks for a neighbor with a lower RTT, or evaluates a trial link.
+    /// Looks for a neighbor with a lower RTT, or decides whether to keep the one that is being tried.
     Swap,
-    /// Replaces a far neighbor.
+    /// Replaces a far link (one to a randomly sampled node) with a new one.
     Rotate,
     /// Queries the resolvers again.
     Resolve,
-    /// Expires tombstones and streams that ended long ago.
+    /// Removes the entries of members that departed, and of streams that ended, long ago.
     Expiry,
     /// Detects neighbors that no longer keep up with local messages.
     SlowNeighbors,
@@ -34,9 +34,9 @@ pub(crate) enum Timer {
     Sign(ChannelName),
     /// Stops waiting for a baseline.
     Baseline,
-    /// Ends the current wait of a node that is leaving.
+    /// Times out the current phase of leaving the mesh.
     Leave,
-    /// Times out a link's handshake, duplicate test or shutdown.
+    /// Times out a link's handshake, its shutdown, or the ping that decides between two links to one peer.
     Link(LinkId),
     /// Compares stream positions with a neighbor.
     Digest(LinkId),
@@ -50,9 +50,9 @@ pub(crate) enum Timer {
     Suspect(NodeId),
     /// Expires a probe, identified by its nonce and target.
     Probe(u64, NodeId),
-    /// Reports a member that was declared failed and has returned.
+    /// Reports to the application that a failed member has returned, once the damping period is over.
     FlapDamping(NodeId),
-    /// Advances the rejoin under a higher epoch.
+    /// Times out the current step of rejoining the mesh with a higher epoch.
     Rejoin,
     /// Times out a direct message.
     Direct(u64),
@@ -60,11 +60,11 @@ pub(crate) enum Timer {
     OwnRecord,
     /// Sends a neighbor its queued member records.
     GossipFlush(LinkId),
-    /// Forwards member updates that flap damping has delayed.
+    /// Forwards the changes of member records that a rate limit has delayed.
     DelayedGossip,
     /// Checks the progress of a joining node's wait for the member table.
     Snapshot,
-    /// Refines the member sample after the mesh has shrunk.
+    /// Enlarges the sampled fraction of the member table after the mesh has shrunk.
     RefineSample,
     /// Closes links that did not answer a ping after a pause.
     ConfirmLinks,
@@ -72,11 +72,11 @@ pub(crate) enum Timer {
     Reservoir,
     /// Checks the liveness of a member that is not linked to this node.
     Liveness,
-    /// Sends neighbors the marks of members that changed.
+    /// Announces the new versions of changed member records to neighbors.
     Hint,
-    /// Continues gathering a history.
+    /// Continues fetching the history for a subscription.
     History(u64),
-    /// Advances the open roll calls.
+    /// Polls the open roll calls, which collect all members' acknowledgements of an origin's messages.
     RollCalls,
     /// Renews the broadcast trees rooted at this node.
     RenewTrees,
@@ -88,11 +88,11 @@ pub(crate) enum Timer {
     SendQueued,
     /// Requests an introduction to a member that does not answer a dial.
     Introduce(NodeId),
-    /// Re-evaluates this node's role, or retries the search for a custodian.
+    /// Re-evaluates whether this node acts as a custodian, or retries the search for one.
     Custody,
-    /// Sends the next frame of timelines.
+    /// Sends a neighbor the next frame of stream timelines (upper bounds on publish times).
     Timelines(LinkId),
-    /// Checks neighbors that have not answered a roll call.
+    /// Checks for lagging neighbors, which have not answered a request for acknowledgements (a roll call).
     Lag,
     /// Sends more of the paced control frames.
     Pacing,

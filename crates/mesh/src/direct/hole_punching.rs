@@ -28,17 +28,18 @@ const REQUEST_RETRY: Duration = Duration::from_secs(3);
 /// Maximum number of open requests. At the limit, the oldest is evicted and its reply cannot be routed back.
 const OPEN_MAX: usize = 1024;
 
-/// Maximum number of requests forwarded per neighbor within [`WINDOW`]. Each reaches the whole mesh. The
-/// neighbor's own requests and those that it forwards have separate limits, so that one cannot exhaust the
-/// other.
+/// Maximum number of introduction requests that this node forwards per neighbor within [`WINDOW`]. Each
+/// request is flooded to the whole mesh. Requests that the neighbor originates and requests that it only
+/// forwards have separate limits, so that neither kind can starve the other.
 const OWN_REQUESTS_MAX: usize = 64;
 const FORWARDED_REQUESTS_MAX: usize = 256;
 
-/// Number of random neighbors to which a request is forwarded. This reaches every member, and limits the
-/// amplification on the mesh's other links to less than eight.
+/// Number of random neighbors to which a request is forwarded. That is enough to reach every member, and
+/// keeps the traffic amplification below a factor of eight.
 const FORWARD_FANOUT: usize = 7;
 
-/// Maximum number of observed addresses per caller. The first may belong to a private network.
+/// Maximum number of observed addresses stored per caller. One is not enough, because the first may belong to
+/// a private network.
 const SEEN_MAX: usize = 3;
 
 /// Maximum number of distinct replies per request, in total and per neighbor, so that one neighbor cannot
@@ -75,7 +76,8 @@ struct Request {
     from: Option<LinkId>,
     /// The reported addresses of the caller.
     seen: Vec<Option<SocketAddr>>,
-    /// The replies so far: the link and the target address that it reported.
+    /// The replies so far. Each has the link on which it arrived, and the address that it reported for the
+    /// target.
     answers: Vec<(LinkId, SocketAddr)>,
 }
 
@@ -142,8 +144,8 @@ const fn supports_introductions(link: &Link) -> bool {
 }
 
 impl Direct {
-    /// Requests an introduction, so that the member punches a hole or dials this node. Returns `false` if no
-    /// neighbor supports introductions.
+    /// Asks the neighbors to introduce this node to `to`, which then punches a hole or dials this node.
+    /// Returns `false` if no neighbor supports introductions.
     pub(super) fn request_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
         if self.introductions.awaits(to, now) {
             return true;

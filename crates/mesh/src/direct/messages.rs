@@ -24,21 +24,21 @@ const WINDOW_BYTES: usize = 128 * 1024;
 /// Overhead of a message in the control queue, in bytes.
 const FRAME_BYTES: usize = 96;
 
-/// Maximum number of links on which one message is sent, so that a peer that keeps closing them cannot cause
-/// more dials.
+/// Maximum number of links on which one message is tried. Otherwise a peer that keeps closing links could
+/// cause unlimited dials.
 const ATTEMPTS_MAX: u8 = 3;
 
 /// Overall timeout for a direct message.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after which a dialed member is assumed to be behind NAT, and an introduction is requested. Longer
-/// than a handshake across the globe.
+/// Time after which an unanswered dial suggests that the member is behind NAT, so that this node requests an
+/// introduction. Longer than a handshake across the globe.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(crate) struct Pending {
     to: NodeId,
-    /// The payload, or `None` if only a link is needed, for the application's byte streams.
+    /// The payload, or `None` if the application only wants a link on which to open a byte stream.
     payload: Option<Bytes>,
     /// The link on which the message was sent.
     sent: Option<LinkId>,
@@ -51,7 +51,8 @@ impl Pending {
     }
 }
 
-/// Returns whether `reason` only closes the link, and the two nodes are still willing to exchange messages.
+/// Returns whether `reason` is a routine disconnect, after which the two nodes are still willing to exchange
+/// messages.
 fn is_routine(reason: DisconnectReason) -> bool {
     use DisconnectReason::{DuplicateNeighbor, Idle, NotUsefulNeighbor};
     matches!(reason, DuplicateNeighbor | NotUsefulNeighbor | Idle)
@@ -187,8 +188,8 @@ impl Direct {
         Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
     }
 
-    /// Sends the messages queued for a peer, as far as the window allows. To preserve the order, messages
-    /// wait while earlier ones are unacknowledged on another link.
+    /// Sends the messages queued for a peer, up to `WINDOW_BYTES` unacknowledged. To preserve the order, it
+    /// sends nothing while earlier messages are unacknowledged on another link.
     pub(crate) fn send_waiting_directs(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId, id: LinkId) {
         let in_flight =
             || self.pending.values().filter(|pending| pending.to == peer && pending.sent.is_some());
@@ -257,8 +258,8 @@ impl Direct {
         }
     }
 
-    /// Fails a message that timed out. No further message is sent in its place, because its bytes may still
-    /// be queued.
+    /// Fails a message that timed out. This does not trigger sending the next message, because the bytes of
+    /// the failed one may still be in the send queue.
     pub(crate) fn on_direct_deadline(&mut self, cx: &mut Context, token: u64) {
         if let Some(pending) = self.pending.get(&token) {
             let error = if pending.sent.is_some() { DirectError::Lost } else { DirectError::Unreachable };
@@ -266,8 +267,8 @@ impl Direct {
         }
     }
 
-    /// Sends a link's farewell. A routine one waits for the acknowledgements that are due, because
-    /// nothing is read from the link afterwards.
+    /// Sends a link's last frame. A routine Disconnect is delayed until the direct messages on the link are
+    /// acknowledged, because this node reads nothing from the link afterwards.
     pub(crate) fn finish_link(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let routine = matches!(&farewell, Farewell::Disconnect(disconnect) if is_routine(disconnect.reason));
         if routine && self.awaits_ack(link) {
@@ -277,8 +278,8 @@ impl Direct {
         }
     }
 
-    /// Replaces a delayed routine farewell with one that reports a fault. The peer must not treat the close
-    /// as routine: an acknowledgement may have been dropped, and it would resend that message.
+    /// Replaces a delayed routine Disconnect with one that reports a fault. An acknowledgement may have been
+    /// dropped, and after a routine Disconnect the peer would send that message a second time.
     pub(crate) fn override_farewell(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let fault = matches!(&farewell, Farewell::Disconnect(disconnect) if !is_routine(disconnect.reason));
         if fault && self.farewells.get_mut(&link).and_then(Option::take).is_some() {
@@ -286,8 +287,8 @@ impl Direct {
         }
     }
 
-    /// A finishing link has reached its deadline. Returns whether its farewell was delayed, and so
-    /// needs more time.
+    /// Handles the deadline of a closing link by sending its last frame, if that is still delayed. Returns
+    /// whether the frame had been delayed, in which case the link needs more time to close.
     pub(crate) fn end_delay(&mut self, cx: &mut Context, link: LinkId) -> bool {
         let Some(delayed) = self.farewells.remove(&link) else { return false };
         if let Some(farewell) = delayed {
@@ -296,8 +297,8 @@ impl Direct {
         true
     }
 
-    /// Handles a frame on a link whose farewell is delayed. The link still carries direct messages, because
-    /// the peer's farewell may be delayed too.
+    /// Handles a frame on a closing link whose Disconnect is delayed. The link still carries direct messages,
+    /// because the peer may be delaying its Disconnect too.
     pub(crate) fn on_finishing_link(
         &mut self,
         env: &mut Env<'_>,
@@ -471,7 +472,7 @@ impl Direct {
         env.cx.push_output(Output::Dial { dial, candidate });
     }
 
-    /// Returns whether a request is waiting for a link to `node`, or for capacity in its window.
+    /// Returns whether a pending request waits for a link to `node`, or for send capacity on that link.
     pub(super) fn wants(&self, node: NodeId) -> bool {
         self.pending.values().any(|pending| pending.to == node && pending.sent.is_none())
     }

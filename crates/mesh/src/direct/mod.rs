@@ -30,15 +30,16 @@ pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
-    /// Farewells delayed until their link's messages are acknowledged. `None` once a delayed farewell has
-    /// been sent.
+    /// The last frames of closing links, delayed until the link's direct messages are acknowledged. The value
+    /// becomes `None` once the frame has been sent.
     farewells: BTreeMap<LinkId, Option<Farewell>>,
     introductions: Introductions,
-    /// Limits each neighbor's own introductions, and those that it forwards.
+    /// Two rate limits per neighbor on introduction requests: for those that it originates, and for those
+    /// that it forwards.
     introduction_limits: PerLink<(TokenBucket, TokenBucket)>,
 }
 
-/// The lower components that [`Direct`] works with during one call.
+/// References to the other components that a method of [`Direct`] needs.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -47,7 +48,7 @@ pub(crate) struct Env<'a> {
     pub(crate) overlay: &'a Overlay,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from a struct.
 macro_rules! direct_env {
     ($owner:expr) => {
         $crate::direct::Env {

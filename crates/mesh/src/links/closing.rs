@@ -1,4 +1,4 @@
-//! Link state transitions from the first farewell until the link is gone.
+//! State transitions of a closing link, from the first Disconnect or Refuse until the link is removed.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::time::Time;
 /// Maximum time to keep receiving messages after a Disconnect.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for sending a farewell.
+/// Timeout for sending a link's last frame (Disconnect or Refuse).
 pub(crate) const FINISH_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_mul(2);
 
 /// The state of a link at the time when it closed.
@@ -22,11 +22,11 @@ pub(crate) struct Closed {
     pub(crate) peer: NodeId,
     pub(crate) epoch: Option<Epoch>,
     pub(crate) loss: NeighborLoss,
-    /// The application still counted the peer as a neighbor.
+    /// Whether the application still counted the peer as a neighbor.
     pub(crate) was_present: bool,
-    /// The link was carrying messages and broke without a farewell.
+    /// Whether the link was carrying broadcasts and broke without a Disconnect.
     pub(crate) broke: bool,
-    /// The dial that opened it, if the peer never answered our Connect.
+    /// The dial that opened the link, if the peer never answered this node's Connect.
     pub(crate) unanswered: Option<DialId>,
 }
 
@@ -38,8 +38,8 @@ impl Links {
         }
     }
 
-    /// Takes a link out of use for its farewell. Returns whether the application counted the peer as a
-    /// neighbor until now, or `None` if no farewell is due.
+    /// Moves a link to `Finishing`, before this node sends its last frame. Returns whether the application
+    /// counted the peer as a neighbor until now, or `None` if the link is unknown or already finishing.
     pub(crate) fn finish(&mut self, cx: &mut Context, now: Time, id: LinkId) -> Option<bool> {
         let link = self.get_mut(id).filter(|link| link.state != LinkState::Finishing)?;
         let was_present = link.is_present();
@@ -76,8 +76,8 @@ impl Links {
         link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_))
     }
 
-    /// Takes a link out of service. It stays readable until [`discard`](Self::discard). Returns `None` if the
-    /// link is unknown, or must remain until its replacement is up.
+    /// Takes a link out of service. Its state stays in the table until [`discard`](Self::discard). Returns
+    /// `None` if the link is unknown, or if it must remain until its replacement is up.
     pub(crate) fn close(
         &mut self,
         cx: &mut Context,
@@ -112,7 +112,8 @@ impl Links {
         cx.timers.cancel_link(id);
     }
 
-    /// Returns a replaced duplicate link to `peer`, once its replacement is up or has failed.
+    /// Returns the old link to `peer` that was closed as a duplicate, once its replacement is up or has
+    /// failed.
     pub(crate) fn replaced_link(&self, peer: NodeId) -> Option<LinkId> {
         let of_peer = || self.iter().filter(|link| link.peer == peer);
         if of_peer().any(|link| link.counts() && !link.is_up()) {
@@ -121,8 +122,9 @@ impl Links {
         of_peer().find(|link| link.replaced).map(|link| link.id)
     }
 
-    /// Returns whether the peer dropped this link as a duplicate of one that is not up here yet. The
-    /// replacement's Welcome may still be in flight, and the peer remains a neighbor meanwhile.
+    /// Returns whether the peer closed this link as a duplicate, while the link that replaces it is not up at
+    /// this end yet. The replacement's Welcome may still be in flight, so the peer remains a neighbor
+    /// meanwhile.
     fn awaits_replacement(&self, id: LinkId) -> bool {
         let Some(link) = self.get(id) else { return false };
         link.state == LinkState::Draining(DisconnectReason::DuplicateNeighbor)

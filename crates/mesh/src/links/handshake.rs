@@ -23,7 +23,8 @@ pub(crate) const LINKS_MAX: usize = 256;
 /// Time for which a link that heals a partition is protected from pruning.
 pub(crate) const HEALING: Duration = Duration::from_secs(30);
 
-/// Maximum number of links above the neighbor limit that may heal a partition (a guess; one is enough).
+/// Maximum number of partition-healing links that are allowed above the neighbor limit (a guess; one is
+/// enough).
 pub(crate) const HEALING_MAX: usize = 4;
 
 pub(crate) enum DuplicateVerdict {
@@ -33,9 +34,10 @@ pub(crate) enum DuplicateVerdict {
     Stale,
 }
 
-/// Link age below which a duplicate may result from a simultaneous dial. After that, a peer that still had
-/// the link would not dial, so the old link is tested. Longer than any frame's transit time, and shorter than
-/// the transport's detection of a dead peer.
+/// If a second link to a peer appears while the first is younger than this, both ends may have dialed at
+/// once. A later dial suggests that the peer has lost the first link, so this node tests that link with a
+/// ping. The value is longer than any frame's transit time, and shorter than the transport takes to detect a
+/// dead peer.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(5);
 
 /// Minimum timeout for the ping that tests an older link to the same node.
@@ -90,8 +92,8 @@ impl Links {
 
     /// Returns whether this node has opened a neighbor link to `peer` that is still unanswered.
     ///
-    /// No second one may start meanwhile: the peer keeps the link that it welcomes last, and its answers on
-    /// two links can arrive in either order, so each end could close the link that the other keeps.
+    /// This node must not open a second link meanwhile. The peer keeps the link that it welcomes last, but
+    /// its two Welcomes can arrive in either order. Each end could then close the link that the other keeps.
     pub(crate) fn awaits_welcome(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.opened_by_us() && link.counts() && !link.is_up())
     }
@@ -140,8 +142,8 @@ impl Links {
         }
     }
 
-    /// Decides between a new link and an existing link to the same node, ignoring `except`. `known` is the
-    /// peer's epoch in the member table.
+    /// Decides whether to keep the new link `id` or an existing link to the same peer. The link `except` is
+    /// ignored. `known` is the peer's epoch in the member table.
     pub(crate) fn resolve_duplicate(
         &self,
         cx: &Context,
@@ -199,7 +201,7 @@ impl Links {
         }
     }
 
-    /// Returns the new links that wait for the test of `old`.
+    /// Returns the new links whose handshake is on hold until the link `old` answers a ping or times out.
     pub(crate) fn waiting_for(&self, old: LinkId) -> Vec<LinkId> {
         let waits =
             |link: &&Link| matches!(link.state, LinkState::Testing { old: tested, .. } if tested == old);

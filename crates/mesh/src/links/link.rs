@@ -42,17 +42,18 @@ use crate::time::Time;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum LinkState {
-    /// Waiting for the peer's Connect or, if this node opened the link, for the signature of its own record.
+    /// Waiting for the peer's Connect. If this node opened the link, it waits instead for its own member
+    /// record to be signed.
     Awaiting,
     /// This node has sent Connect.
     Connecting,
-    /// The peer's Connect is on hold while an older link to the same node is tested.
+    /// The peer's Connect is on hold while this node pings an older link to the same peer.
     Testing { old: LinkId, connect: Box<Connect> },
     /// The link is established and carries all frame types.
     Up,
     /// The peer sent Disconnect. Its data lanes may still deliver messages.
     Draining(DisconnectReason),
-    /// This node's farewell is being sent, or waits until direct messages are acknowledged.
+    /// This node is sending its last frame, or is delaying it until direct messages are acknowledged.
     Finishing,
 }
 
@@ -74,17 +75,20 @@ pub(crate) struct Link {
     pub(crate) state: LinkState,
     pub(crate) peer: NodeId,
     pub(crate) purpose: LinkPurpose,
-    /// The kind of link that the opener requested. A successful trial link becomes a near link.
+    /// The kind of link that the opener requested. A trial link becomes a near link if its RTT proves low
+    /// enough.
     pub(crate) kind: LinkKind,
     pub(crate) level: Level,
-    /// When the interactive queue last rose above the low level.
+    /// When the interactive lane's send queue last became more than half full.
     pub(super) high_since: Time,
     /// The fill level of the bulk queue.
     pub(crate) bulk: Level,
     pub(super) bulk_high_since: Time,
-    /// Whether the neighbor was notified that this node announces messages instead of pushing them.
+    /// Whether this node has notified the neighbor of congestion, during which it only announces messages
+    /// instead of pushing them.
     pub(super) congestion_reported: bool,
-    /// Whether the link has ended and only represents its peer until the replacement is up.
+    /// Whether the link was closed as a duplicate. It stays in the table so that the peer remains a neighbor
+    /// until the replacement is up.
     pub(crate) replaced: bool,
     pub(super) lanes_finished: u8,
     /// The round-trip time: the connection's estimate until the first pong, then the minimum of the recent
@@ -102,7 +106,7 @@ pub(crate) struct Link {
     /// The loss reason to report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,
-    /// The nonce and send time of an unanswered duplicate test.
+    /// The nonce and send time of the pending ping that tests this link because the peer has a second one.
     pub(super) ping: Option<(u64, Time)>,
     /// The nonce and send time of an unanswered RTT ping.
     pub(super) measuring: Option<(u64, Time)>,
@@ -114,11 +118,12 @@ pub(crate) struct Link {
     pub(crate) coordinate: Option<Coordinate>,
     /// The neighbor's report of how many links it can spare.
     pub(crate) balance: Option<Balance>,
-    /// The nonce of a ping that must be answered for the link to stay.
+    /// The nonce of a pending liveness ping. The link is closed if the peer does not answer it.
     pub(crate) confirming: Option<u64>,
-    /// The link was made to heal a partition, and is not dropped before this time.
+    /// For a link that was made to heal a partition, the time until which it is protected from pruning.
     pub(crate) heals_until: Option<Time>,
-    /// Whether the neighbor opened the link to heal a partition, and was accepted only for that reason.
+    /// Whether the neighbor opened the link to heal a partition, and this node accepted it only for that
+    /// reason.
     pub(crate) opened_to_heal: bool,
 }
 
@@ -142,8 +147,8 @@ impl Link {
         present && self.purpose == LinkPurpose::Neighbor
     }
 
-    /// Returns whether this is a neighbor link that is up or in its handshake, and so counts towards the
-    /// limits.
+    /// Returns whether the link counts towards the neighbor limits: it is a neighbor link that is up or in
+    /// its handshake.
     pub(crate) fn counts(&self) -> bool {
         self.purpose == LinkPurpose::Neighbor
             && matches!(

@@ -78,7 +78,7 @@ impl Links {
         self.table.iter_mut().map(|(_, link)| &mut **link)
     }
 
-    /// Iterates over the links that carry floods, in id order.
+    /// Iterates over the links that carry broadcasts, in id order.
     pub(crate) fn flooding(&self) -> impl Iterator<Item = &Link> {
         self.iter().filter(|link| link.carries_floods())
     }
@@ -97,7 +97,7 @@ impl Links {
         self.iter().any(Link::is_present)
     }
 
-    /// Returns an established link to `peer`, preferring the one that carries floods.
+    /// Returns an established link to `peer`, preferring a neighbor link to a direct link.
     pub(crate) fn up_to(&self, peer: NodeId) -> Option<&Link> {
         let up = || self.iter().filter(move |link| link.peer == peer && link.is_up());
         up().find(|link| link.carries_floods()).or_else(|| up().next())

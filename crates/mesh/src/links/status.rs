@@ -7,8 +7,9 @@ use peerchannel_wire::PeerStatus;
 use crate::context::Moment;
 use crate::time::Time;
 
-/// A status may have been in transit this long, which makes its sender look younger (the default
-/// connect timeout). The margin only costs timelines that the neighbor turns out not to need.
+/// Maximum transit time assumed for a status frame (the default connect timeout). Transit makes the sender's
+/// join look more recent, so this margin is subtracted. At worst, the neighbor is then sent timelines that it
+/// does not need.
 const TRANSIT_MAX: Duration = Duration::from_secs(10);
 
 /// The situation of a new neighbor when its link came up.
@@ -16,14 +17,15 @@ const TRANSIT_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum Arrival {
     /// The neighbor has no baseline yet.
     Joining,
-    /// The neighbor or this node was unreachable.
+    /// The neighbor or this node was unreachable before the link came up.
     Returning,
     /// The neighbor was connected to the same mesh throughout.
     #[default]
     Connected,
 }
 
-/// One neighbor's status. A neighbor without the custody feature sends none and counts as a custodian.
+/// The status that a neighbor has reported. A neighbor without the custody feature reports none and counts as
+/// a custodian.
 #[derive(Debug, Default)]
 pub(crate) struct NeighborStatus {
     arrival: Arrival,
@@ -39,8 +41,8 @@ impl NeighborStatus {
         Self { arrival, partitioned_since, ..Self::default() }
     }
 
-    /// Applies a status frame. Returns whether the neighbor must now be sent timelines of what it may have
-    /// missed.
+    /// Applies a status frame. Returns whether the neighbor may have missed messages, in which case this node
+    /// must send it the timelines of its streams.
     pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> bool {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
         let first = self.joined.is_none();
@@ -48,8 +50,8 @@ impl NeighborStatus {
         first && (status.was_offline || self.arrival != Arrival::Connected)
     }
 
-    /// Returns whether the neighbor has expired messages from the time when the two were partitioned. Returns
-    /// `true` at most once.
+    /// Returns whether the neighbor has already expired messages that were published while it was partitioned
+    /// from this node. Returns `true` at most once.
     pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.partitioned_since.take().is_some_and(|since| forgotten >= Some(since))

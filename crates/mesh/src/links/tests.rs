@@ -1,4 +1,4 @@
-//! Tests of the link table, and neighbors for the tests of other components.
+//! Tests of the link table, and a helper with which other components' tests add neighbors.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::output::NeighborLoss;
 use crate::time::Time;
 
 impl Links {
-    /// Brings up link `n` to the node whose id is `n` repeated, in epoch 1.
+    /// Brings up link `n` to a peer in epoch 1. Every byte of the peer's id is `n`.
     pub(crate) fn add_neighbor(&mut self, cx: &mut Context, n: u8) -> LinkId {
         let link = LinkId(n.into());
         let opened = LinkOpened {

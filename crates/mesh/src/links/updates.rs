@@ -16,12 +16,13 @@ use crate::time::Time;
 
 /// The effects of a neighbor's status frame.
 pub(crate) struct StatusChange {
-    /// The neighbor has become a custodian.
+    /// Whether the neighbor has become a custodian.
     pub(crate) promoted: bool,
-    /// The neighbor may have missed messages and must be sent timelines.
+    /// Whether the neighbor may have missed messages, so that this node must send it the timelines of its
+    /// streams.
     pub(crate) missed: bool,
-    /// The age of messages that the neighbor has expired, if they date from when the two nodes were
-    /// partitioned.
+    /// The age of the messages that the neighbor has expired. Set only if they were published while the two
+    /// nodes were partitioned.
     pub(crate) forgotten: Option<Duration>,
 }
 
@@ -98,7 +99,7 @@ impl Links {
         }
     }
 
-    /// Ends the protection of links that have had their time to heal a partition.
+    /// Ends the protection from pruning of partition-healing links whose time is up.
     pub(crate) fn end_healing(&mut self, now: Time) {
         for link in self.iter_mut().filter(|link| link.is_up() && !link.is_healing(now)) {
             link.heals_until = None;
@@ -110,7 +111,7 @@ impl Links {
         self.get(id).is_some_and(|link| link.features.contains(feature))
     }
 
-    /// Sends a frame, unless the link lacks its feature.
+    /// Sends an extension frame, unless the link does not support the feature that the frame needs.
     pub(crate) fn send_extension(&self, cx: &mut Context, link: LinkId, extension: &Extension) {
         if self.supports(link, extension.feature()) {
             let paced = match extension {

@@ -1,11 +1,13 @@
 //! Anti-entropy for the member table, which also merges the tables after a partition.
 //!
-//! As with stream digests (`broadcast::repair::digest`), neighbors compare sums over ranges, split ranges
-//! that differ, and list small ones. Each end is then sent the records that it lacks or has in an older
-//! state. If one end says *failed* and the other *alive* of the same statement, rank does not decide. A
-//! *doubt*, flooded once, asks the member itself, and its next statement settles both ends. So a partition
-//! whose sides declared each other failed heals at the cost of one statement per member, without new failure
-//! reports (docs/protocol.md section 5.3).
+//! A member's *mark* is its id, epoch, incarnation and status. As with stream digests
+//! (`broadcast::repair::digest`), neighbors compare the hash sums of ranges of marks, split ranges that
+//! differ, and list small ones. Each end then receives the records that it lacks or has in an older state.
+//!
+//! If one end lists a record as *failed* and the other as *alive*, neither wins. Instead, a *doubt* is
+//! flooded once, which asks the member itself, and its next record settles both ends. So a partition whose
+//! sides declared each other failed heals at the cost of one record per member, without new failure reports
+//! (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 
@@ -28,25 +30,27 @@ use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Interval between comparisons on a link whose tables agreed. It is below the maximum interval of stream
-/// digests, with which each comparison is sent.
+/// Interval between table comparisons on a link whose tables agreed last time. Each comparison is sent along
+/// with a stream digest, so this is shorter than the maximum interval between those.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 
 /// Interval between comparisons after a difference was found.
 const COMPARE_RETRY: Duration = Duration::from_secs(5);
 
-/// A neighbor with at most this many members in a range is sent the whole range without a request.
+/// If a neighbor has at most this many members in a range, this node sends it all records of the range
+/// without waiting for a request.
 const NEARLY_EMPTY: u32 = 4;
 
-/// Maximum number of marks in a hint frame: what `pack_into_frames` allows, less a margin.
+/// Maximum number of member marks in a frame that announces changed records. Slightly below the limit of
+/// `pack_into_frames`.
 const HINTS_MAX: usize = 200;
 
-/// The member count in the digests of a node that still waits for its first complete table.
+/// The member count that a node reports in its digests while it still waits for its first complete table.
 const PARTIAL: u32 = 0;
 
 impl Membership {
-    /// Starts the comparison on a new link. The opener begins it, and so does a joining node that needs a
-    /// table.
+    /// Starts the comparison of member tables on a new link. This node sends the first digest if it opened
+    /// the link, or if it is joining and needs a table.
     pub(crate) fn start_members(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if !self.synced && self.snapshot.is_none() {
             let snapshot = Snapshot::new(now, self.table_size());
@@ -91,8 +95,8 @@ impl Membership {
         }
     }
 
-    /// Records that the baseline is known. Joining neighbors can now confirm the table, so a request to one
-    /// of them is repeated.
+    /// Records that this node's baseline is known. If all neighbors are joining too, they can now confirm
+    /// that the member table is complete, so this node requests it from one of them again.
     pub(crate) fn on_baseline_known(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>) {
         self.knows_baseline = true;
         if let Some(link) = from.and_then(|id| env.links.get(id)) {
@@ -104,7 +108,8 @@ impl Membership {
         }
     }
 
-    /// Notifies the neighbors that still wait for a complete table that this node now has one.
+    /// Starts a table comparison with each neighbor that still waits for a complete member table. Called once
+    /// this node has one.
     pub(crate) fn offer_table(&mut self, env: &mut Env<'_>, now: Time) {
         for id in env.links.flooding_ids() {
             if self.peers.by_id(id).has_partial_table {
@@ -113,7 +118,7 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node has neighbors, none of which will have a complete table before it does.
+    /// Returns whether this node has neighbors, but cannot expect a complete member table from any of them.
     fn has_no_upstream(&self, links: &Links) -> bool {
         links.has_neighbors() && !links.flooding().any(|link| self.peers.of(link).is_upstream())
     }
@@ -168,15 +173,16 @@ impl Membership {
         }
     }
 
-    /// Returns the pending snapshot if the neighbor on this link can complete it. A joining neighbor cannot.
+    /// Returns the state of this node's wait for its first member table, if the neighbor on link `id` has a
+    /// complete table.
     pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
         let is_established = links.get(id).is_some_and(|link| self.peers.of(link).is_established());
         self.snapshot.as_mut().filter(|_| is_established)
     }
 
-    /// Returns whether both ends are joining while this node awaits the table from an upstream neighbor. A
-    /// comparison could make either end mistake a partial table for a complete one. The peer repeats its
-    /// request.
+    /// Returns whether to skip the table comparison with a joining neighbor, because this node is joining too
+    /// and expects the table from another neighbor. A comparison could make either end mistake a partial
+    /// table for a complete one. The skipped neighbor repeats its request later.
     fn is_comparison_premature(&self, links: &Links, id: LinkId) -> bool {
         let is_upstream = |link: &Link| self.peers.of(link).is_upstream();
         self.snapshot.is_some()
@@ -204,7 +210,8 @@ impl Membership {
         self.send_member_ranges(env.cx, id, level, vec![MemberRange { from: None, until: None, content }]);
     }
 
-    /// Sends the marks of members that changed. The neighbor pulls the records that it lacks.
+    /// Announces changed members to a neighbor by sending their marks (version and status). The neighbor
+    /// pulls the records that it lacks.
     pub(super) fn send_hints(&mut self, cx: &mut Context, id: LinkId, marks: &[MemberMark]) {
         for marks in marks.chunks(HINTS_MAX) {
             let content = MemberContent::Marks { marks: marks.to_vec(), reply: false };
@@ -213,8 +220,9 @@ impl Membership {
         }
     }
 
-    /// Sends ranges with the sampling level at which they were computed. A reply to a neighbor with a coarser
-    /// sample must use that level, or the comparison would restart with every frame.
+    /// Sends a digest of `ranges`, along with the sampling level at which they were computed. If the neighbor
+    /// samples fewer members, a reply must use the neighbor's level. Otherwise the comparison would restart
+    /// with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
         for ranges in pack_into_frames(ranges) {
@@ -231,13 +239,13 @@ impl Membership {
         self.sum_of_range(cx, now, level, (None, None))
     }
 
-    /// Returns the sum of the marks in a range, including this node's own.
+    /// Returns the hash sum of the members in a range of ids, including this node.
     fn sum_of_range(&mut self, cx: &Context, now: Time, level: u32, range: Range) -> MemberSum {
         let sum = self.members.sum(level, range, now);
         self.own_mark(cx, level, range).map_or(sum, |own| sum.plus(MemberSum::of(&own)))
     }
 
-    /// Returns the marks in a range in order, including this node's own.
+    /// Returns the marks (version and status) of the members in a range, including this node, in id order.
     fn marks(&self, cx: &Context, now: Time, level: u32, range: Range) -> Marks {
         let compared = self.members.compared(level, range, now);
         let mut marks: Marks = compared.map(|row| (MemberMark::of(&row.member), row.sum)).collect();
@@ -248,7 +256,8 @@ impl Membership {
         marks
     }
 
-    /// Returns this node's own mark, if it falls within the range and the sampling level.
+    /// Returns this node's own mark (version and status), if its id is in the range and in the sample at
+    /// `level`.
     fn own_mark(&self, cx: &Context, level: u32, (from, until): Range) -> Option<MemberMark> {
         let me = cx.me.node;
         let inside = from.is_none_or(|f| f <= me) && until.is_none_or(|u| me < u);
@@ -342,8 +351,8 @@ impl Membership {
         self.send_member_ranges(env.cx, from, level, answer);
     }
 
-    /// Adopts the median sampling level of the neighbors if they see a far larger mesh. Trusting a single
-    /// neighbor would let it make this node drop its members.
+    /// Adopts the median sampling level of the neighbors if they see a far larger mesh. The median prevents a
+    /// single lying neighbor from making this node drop its members.
     fn adopt_neighbor_level(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let whole =
             |range: &MemberRange| range.until.is_none() && matches!(range.content, MemberContent::Sum(_));
@@ -365,7 +374,7 @@ impl Membership {
     }
 
     /// Returns the lower median of the sampling levels that neighbors advertise. With `full_only`, a neighbor
-    /// whose table is not full counts as level 0.
+    /// that counts less than a quarter of `members_max` members is taken to be at level 0.
     pub(super) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
         let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
@@ -397,7 +406,8 @@ impl Membership {
         }
     }
 
-    /// Records that the tables differ. They are compared until they agree, and both ends are then notified.
+    /// Records that the member tables of a link's two ends differ. The ends then repeat the comparison until
+    /// the tables agree, and both learn that result.
     fn note_difference(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         self.peers.of_mut(link).differs = true;
@@ -418,7 +428,8 @@ impl Membership {
         }
     }
 
-    /// Queues all records in a range for a neighbor, except those that it sends meanwhile.
+    /// Queues all member records in a range for a neighbor. A record is dequeued if the neighbor sends it
+    /// first.
     fn queue_range(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, level: u32, range: Range) {
         env.cx.stats.members_merged += 1;
         if let Some(link) = env.links.get(id) {
@@ -428,9 +439,10 @@ impl Membership {
         self.queue_records(env, now, id, nodes);
     }
 
-    /// Compares a neighbor's marks with the local ones. Returns whether they are equal, and the local marks
-    /// of failed members that the neighbor lists as alive. `whole` is the range that `theirs` lists
-    /// completely, if the neighbor wants a reply with the differences.
+    /// Compares the member marks (version and status) that a neighbor sent with the local ones. Returns
+    /// whether they are equal, and the marks of members that are failed here but alive at the neighbor.
+    ///
+    /// If the neighbor wants a reply with the differences, `whole` is the range of ids that `theirs` covers.
     fn reconcile_marks(
         &mut self,
         env: &mut Env<'_>,

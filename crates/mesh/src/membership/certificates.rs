@@ -30,7 +30,8 @@ pub(crate) enum Certification {
     Expelled,
 }
 
-/// Maximum number of expelled nodes that are tracked. After eviction, a node's record is checked again.
+/// Maximum number of expelled nodes that are remembered. If a node is evicted from this set, its next record
+/// is verified again.
 const EXPELLED_MAX: usize = 4096;
 
 /// State that only meshes with certificates use.
@@ -89,8 +90,8 @@ impl Membership {
         });
     }
 
-    /// Returns whether to expel a member whose record is authentic but whose certificate is rejected. The
-    /// peer that forwarded the record is not at fault, since it may have an older revocation list.
+    /// Returns whether to expel a member after its certificate was rejected in an otherwise authentic record.
+    /// The peer that forwarded the record is not at fault, since it may have an older revocation list.
     pub(crate) fn should_expel_join(&self, member: &Member) -> bool {
         let facts = member.record.facts();
         // An old record of a known member may be a replay. Only a record from a newer epoch counts.

@@ -5,13 +5,13 @@ use peerchannel_wire::{MemberContent, MemberDigest, MemberMark, MemberRange, Mem
 
 use super::range_sums::Range;
 
-/// Maximum number of marks that are listed directly. Larger ranges are split.
+/// Maximum number of members in a range that a digest lists individually. Larger ranges are split.
 pub(super) const LISTED: usize = 64;
 
 /// Number of subranges into which a range is split.
 const PARTS: usize = 16;
 
-/// Marks with their sums, in the order of ids.
+/// Member marks (version and status), each with its hash, in id order.
 pub(super) type Marks = Vec<(MemberMark, MemberSum)>;
 
 /// Returns whether a digest only announces changed records, rather than being part of a comparison.
@@ -27,8 +27,8 @@ pub(super) fn compares_large_table(digest: &MemberDigest) -> bool {
     })
 }
 
-/// Returns whether the ranges are ascending and disjoint, which limits a digest's cost to one pass over the
-/// table.
+/// Returns whether the ranges are ascending and disjoint. If so, handling the digest takes at most one pass
+/// over the table.
 pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
     ranges.windows(2).all(|pair| match pair {
         [a, b] => a.until.is_some() && b.from.is_some() && a.until <= b.from,
@@ -36,8 +36,8 @@ pub(super) fn are_in_order(ranges: &[MemberRange]) -> bool {
     })
 }
 
-/// Builds the reply for a range whose sums differ: its marks if they are few, otherwise the sums of
-/// subranges.
+/// Builds the reply for a range whose hash sums differ. It lists the members if they are few, and otherwise
+/// gives the sums of subranges.
 pub(super) fn split_range(marks: &[(MemberMark, MemberSum)], (from, until): Range) -> Vec<MemberRange> {
     let list = marks.len() <= LISTED;
     let size = if list { LISTED } else { marks.len().div_ceil(PARTS) };
@@ -59,7 +59,7 @@ pub(super) fn split_range(marks: &[(MemberMark, MemberSum)], (from, until): Rang
         .collect()
 }
 
-/// Packs ranges into frames of at most 256 marks each, so that no frame exceeds the size limit.
+/// Packs ranges into frames that list at most 256 members each, so that no frame exceeds the size limit.
 pub(super) fn pack_into_frames(ranges: Vec<MemberRange>) -> Vec<Vec<MemberRange>> {
     let mut frames: Vec<Vec<MemberRange>> = Vec::new();
     let mut weight = POSITIONS_MAX;

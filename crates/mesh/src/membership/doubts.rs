@@ -1,5 +1,5 @@
-//! Doubts: asking a member itself when one node lists it as failed and another as alive (docs/protocol.md
-//! section 5.3).
+//! Doubts: when one node lists a member as failed and another as alive, a flooded *doubt* asks the member to
+//! prove that it is alive (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 
@@ -11,27 +11,28 @@ use crate::context::{Context, Leaving};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum interval between forwarded doubts about one member, long enough for its reply.
+/// Minimum interval between forwarding two doubts about the same member. It gives the member time to reply.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time after which an unanswered doubt becomes a suspicion, in addition to the maximum reply jitter.
+/// Time to wait for a member's reply to a doubt before suspecting it. The maximum reply jitter is added to
+/// this.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Burst limit for a neighbor's doubts, in addition to one per member. Two partitions that declared each
-/// other failed may merge over a single link.
+/// Base burst limit for the doubts that one neighbor sends. One more is allowed per member, because two
+/// partitions that declared each other failed may merge over a single link.
 const DOUBTS_BURST: usize = 64;
 
 /// Refill time of the rate limit on doubts.
 const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 
-/// Maximum jitter of replies to doubts, and the jitter added per member: a thousand members that were all
-/// declared failed reply within two seconds.
+/// Maximum jitter of a reply to a doubt. The jitter grows with the number of members: a thousand members that
+/// were all declared failed reply within two seconds.
 const REPLY_JITTER_MAX: Duration = Duration::from_secs(5);
 const REPLY_JITTER_PER_MEMBER: Duration = Duration::from_millis(2);
 
 impl Membership {
-    /// Reconciles a neighbor's mark for a known member that is excluded from comparisons, such as one that
-    /// failed long ago.
+    /// Handles a neighbor's digest entry for a member that this node knows but excludes from comparisons,
+    /// such as one that failed long ago. Pulls the record if the neighbor's is newer.
     pub(super) fn reconcile_tombstone(
         &mut self,
         env: &mut Env<'_>,
@@ -60,7 +61,8 @@ impl Membership {
         }
     }
 
-    /// Floods this node's own doubt about a member. Returns whether any neighbor can forward it.
+    /// Floods a doubt, which asks a member to prove that it is alive. Returns whether any neighbor can
+    /// forward it.
     pub(super) fn flood_doubt(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
         let others: Vec<LinkId> = env.links.flooding().filter(|l| l.compares()).map(|l| l.id).collect();
         for id in &others {
@@ -71,8 +73,8 @@ impl Membership {
         !others.is_empty()
     }
 
-    /// Returns whether the rate limits allow forwarding a doubt. Each doubt costs one flood, and its reply
-    /// another.
+    /// Returns whether the rate limits allow forwarding a doubt about `node`. Doubts are costly: both the
+    /// doubt and the member's reply are flooded.
     fn may_doubt(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, node: NodeId) -> bool {
         if !self.members.may_doubt(node, DOUBT_INTERVAL, now) {
             return false;
@@ -122,7 +124,8 @@ impl Membership {
         }
     }
 
-    /// Refutes a doubt about this node. The reply is jittered, because many members may be doubted at once.
+    /// Answers a doubt about this node by announcing that it is alive. The reply is jittered, because many
+    /// members may be doubted at once.
     fn answer_doubt(&mut self, cx: &mut Context, now: Time, mark: &MemberMark) {
         let current = (cx.me.epoch, self.incarnation);
         if (mark.epoch, mark.incarnation) != current || cx.leaving != Leaving::No {

@@ -15,12 +15,12 @@ use crate::context::{Context, Timer};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Minimum delay before a failed member's return is reported. It exceeds the 3.5 s between the first and the
-/// last neighbor noticing a crash, plus 3 s for the verdict.
+/// Minimum delay between reporting a member's failure and reporting its return. The last neighbor notices a
+/// crash up to 3.5 s after the first, and then takes 3 s to declare the failure. The delay exceeds their sum.
 const DAMPING_PERIOD: Duration = Duration::from_secs(10);
 
-/// Members recently reported to the application as failed, with their epochs. Bounded by the departure
-/// reports that neighbors may send within [`DAMPING_PERIOD`].
+/// The members recently reported to the application as failed, with their epochs. The rate limit on
+/// neighbors' departure reports bounds the size, since entries last only for [`DAMPING_PERIOD`].
 pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {

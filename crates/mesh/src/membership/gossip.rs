@@ -19,12 +19,12 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Interval between record frames on a link, when it has a backlog or has been idle. With full frames this is
-/// 640 KB/s, which does not fill a control queue (256 KiB).
+/// Interval between frames of member records on a link that has a backlog or was idle. With full frames this
+/// is 640 KB/s, which does not fill a control queue (256 KiB).
 const PACE: Duration = Duration::from_millis(25);
 
-/// Maximum coalescing interval, reached on a continuously busy link. A change then crosses six links in half
-/// a second.
+/// Maximum time for which changes are coalesced, reached on a continuously busy link. Even then, a change
+/// crosses six links in half a second.
 const PACE_MAX: Duration = Duration::from_millis(100);
 
 /// Bytes of records in one frame. A frame may exceed it by one record.
@@ -35,9 +35,9 @@ const FRAME_BYTES: usize = 16 * 1024;
 pub(crate) struct GossipQueue {
     /// Members whose record changed. Like the other sets, it is bounded by the member table.
     fresh: BTreeSet<NodeId>,
-    /// Members that a comparison showed the neighbor to lack.
+    /// Members whose records the neighbor lacks, according to a table comparison.
     missing: BTreeSet<NodeId>,
-    /// Doubts to send.
+    /// The doubts to send, keyed by the member that is asked to prove that it is alive.
     doubts: BTreeMap<NodeId, MemberMark>,
     sent: Time,
     /// How long queued changes are coalesced.
@@ -67,8 +67,8 @@ impl Membership {
         self.rumors.note_known(node, id);
     }
 
-    /// Gossips a member's current record to all neighbors but `except`. When many members change, most
-    /// neighbors get only a delayed mark.
+    /// Gossips a member's current record to all neighbors but `except`. When many members change at once,
+    /// most neighbors get only a delayed announcement of the new version.
     pub(crate) fn spread(&mut self, env: &mut Env<'_>, now: Time, node: NodeId, except: Option<LinkId>) {
         let mut links = env.links.flooding_ids();
         links.retain(|id| Some(*id) != except);
@@ -100,7 +100,7 @@ impl Membership {
         }
     }
 
-    /// Sends neighbors the marks of recent changes that they may have missed.
+    /// Announces recently changed member records to the neighbors that may have missed them.
     pub(crate) fn hint(&mut self, env: &mut Env<'_>, now: Time) {
         let links: Vec<(LinkId, bool)> =
             env.links.iter().filter(|l| l.compares()).map(|l| (l.id, l.opened_by_us())).collect();
@@ -112,7 +112,7 @@ impl Membership {
         self.schedule_hints(env.cx, now);
     }
 
-    /// Returns a member's mark if the member is alive and in the sample.
+    /// Returns a member's mark (version and status), if the member is alive and in the sample.
     fn mark_alive(&self, cx: &Context, node: NodeId) -> Option<MemberMark> {
         if node == cx.me.node {
             let record = self.record.clone()?;

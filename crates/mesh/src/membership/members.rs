@@ -23,7 +23,7 @@ use super::table::{Row, Table};
 use crate::context::TokenBucket;
 use crate::time::Time;
 
-/// How long a departed member's tombstone blocks stale gossip (a guess: longer than any is in flight).
+/// How long a departed member's tombstone blocks stale gossip (a guess: longer than gossip stays in flight).
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Time after which a suspended member is declared failed. It has no links, so its failure cannot be detected
@@ -33,7 +33,8 @@ const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Maximum sampling level. It samples one member in 10^11, which suffices for any mesh.
 const LEVELS_MAX: u32 = 192;
 
-/// Burst limit for forwarding one member's record changes, then one per second (a guess: changes are rare).
+/// Number of changes to one member's record that this node forwards in a burst. After that it forwards one
+/// per second (a guess: changes are rare).
 const FACTS_BURST: u32 = 5;
 
 /// Interval between forwarded record changes of one member after the burst.
@@ -42,8 +43,8 @@ pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a forwarded doubt is remembered. It exceeds the minimum interval between doubts.
 const DOUBT_RETENTION: Duration = Duration::from_secs(60);
 
-/// Time after the sample grows during which the added members cause no events, since they are not new to the
-/// mesh. Longer than neighbors take to reach the same level (a guess).
+/// After the sample grows, the members that it adds cause no events for this long, since they are not new to
+/// the mesh. Longer than neighbors take to reach the same sampling level (a guess).
 const WIDENING_GRACE: Duration = Duration::from_secs(300);
 
 /// A member as the application sees it.
@@ -90,7 +91,7 @@ struct RateLimits {
     changes: TokenBucket,
 }
 
-/// The effect of a statement on the member table.
+/// The effect of a statement (a member's record and status) on the member table.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// The statement is already known or outdated.
@@ -109,7 +110,7 @@ pub(crate) enum Change {
     Left,
     /// The member is outside this node's sample.
     Outside,
-    /// The statement predates a report that the member is gone, so its sender must be corrected.
+    /// The statement is older than a known report that the member is gone. This node must correct the sender.
     Contradicted,
 }
 
@@ -120,16 +121,18 @@ pub(crate) struct Members {
     rate_limits: BTreeMap<NodeId, RateLimits>,
     mesh: MeshId,
     alive: usize,
-    /// Number of present members in the sample. Invariant: matches the table.
+    /// Number of members in the sample that are alive and not suspended. Invariant: matches the table.
     sampled: usize,
     pub(crate) level: u32,
     /// Members whose sampling hash is below this bound are in the sample. Invariant: `share(level)`.
     pub(crate) bound: u64,
-    /// The running sum that neighbors compare at this level. Invariant: covers the rows that are `counted`.
+    /// The incrementally updated hash sum that neighbors compare. Invariant: it covers the rows whose
+    /// `counted` flag is set.
     pub(crate) sum: MemberSum,
     /// The departure time of the oldest tombstone in `sum`. Tombstones are compared only for a limited time.
     pub(super) oldest_tombstone: Option<Time>,
-    /// The bound before the sample last grew, and the time until which the added members cause no events.
+    /// The value of `bound` before the sample last grew, and the time until which the added members cause no
+    /// events.
     widened: Option<(u64, Time)>,
     max: usize,
 }
@@ -207,8 +210,8 @@ impl Members {
         self.widened.is_some_and(|(from, until)| now < until && place() >= from)
     }
 
-    /// Estimates the mesh size, counting `me` if it is in the sample. The error is within 15 % for 19 of 20
-    /// meshes: a sample of 192 to 256 has a standard deviation of 6 to 7 %.
+    /// Estimates the mesh size, counting `me` if it is in the sample. A sample of 192 to 256 members has a
+    /// standard deviation of 6 to 7 %, so 19 of 20 estimates are within 15 %.
     pub(crate) fn estimate(&self, me: NodeId) -> usize {
         if self.level == 0 {
             return self.alive + 1;
@@ -229,7 +232,8 @@ impl Members {
         self.table.iter().map(|row| &row.member)
     }
 
-    /// Returns whether an authentic statement would change the table. `linked` tests for a neighbor.
+    /// Returns whether `member` would change the table if its signature is valid. `linked` returns whether
+    /// the member is a neighbor.
     pub(crate) fn is_news(&self, member: &Member, linked: impl FnOnce() -> bool) -> bool {
         let node = member.record.facts().node;
         match self.table.get(node) {
@@ -238,7 +242,7 @@ impl Members {
         }
     }
 
-    /// Applies a statement whose record is verified. `linked` is set if the member is a neighbor.
+    /// Applies a verified member record and its status. `linked` is set if the member is a neighbor.
     pub(super) fn apply(&mut self, member: Member, linked: bool, now: Time) -> Change {
         let node = member.record.facts().node;
         let present = is_present(&member);
@@ -334,7 +338,7 @@ impl Members {
         )
     }
 
-    /// Moves to the next coarser sampling level.
+    /// Raises the sampling level by one, which shrinks the sample.
     pub(super) fn raise_level(&mut self) {
         if self.level < LEVELS_MAX {
             self.set_level(self.level + 1);
@@ -363,7 +367,7 @@ impl Members {
         self.recompute_sum();
     }
 
-    /// Moves to the next finer level if the added members would fit. Returns whether the level changed.
+    /// Lowers the sampling level by one if the larger sample would fit. Returns whether the level changed.
     pub(super) fn lower_level(&mut self) -> bool {
         let before = self.level;
         if self.has_room() {
@@ -372,7 +376,7 @@ impl Members {
         self.level < before
     }
 
-    /// Returns whether the members that a finer level adds would fit.
+    /// Returns whether the table could hold the larger sample of the next lower level.
     pub(crate) const fn has_room(&self) -> bool {
         self.level > 0 && self.sampled * 4 < self.max * 3
     }

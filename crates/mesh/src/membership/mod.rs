@@ -75,10 +75,10 @@ pub(crate) struct Membership {
     synced: bool,
     /// The wait for the first complete member table, which starts with the first link.
     snapshot: Option<Snapshot>,
-    /// Whether the search for an established member is over: one has answered, directly or indirectly, or
-    /// none exists.
+    /// Whether this node has finished looking for a member that joined before it. Either such a member has
+    /// answered, directly or indirectly, or none exists.
     knows_baseline: bool,
-    /// Whether no established member was found, so that there is no table to wait for.
+    /// Whether this node found no member that joined before it, so that there is no member table to wait for.
     is_founder: bool,
     rumors: Rumors,
     withheld: Withheld,
@@ -89,13 +89,13 @@ pub(crate) struct Membership {
     events: VecDeque<MembershipEvent>,
 }
 
-/// The lower components that [`Membership`] works with during one call.
+/// References to the other components that a method of [`Membership`] needs.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from a struct.
 macro_rules! membership_env {
     ($owner:expr) => {
         $crate::membership::Env { cx: &mut $owner.cx, links: &$owner.links }
@@ -196,18 +196,19 @@ impl Membership {
 pub(crate) enum MembershipEvent {
     /// A member's status or record changed.
     Changed(Member),
-    /// A member was declared failed, while `alive` others remain.
+    /// The member `node` was declared failed. `alive` is the number of other members that remain.
     Failed { node: NodeId, alive: usize },
     /// The member table is up to date for the first time in this join.
     Synced,
-    /// Another member has a link to a suspect, so it may be worth dialing.
+    /// Another member reported a link to a suspect, so the suspect may be worth dialing.
     SuspectVouched,
     /// The certificate in a member's record was accepted.
     Certified(NodeId),
-    /// A neighbor sent a record of a member's current epoch. `joined` is set if this node had not seen that
-    /// join.
+    /// A neighbor sent a record from a member's current epoch. `joined` is set if that epoch is new to this
+    /// node.
     EpochSeen { link: LinkId, node: NodeId, epoch: Epoch, joined: bool },
-    /// A neighbor sent a record in the epoch of `known` that another process signed.
+    /// A neighbor sent a record with the same node id and epoch as `known`, but signed by a different
+    /// process.
     InstanceConflict { link: LinkId, known: Member },
     /// A neighbor sent a record of this node's own identity.
     OwnRecordSeen { link: LinkId, member: Member },

@@ -1,4 +1,4 @@
-//! This node's own member record: its facts, its incarnation, and refutations of false reports.
+//! This node's own member record: its contents, its incarnation, and refutations of false failure reports.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
@@ -20,12 +20,13 @@ use crate::time::Time;
 /// Minimum interval between changes of this node's record. Faster changes are coalesced.
 const RECORD_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum delay before this node advertises that it is dialable. It is not urgent, and changing every record
-/// costs a mesh of a thousand as much as a rejoin of all members, so it preferably goes with the next change.
-/// Until then, only nodes that have dialed this one know.
+/// Maximum delay before this node advertises that it is dialable. In a mesh of a thousand, updating every
+/// record costs as much as a rejoin of all members. The flag is not urgent, so it usually waits for the
+/// record's next change. Until then, only nodes that have dialed this one know that it is dialable.
 const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
 
-/// Burst limit for refutations, equal to the changes of one member that other nodes forward at once.
+/// Burst limit for refutations. It equals the number of changes to one member's record that other nodes
+/// forward in a burst.
 const REFUTATIONS_BURST: usize = 5;
 
 /// Refill time of the rate limit on refutations: one per second.
@@ -53,7 +54,7 @@ pub(crate) struct Refuting {
     bucket: TokenBucket,
 }
 
-/// The stream of [`Rng`] that the instance is drawn from.
+/// The [`Rng`] stream from which `instance_of` draws its number.
 const INSTANCE_STREAM: u64 = u64::MAX;
 
 /// Derives a random number that distinguishes this process from a clone with the same identity and epoch.
@@ -141,7 +142,8 @@ impl Membership {
         self.sign_own_record(cx);
     }
 
-    /// Records that a peer dialed this node, and schedules advertising that liveness probes can dial it.
+    /// Records that a peer dialed this node. Schedules a record change that advertises this, so that other
+    /// members can check its liveness by dialing.
     pub(crate) fn found_dialable(&mut self, cx: &mut Context, now: Time) {
         if !std::mem::replace(&mut self.dialable, true) {
             let within = cx.rng.within(DIALABLE_WITHIN);
@@ -149,8 +151,8 @@ impl Membership {
         }
     }
 
-    /// Refutes a report that this node left or failed. Reports about another epoch or incarnation are
-    /// ignored: a higher one is not from this node and proves nothing.
+    /// Refutes a report that this node left or failed. Ignores reports about another epoch or incarnation:
+    /// this node never signed a higher one, so such a report proves nothing.
     pub(super) fn refute(
         &mut self,
         cx: &mut Context,
@@ -165,7 +167,8 @@ impl Membership {
         }
     }
 
-    /// Schedules a new incarnation after `within`, or later if other nodes' rate limits would delay it.
+    /// Schedules a record with a new incarnation after `within`. Waits longer if other nodes would rate-limit
+    /// the record anyway.
     pub(super) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
         cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {
@@ -177,7 +180,7 @@ impl Membership {
         self.change_own_record(cx, now, within);
     }
 
-    /// Publishes a signed record. Returns `false` if a newer one is being signed.
+    /// Publishes this node's newly signed record. Returns `false` if a newer one is already being signed.
     pub(crate) fn adopt_record(&mut self, env: &mut Env<'_>, now: Time, record: MemberRecord) -> bool {
         if record.facts().incarnation != self.incarnation {
             return false;

@@ -19,17 +19,19 @@ pub(crate) struct Peer {
     pub(super) differs: bool,
     /// Whether the neighbor was notified that the tables agree.
     pub(super) agreement_sent: bool,
-    /// The sampling level that the neighbor advertises, and whether its table is well filled.
+    /// The sampling level that the neighbor advertises, and whether it counts at least a quarter of
+    /// `members_max` members.
     pub(super) claims: Option<(u32, bool)>,
     /// Whether the neighbor was still joining when the link came up.
     pub(super) newcomer: bool,
     /// Whether the neighbor's last digest showed that it still waits for a complete table.
     pub(super) has_partial_table: bool,
-    /// Whether the neighbor sent this node's baseline, and so is closer to the established members.
+    /// Whether this node got its baseline from the neighbor. If so, the neighbor is closer to the members
+    /// that joined earlier.
     pub(super) sent_baseline: bool,
     /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,
-    /// Rate limit on the neighbor's doubts about members.
+    /// Rate limit on the neighbor's doubts, which ask members to prove that they are alive.
     pub(super) doubt_limit: TokenBucket,
     /// Rate limit on the neighbor's probes of suspects.
     pub(super) asks: TokenBucket,
@@ -48,7 +50,7 @@ impl Peer {
         !self.newcomer && !self.has_partial_table
     }
 
-    /// Returns whether the neighbor's table is complete, or will be before this node's.
+    /// Returns whether this node can expect a complete member table from the neighbor, now or later.
     pub(super) const fn is_upstream(&self) -> bool {
         !self.newcomer || self.sent_baseline
     }

@@ -1,4 +1,5 @@
-//! Verifies and applies received statements about members, and reports the changes to the application.
+//! Verifies and applies received statements (member records with their status), and reports the changes to
+//! the application.
 //!
 //! `gossip` spreads statements, `anti_entropy` compares whole tables, `suspicion` detects failures, and
 //! `own_record` holds this node's own statement (docs/protocol.md sections 3.10 and 5).
@@ -18,10 +19,10 @@ use crate::links::Links;
 use crate::output::{Event, MemberLoss};
 use crate::time::Time;
 
-/// Interval between checks whether a finer sample would fit.
+/// Interval between checks whether the member table has capacity for a larger sample.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Burst limit for a neighbor's reports of departed members, in addition to one per member.
+/// Base burst limit for one neighbor's reports of departed members. One more report is allowed per member.
 const DEPARTURES_BURST: usize = 64;
 
 /// Refill time of the rate limit on departure reports. One burst can report the failure of all members.
@@ -195,8 +196,8 @@ impl Membership {
         self.spread(env, now, node, from);
     }
 
-    /// Corrects a neighbor that lists a departed member as alive. A failure is sent as a doubt, since this
-    /// node may be wrong.
+    /// Corrects a neighbor that lists a departed member as alive. If the member is listed as failed, this
+    /// node may be wrong, so it sends a doubt that the member can refute.
     fn contradict(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, node: NodeId) {
         let Some(known) = self.members.get(node) else { return };
         let mark = MemberMark::of(known);
@@ -221,7 +222,8 @@ impl Membership {
         }
     }
 
-    /// Moves to a finer sample if the mesh has shrunk. The added members announce themselves.
+    /// Samples a larger fraction of the members if the mesh has shrunk. The members that enter the sample
+    /// announce themselves.
     pub(crate) fn refine_sample(&mut self, env: &mut Env<'_>, now: Time) {
         if self.members.is_complete() {
             return;
@@ -264,7 +266,7 @@ impl Membership {
         }
     }
 
-    /// Marks a member as left in `epoch`. Returns `false` if that is not its latest known epoch.
+    /// Marks a member as left in `epoch`. Returns `false` if `epoch` is not the member's latest known epoch.
     pub(crate) fn on_member_left(
         &mut self,
         env: &mut Env<'_>,
@@ -296,8 +298,8 @@ impl Membership {
         !self.is_small(cx) && self.members.alive() + 1 >= LARGE
     }
 
-    /// Compares a gossiped record's epoch with the table. Corrects the sender if it is outdated, and
-    /// otherwise emits `EpochSeen`.
+    /// Compares a gossiped record's epoch with the one in the table. Corrects the sender if the record is
+    /// outdated, and otherwise emits `EpochSeen`.
     fn check_member_epoch(
         &mut self,
         env: &mut Env<'_>,

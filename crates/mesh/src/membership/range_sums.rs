@@ -1,8 +1,8 @@
-//! Sums over ranges of node ids, which neighbors compare in anti-entropy.
+//! Hash sums of the members in ranges of node ids, which neighbors compare in anti-entropy.
 //!
-//! The sum of the whole table at this node's level is maintained incrementally, so comparing equal tables
-//! takes constant time. Other sums add up the hashes cached in the rows, so only changed rows are hashed.
-//! Members that have been gone for over a minute are excluded (docs/protocol.md section 5.3).
+//! The sum of the whole table at this node's sampling level is maintained incrementally, so comparing equal
+//! tables takes constant time. Other sums add up the hashes cached in the rows, so only changed rows are
+//! hashed. Members that have been gone for over a minute are excluded (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ impl Members {
         }
     }
 
-    /// Recomputes the running sum after a level change. Old tombstones are included until the next
-    /// comparison.
+    /// Recomputes the running sum after the sampling level changed. The sum includes old tombstones until the
+    /// next comparison removes them.
     pub(super) fn recompute_sum(&mut self) {
         (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
@@ -53,7 +53,7 @@ impl Members {
         self.table.get(node).map(|row| row.since)
     }
 
-    /// Returns the sum of the compared marks in a range, excluding this node's own.
+    /// Returns the hash sum of the members in a range that take part in comparisons, excluding this node.
     pub(crate) fn sum(&mut self, level: u32, range: Range, now: Time) -> MemberSum {
         if level == self.level && range == (None, None) {
             self.exclude_old_tombstones(now);
@@ -86,7 +86,7 @@ impl Members {
         self.table.range(from, until).iter().filter(move |row| is_compared(row, level, bound, now))
     }
 
-    /// Returns a member's mark if it takes part in comparisons.
+    /// Returns a member's mark (version and status), if the member takes part in comparisons.
     pub(super) fn compared_mark(&self, node: NodeId, level: u32, now: Time) -> Option<MemberMark> {
         let row = self.table.get(node)?;
         let bound = if level == self.level { self.bound } else { share(level) };

@@ -25,20 +25,22 @@ use crate::time::Time;
 /// Fanout of the eager push. With three, 94 % of a large mesh receive the record.
 pub(super) const EAGER_FANOUT: usize = 3;
 
-/// Burst limit for changes that are pushed to all neighbors, such as a join or the formation of a small mesh.
+/// Number of member changes in a burst that are pushed to all neighbors. Enough for a join or the formation
+/// of a small mesh.
 const FULL_PUSH_BURST: usize = 16;
 
 /// Refill time of `FULL_PUSH_BURST`. One change per 200 ms costs a node with eight neighbors about 8 KB/s.
 const FULL_PUSH_WINDOW: Duration = Duration::from_millis(3200);
 
-/// Delay before marks are sent, which gives pushed records time to cross a few links.
+/// Delay before a changed record is announced to the other neighbors. It gives the pushed record time to
+/// cross a few links.
 const HINT_DELAY: Duration = Duration::from_millis(500);
 
-/// Minimum interval between hint frames, so that several marks share a frame.
+/// Minimum interval between announcement frames, so that several changes share a frame.
 pub(super) const HINT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Maximum number of rumors: one second at 4096 changes per second. At the limit, the oldest is left to
-/// anti-entropy.
+/// Maximum number of stored rumors: one second's worth at 4096 changes per second. At the limit, the oldest
+/// is dropped, and anti-entropy spreads that change.
 const RUMORS_MAX: usize = 4096;
 
 /// Minimum interval between pulls of the same record.
@@ -75,7 +77,7 @@ impl Rumors {
         self.calm.take(now, FULL_PUSH_BURST, FULL_PUSH_WINDOW)
     }
 
-    /// Adds a rumor about a changed member. The given links need no announcement.
+    /// Adds a rumor about a changed member. The neighbors on the links in `knowing` already have the record.
     pub(super) fn add(&mut self, node: NodeId, now: Time, knowing: Vec<LinkId>) {
         if self.queue.len() >= RUMORS_MAX {
             self.pop();

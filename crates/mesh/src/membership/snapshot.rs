@@ -12,10 +12,11 @@ use peerchannel_wire::{MemberSum, NodeId};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// The table is taken as complete this long after the first link, even if no neighbor confirmed it.
+/// Time after the first link at which the node treats its table as complete, even if no neighbor confirmed
+/// it.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// How long an outstanding request keeps new links from being asked for the same table.
+/// Time after a request for the table during which the node does not also ask new neighbors.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time without a new member after which the request is repeated. Longer than most round trips.
@@ -25,26 +26,27 @@ const RETRY: Duration = Duration::from_millis(500);
 /// neighbors.
 const MISSING_MAX: usize = 1024;
 
-/// Records of departed members that are exempt from the rate limit: a minute of 16 one-shot commands a second.
+/// Maximum number of departed members in the requested table that are exempt from the rate limit. Enough for
+/// a minute in which 16 short-lived nodes leave per second.
 const DEPARTED_MAX: usize = 1024;
 
-/// What a joining node has requested and still lacks.
+/// The state of a joining node's wait for its first complete member table.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     deadline: Time,
     request: Option<Request>,
     /// The size of the local table at the previous check.
     size: TableSize,
-    /// The size that an established neighbor reported last.
+    /// The table size last reported by a neighbor whose table is complete.
     reported: Option<TableSize>,
     departed: usize,
-    /// Members that an established neighbor listed, and whose records have not arrived.
+    /// Members that a neighbor with a complete table has listed, and whose records have not arrived yet.
     missing: BTreeSet<NodeId>,
-    /// The sample level and table sum that an established neighbor sent last.
+    /// The sampling level and hash sum last sent by a neighbor whose table is complete.
     expected: Option<(u32, MemberSum)>,
 }
 
-/// The live members in a table, including its owner, and the level at which it samples the mesh.
+/// The size of a member table: its live members, including the node that holds it, and its sampling level.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TableSize {
     pub(super) level: u32,
@@ -64,7 +66,7 @@ pub(super) struct Source {
 pub(super) enum Progress {
     Advancing,
     Stalled,
-    /// The table has as many live members as a neighbor's, or the limit has passed.
+    /// The table has as many live members as a neighbor's table, or the wait has timed out.
     Done,
 }
 
@@ -75,7 +77,7 @@ struct Request {
 }
 
 impl Snapshot {
-    /// Starts the wait, at the first link.
+    /// Starts the wait for the table. Called when the first link comes up.
     pub(super) fn new(now: Time, size: TableSize) -> Self {
         Self {
             deadline: now + LIMIT,
@@ -95,7 +97,8 @@ impl Snapshot {
         })
     }
 
-    /// Chooses the source of a repeated request: an established neighbor, and another one if possible.
+    /// Chooses the neighbor for a repeated request. Prefers one that is not joining, and then one that was
+    /// not asked last.
     pub(super) fn choose(&self, sources: impl Iterator<Item = Source>) -> Option<Source> {
         sources.min_by_key(|source| (source.is_joining, self.awaits(source.link)))
     }
@@ -109,41 +112,45 @@ impl Snapshot {
         self.request.take_if(|request| request.source.link == link).is_some()
     }
 
-    /// Records which members of an established neighbor's full listing are `missing` here. Returns whether
-    /// the table is complete.
+    /// Records the members that a neighbor's complete table has and the local table lacks. Returns whether
+    /// the local table is complete.
     pub(super) fn on_listing(&mut self, missing: &[NodeId]) -> bool {
         let room = MISSING_MAX.saturating_sub(self.missing.len());
         self.missing.extend(missing.iter().take(room));
         self.missing.is_empty()
     }
 
-    /// Records an established neighbor's table sum that differs from the local one. The records that make up
-    /// the difference may still be in flight or awaiting verification.
+    /// Records the hash sum of a neighbor's complete table, which differs from the local sum. The records
+    /// that make up the difference may still be in flight or awaiting verification.
     pub(super) fn on_different_sum(&mut self, level: u32, sum: MemberSum) {
         self.expected = Some((level, sum));
     }
 
-    /// Handles an applied record. Returns whether it completes the table, whose sum at a level is `sum_at`.
+    /// Notes that the record of `node` was added, and returns whether the table is now complete. `sum_at`
+    /// returns the local table's hash sum at a sampling level.
     pub(super) fn on_record(&mut self, node: NodeId, sum_at: impl FnOnce(u32) -> MemberSum) -> bool {
         let was_last = self.missing.remove(&node) && self.missing.is_empty();
         was_last || self.expected.is_some_and(|(level, sum)| sum_at(level) == sum)
     }
 
-    /// Records the size of an established neighbor's table that is too large to list.
+    /// Records the size of a neighbor's complete table, if that table is too large to list.
     pub(super) fn on_size(&mut self, size: TableSize) {
         self.reported = Some(size);
     }
 
-    /// Returns whether the record of an unknown, departed member counts as part of the requested table.
+    /// Returns whether a record of an unknown, departed member is part of the table requested on link `from`,
+    /// and so is exempt from the rate limit.
     pub(super) fn admit_departed(&mut self, from: LinkId) -> bool {
         let admitted = self.awaits(from) && self.departed < DEPARTED_MAX;
         self.departed += usize::from(admitted);
         admitted
     }
 
-    /// Evaluates progress by table size. Under churn the sum may never match a neighbor's, since nodes stop
-    /// counting a departed member at different times. The size must hold at two checks, because other joining
-    /// nodes may make up for members whose records are in flight.
+    /// Evaluates progress by comparing table sizes. Hash sums may never match under churn, because nodes stop
+    /// counting a departed member at different times.
+    ///
+    /// The table must have the neighbor's size at two consecutive checks. At a single check, other joining
+    /// nodes could make up for members whose records are still in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached = |reported: TableSize| {

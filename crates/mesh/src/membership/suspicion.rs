@@ -42,29 +42,30 @@ const PROBE_TIMEOUT_FULL_MESH: Duration = Duration::from_millis(300);
 /// Minimum probe timeout when the probe and its reply must cross the mesh.
 const PROBE_TIMEOUT_FLOODED: Duration = Duration::from_secs(1);
 
-/// Maximum probe timeout of a healthy node. After a slow link timeout of 9.5 s, all members learn of a crash
-/// within 15 s.
+/// Maximum probe timeout of a healthy node. Even if the link took 9.5 s to time out, all members then learn
+/// of a crash within 15 s.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-/// How long an isolated node waits before it declares its last neighbors failed, multiplied by its local
-/// health factor. Its own network may be down, and it probes again once it has a neighbor.
+/// How long an isolated node waits before it declares its last neighbors failed. The local health factor
+/// multiplies this time. The node's own network may be down, so it probes again once it has a neighbor.
 const ISOLATED_SUSPICION: Duration = Duration::from_secs(3);
 
-/// Delay before a vouched-for suspect is probed a second time. Longer than the slowest link timeout (9.5 s).
+/// Delay before a suspect is probed again after another member reported a link to it. Longer than the slowest
+/// link timeout (9.5 s).
 const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 
-/// Delay before a suspect that was vouched for twice is probed a last time.
+/// Delay before a suspect is probed a last time, after two reports that another member has a link to it.
 const VOUCHED_LAST: Duration = Duration::from_secs(300);
 
-/// Number of vouches after which a suspect must refute the suspicion itself. Vouches are unsigned, and may be
-/// mistaken or malicious.
+/// Number of vouches (reports of a link to the suspect) after which the suspect must refute the suspicion
+/// itself. Vouches are unsigned, and may be mistaken or malicious.
 const VOUCHES_MAX: u8 = 3;
 
 /// Maximum number of members with a vouch count. At the limit, one member's count is reset.
 const VOUCHES_KEPT_MAX: usize = 1024;
 
-/// Time that a summoned member has to refute, in addition to its reply jitter. It covers the doubt crossing
-/// the mesh, a pause too short for any link to notice (6 s), and the reply.
+/// Time that a suspect has to refute the suspicion itself, in addition to its reply jitter. It allows for the
+/// request and the reply to cross the mesh, and for a pause too short to break a link (6 s).
 const SUMMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a probe is retained for routing its replies back.
@@ -72,7 +73,7 @@ const PROBE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of tracked probes from other nodes: enough for a third of a thousand members crashing
 /// together. At the limit, new probes are not forwarded, which at worst costs a later refutation. For
-/// fairness, a neighbor with fewer probes evicts one of the neighbor with the most.
+/// fairness, a probe from a neighbor with few probes evicts one from the neighbor with the most.
 const PROBES_MAX: usize = 1024;
 
 /// Refill time of a neighbor's rate limit on probes, each of which reaches the whole mesh. The burst limit is
@@ -97,18 +98,19 @@ enum Stage {
     Asking,
     /// Another member has a link to the suspect.
     Vouched,
-    /// The suspect was vouched for too often. It is declared failed at the deadline unless it refutes.
+    /// Other members vouched for the suspect too often. It is declared failed at the deadline unless it
+    /// refutes the suspicion itself.
     Summoned,
 }
 
-/// The number of consecutive vouches for a suspect.
+/// How many consecutive times other members have vouched for a suspect, by reporting a link to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Asked {
-    /// None: its link was just lost.
+    /// No vouch yet: the link to the suspect was just lost.
     First,
-    /// One.
+    /// One vouch.
     Again,
-    /// Two, or this node lost no link to the suspect. One more vouch clears the suspicion.
+    /// Two vouches, or this node never lost a link to the suspect. One more vouch clears the suspicion.
     Last,
 }
 
@@ -126,16 +128,17 @@ struct PendingProbe {
     /// The link on which the probe first arrived, or `None` for this node's own probe.
     first: Option<LinkId>,
     since: Time,
-    /// Whether a member has vouched for the target.
+    /// Whether a member has replied that it has a link to the target.
     answered: bool,
 }
 
-/// The suspects and the probes in flight. The member table bounds the suspects, which have one local probe
-/// each at a time. `PROBES_MAX` bounds the probes of other nodes.
+/// The suspected members and the probes in flight. There is at most one suspect per member, and one local
+/// probe per suspect. `PROBES_MAX` limits the probes of other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
-    /// The number of vouches for each member's current epoch and incarnation. Bounded by `VOUCHES_KEPT_MAX`.
+    /// For each member, an epoch and incarnation, and how often others vouched for the member in it. Bounded
+    /// by `VOUCHES_KEPT_MAX`.
     vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
     probes: BTreeMap<ProbeKey, PendingProbe>,
     // Invariant: the number of probes that first arrived on each link; no entry is zero.
@@ -242,8 +245,8 @@ impl Membership {
         self.start_probe(env, now, node, Asked::First)
     }
 
-    /// Probes a member to which this node lost no link. One vouch is enough: if the voucher's link turns out
-    /// to be dead, the voucher sends its own probe.
+    /// Probes a member that was not this node's neighbor. One report of a link to it is enough: if that link
+    /// turns out to be dead, the reporting member sends its own probe.
     pub(crate) fn probe_member(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.may_be_suspected(env, node)
             && self.suspects.is_unsuspected(node)
@@ -263,7 +266,7 @@ impl Membership {
             && !env.cx.is_suspended()
     }
 
-    /// Schedules a probe of a doubted member, in case it does not answer the doubt.
+    /// Schedules a probe of a member that was asked to prove that it is alive, in case it does not answer.
     pub(super) fn suspect_unless_answered(
         &mut self,
         env: &mut Env<'_>,
@@ -364,8 +367,8 @@ impl Membership {
         cx.timers.cancel(&Timer::Probe(nonce, node));
     }
 
-    /// Repeats the outstanding probes on a new link and extends their timeouts. The neighbors probed so far
-    /// may have been partitioned along with this node.
+    /// Repeats the outstanding probes on a new link and extends their timeouts. The neighbors asked so far
+    /// may have been on this node's side of a partition.
     pub(crate) fn resume_suspicions(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         let asking = |suspect: &Suspect| suspect.stage == Stage::Asking;
         let suspects: Vec<NodeId> =
@@ -487,7 +490,8 @@ impl Membership {
         self.events.push_back(MembershipEvent::SuspectVouched);
     }
 
-    /// Floods a doubt that the suspect must refute itself. Returns `false` if no neighbor can forward it.
+    /// Floods a doubt, which requires the suspect itself to prove that it is alive. Returns `false` if no
+    /// neighbor can forward it.
     fn summon(&mut self, env: &mut Env<'_>, now: Time, mark: MemberMark) -> bool {
         if !self.flood_doubt(env, now, MemberMark { status: MemberStatus::Failed, ..mark }) {
             return false;
@@ -508,8 +512,8 @@ impl Membership {
         }
     }
 
-    /// Drops the suspects that a level change has put outside the sample. They were retained only as former
-    /// neighbors, and their failure is not reported.
+    /// Drops the suspects that are outside the sample after the sampling level changed. The table held them
+    /// only as former neighbors, and this node does not report their failure.
     pub(super) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();
@@ -522,7 +526,8 @@ impl Membership {
         }
     }
 
-    /// Handles a neighbor's probe: vouches for the target, or forwards the probe.
+    /// Handles a neighbor's probe. Vouches for the target if this node is the target or has a link to it.
+    /// Otherwise forwards the probe if `spread` is set.
     pub(crate) fn on_probe(
         &mut self,
         env: &mut Env<'_>,

@@ -10,7 +10,7 @@ use peerchannel_wire::{Member, MemberStatus, MemberSum, NodeId};
 
 use crate::time::Time;
 
-/// The vector grows by one over this value of its length. Doubling would leave half of the memory unused.
+/// The vector grows by its length divided by this value. Doubling would leave half of the memory unused.
 const GROWTH_SHARE: usize = 8;
 
 /// The table entry of one member.
@@ -21,9 +21,10 @@ pub(crate) struct Row {
     pub(crate) member: Member,
     /// When the member entered its current state.
     pub(crate) since: Time,
-    /// See [`MemberMark::place`](peerchannel_wire::MemberMark::place).
+    /// The hash that decides whether the member is in the sample. See
+    /// [`MemberMark::place`](peerchannel_wire::MemberMark::place).
     pub(crate) place: u64,
-    /// The cached hash of the member's mark.
+    /// The cached hash of the member's id, version and status.
     pub(crate) sum: MemberSum,
     /// Whether the member is a neighbor, and so is retained even outside the sample.
     pub(crate) linked: bool,
@@ -109,9 +110,9 @@ impl Table {
         self.rows.get(range).unwrap_or_default()
     }
 
-    /// Finds a node's index by interpolation followed by a galloping search. Ids are uniformly distributed
-    /// keys, so this reads a few adjacent rows instead of a dozen scattered ones. Adversarial ids cost twice
-    /// a binary search.
+    /// Finds a node's index by interpolation followed by a galloping search. Ids are uniformly distributed,
+    /// so this reads a few adjacent rows instead of a dozen scattered ones. With adversarial ids, it costs
+    /// twice as much as a binary search.
     fn find(&self, node: NodeId) -> Result<usize, usize> {
         let head = head(&node);
         let order = |row: &Row| row.head.cmp(&head).then_with(|| row.node().cmp(&node));

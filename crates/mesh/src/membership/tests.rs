@@ -16,7 +16,7 @@ fn lower() -> Lower {
 }
 
 impl Membership {
-    /// Adds a dialable member whose id is `n` repeated.
+    /// Adds a dialable member. Every byte of its id is `n`.
     pub(crate) fn add_member(&mut self, env: &mut Env<'_>, n: u8) -> NodeId {
         let node = NodeId::from_bytes([n; 32]);
         let facts = MemberFacts::new(node, Epoch::new(1).unwrap(), 0, MemberName::default());
@@ -40,7 +40,7 @@ fn suspect_without_a_vouch_is_reported_as_failed() {
     assert!(!membership.members().is_alive(node));
 }
 
-/// In a sample, a member outside it is kept only for its link.
+/// A sampled table holds a member outside the sample only because of its link.
 #[test]
 fn cleared_suspect_outside_the_sample_is_removed() {
     let mut lower = lower();

@@ -13,20 +13,22 @@ use crate::context::{Context, Timer};
 use crate::links::Links;
 use crate::time::Time;
 
-/// Time after joining during which a node with a neighbor accepts one link fewer than its low limit. Other
-/// joining nodes dial it meanwhile, so it would otherwise end up with too many links. Before it knows the
-/// mesh size, it would also dial as if the mesh were small. Simulated, `churn-10` with 300 nodes: 12 links
-/// made per departure, against 15 without this delay.
+/// Time after joining during which a node that has a neighbor settles for one link fewer than
+/// `neighbors_low`. Other joining nodes dial it meanwhile, so it would otherwise end up with too many links.
+/// It would also dial as if the mesh were small until it learns the mesh size.
+///
+/// In the simulation `churn-10` with 300 nodes, each departure causes 12 new links with this delay, and 15
+/// without it.
 const JOIN_GRACE: Duration = Duration::from_secs(6);
 
-/// Time for which the node with the larger id waits for the other to dial. In a small mesh, two unlinked
-/// nodes learn of each other simultaneously and both want a link. Equal to the time after which a dial is
-/// hedged.
+/// Time for which the node with the larger id waits for the other node to dial. In a small mesh, two unlinked
+/// nodes learn of each other simultaneously, and both want a link. Equal to `HEDGE`, the time after which an
+/// unanswered dial is backed up by another.
 pub(super) const DIAL_DEFERRAL: Duration = HEDGE;
 
 impl Overlay {
-    /// Returns the end of the period after joining in which this node accepts fewer links. Returns `None` if
-    /// it has no link, or knows all members of a small mesh.
+    /// Returns the end of the period after joining in which this node settles for fewer links. Returns `None`
+    /// if the node has no link, or if it knows all members of a small mesh.
     pub(super) fn join_grace_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
         (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + JOIN_GRACE)
@@ -38,8 +40,8 @@ impl Overlay {
         low.saturating_sub(1).max(2).min(low)
     }
 
-    /// Returns whether to dial beyond the first links because all of them lead to joining nodes. On a LAN,
-    /// nodes that start together discover each other before the established members.
+    /// Returns whether to dial more nodes because all current neighbors are still joining. On a LAN, nodes
+    /// that start together discover each other before they discover the existing members.
     pub(super) fn seeks_established(&self, env: &Env<'_>, now: Time, links: usize) -> bool {
         self.resolves_in_parts
             && self.neighborhood.awaits_baseline
@@ -47,8 +49,8 @@ impl Overlay {
             && links < env.cx.config.neighbors_high
     }
 
-    /// Defers the dials that the other end will make. Called when the member table is complete, at which
-    /// point every node of a small mesh wants a link to every other.
+    /// Defers dials to the members that are expected to dial this node. Called when the member table is
+    /// complete, because every node of a small mesh then wants a link to every other.
     pub(crate) fn defer_dials_to_peers(&mut self, env: &mut Env<'_>, now: Time) {
         for node in self.passive.nodes() {
             if self.expects_dial_from(env, node) {
@@ -60,8 +62,8 @@ impl Overlay {
         }
     }
 
-    /// Returns whether a newly learned member is expected to dial this node. Returns `false` while all
-    /// neighbors are joining, because that member may hold earlier messages and not know this node.
+    /// Returns whether the newly learned member `other` is expected to dial this node. Returns `false` while
+    /// all neighbors are joining, because `other` may then hold earlier messages without knowing this node.
     pub(super) fn expects_dial_from(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)

@@ -26,7 +26,8 @@ pub(crate) enum Source {
 /// The state of one candidate.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    /// The candidate's addresses. The last one that worked comes first while it is still advertised.
+    /// The candidate's addresses. The address that last worked comes first, as long as the candidate still
+    /// advertises it.
     pub(super) addresses: Vec<SocketAddr>,
     /// The address at which the candidate last answered.
     pub(super) good: Option<SocketAddr>,
@@ -38,15 +39,15 @@ pub(crate) struct Entry {
     pub(super) vouched: bool,
     pub(super) failures: u32,
     pub(super) not_before: Time,
-    /// End of the backoff after one of the two nodes had too many links. A node with too few links ignores
-    /// it.
+    /// End of the backoff that starts when the candidate or this node had too many links. This node ignores
+    /// the backoff while it has too few links.
     pub(super) spared_until: Time,
     /// The dial in progress, and its start time.
     pub(super) dialing: Option<(DialId, Time)>,
     pub(super) source: Source,
     /// When this node last learned that the candidate was alive.
     pub(super) seen: Time,
-    /// The age of that information at `seen`.
+    /// How old the evidence that the candidate was alive already was at the time `seen`.
     pub(super) seen_age: Duration,
     pub(super) coordinate: Option<Coordinate>,
     /// The measured RTT, which takes precedence over any prediction.
@@ -64,8 +65,8 @@ impl Entry {
         self.dialing.is_none() && self.ready_at(needy) <= now
     }
 
-    /// Replaces the addresses with a resolver's. The address that last worked is retained: first if it is
-    /// still listed, otherwise last.
+    /// Replaces the addresses with those from a resolver. The address that last worked is retained. It goes
+    /// first if the resolver still lists it, and otherwise last.
     pub(super) fn replace_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.addresses = addresses;
         let Some(good) = self.good else { return };

@@ -1,10 +1,12 @@
 //! The per-certificate limit, which stops one certificate holder from eclipsing a node.
 //!
-//! A certificate is valid for any number of nodes, so a stolen one allows a Sybil attack. If nodes with one
-//! name, other than this node's own, exceed half of the neighbor target (a *crowd*), this node dials others:
-//! first members that another holder vouches for, then nodes known only from resolvers, since the crowd may
-//! refer only to itself. The crowd may fill any unused slot but yields to every other node (docs/protocol.md
-//! section 3.5). Machines that share a certificate can still link to each other.
+//! A certificate is valid for any number of nodes, so a stolen one allows a Sybil attack. A *crowd* is a
+//! group of neighbors with the same certificate name that exceeds half of the neighbor target. This node's
+//! own name never forms a crowd, so machines that share a certificate can still link to each other.
+//!
+//! While there is a crowd, this node dials other nodes. It first tries members that another holder vouches
+//! for. Since the crowd may refer only to itself, it then tries nodes known only from resolvers. The crowd
+//! may fill any unused slot, but yields to every other node (docs/protocol.md section 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -19,15 +21,15 @@ use crate::links::Link;
 use crate::membership::is_present;
 use crate::time::Time;
 
-/// Initial and maximum interval between dials outside a crowd. It grows by a quarter after each dial that
+/// Initial and maximum interval of a `SearchBackoff`. The interval grows by a quarter after each dial that
 /// adds no neighbor (guesses). The maximum equals the default resolver interval.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
 
-/// Delay before querying the resolvers when no candidate outside a crowd is known. A query costs other nodes
-/// more than a dial.
+/// Delay before querying the resolvers when no candidate with another certificate holder is known. A query
+/// costs other nodes more than a dial does.
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Backoff for dials that look for a specific kind of neighbor, such as one outside a crowd.
+/// Backoff for dials that look for a specific kind of neighbor, such as one with another certificate holder.
 #[derive(Debug)]
 pub(crate) struct SearchBackoff {
     pub(super) at: Time,
@@ -65,7 +67,8 @@ impl Overlay {
         (*name != env.cx.me.name).then_some(name)
     }
 
-    /// Returns the certificate holder with the most neighbors, if they exceed half of the neighbor target.
+    /// Returns the certificate holder with the most nodes among the neighbors, if those nodes exceed half of
+    /// the neighbor target. They are called a *crowd*.
     pub(super) fn crowd(&self, env: &Env<'_>) -> Option<MemberName> {
         if env.membership.certificates().own().is_none() || !env.membership.is_large(env.cx) {
             return None;
@@ -81,12 +84,13 @@ impl Overlay {
         (count > env.cx.config.neighbors_target / 2).then(|| holder.clone())
     }
 
-    /// Returns whether a neighbor belongs to `crowd`.
+    /// Returns whether a neighbor's certificate holder is `crowd`.
     pub(super) fn is_in_crowd(&self, env: &Env<'_>, crowd: Option<&MemberName>, link: &Link) -> bool {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
-    /// Returns the newest neighbor in a crowd, which is evicted to admit a node with a different `name`.
+    /// Returns the link to evict for a node whose certificate holder is `name`. This is the newest link of
+    /// another holder that has too many neighbor slots, if there is one.
     pub(super) fn crowd_link_to_evict(
         &self,
         env: &Env<'_>,
@@ -100,15 +104,16 @@ impl Overlay {
         able.max_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns the target number of neighbors outside a crowd: half of the slots, at most the neighbor
-    /// target.
+    /// Returns how many neighbors should not belong to the dominant certificate holder: half of the slots,
+    /// but at most the neighbor target.
     fn wanted_outside_crowd(&self, env: &Env<'_>) -> usize {
         let most = self.neighbors_max_now(env.cx, env.membership);
         env.cx.config.neighbors_target.min(most - most / 2)
     }
 
-    /// Returns whether to dial a node outside the crowd now. Failed dials back off, because if most members
-    /// are undialable, the dialable ones are neighbors of every node.
+    /// Returns whether to dial now for a neighbor that does not belong to the dominant certificate holder.
+    /// Failed dials back off, because the dominance may be harmless: if most members are undialable, the few
+    /// dialable ones are neighbors of every node.
     pub(super) fn wants_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
             self.neighborhood.beside = SearchBackoff::default();
@@ -129,7 +134,8 @@ impl Overlay {
         false
     }
 
-    /// Chooses a dial target outside the crowd, if there is a crowd. It takes priority over other candidates.
+    /// If one certificate holder dominates the neighbors, chooses a dial target that does not belong to it.
+    /// That target takes priority over other candidates.
     pub(super) fn choose_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let crowd = self.crowd(env)?;
         let count = self.members_of_other_holders(env, now, &crowd).count();
@@ -142,7 +148,8 @@ impl Overlay {
         Some(CandidateKey::Node(node))
     }
 
-    /// Iterates over the members with other certificate holders that appear dialable now.
+    /// Iterates over the members that appear dialable now and do not belong to the dominant certificate
+    /// holder.
     fn members_of_other_holders(
         &self,
         env: &Env<'_>,
@@ -160,7 +167,8 @@ impl Overlay {
             .filter_map(|address| env.links.dialable_addresses(env.cx, &address).map(Cow::into_owned))
     }
 
-    /// Returns a candidate from the passive view that is not known to belong to the crowd.
+    /// Returns a candidate from the passive view, skipping those known to belong to the dominant certificate
+    /// holder.
     fn candidate_outside_crowd(
         &mut self,
         env: &mut Env<'_>,

@@ -1,4 +1,4 @@
-//! Dials beyond the present neighbors when none of them can take custody of messages.
+//! Dials further members when no current neighbor can take custody of this node's messages.
 
 use peerchannel_wire::{LinkKind, NodeId};
 
@@ -9,8 +9,8 @@ use crate::membership::is_present;
 use crate::time::Time;
 
 impl Overlay {
-    /// Looks for members beyond the current neighbors, because transient nodes can fill each other's neighbor
-    /// slots.
+    /// Queries the resolvers and dials further nodes in search of a custodian. Short-lived nodes, which take
+    /// no custody, can fill all of each other's neighbor slots.
     pub(crate) fn discover_custodians(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;
@@ -40,7 +40,8 @@ impl Overlay {
         self.dial_one(env, now, |_, _| true);
     }
 
-    /// Dials a random candidate that is `wanted`, given its id and whether it is a known member.
+    /// Dials a random candidate for which `wanted` returns `true`. `wanted` gets the candidate's id and
+    /// whether it is a known member.
     fn dial_one(&mut self, env: &mut Env<'_>, now: Time, wanted: impl Fn(NodeId, bool) -> bool) {
         let skip = |node| {
             env.links.reaches(node)

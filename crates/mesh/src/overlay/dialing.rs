@@ -28,11 +28,12 @@ const BACKOFF_AFTER_PRUNE: Duration = Duration::from_secs(60);
 /// Backoff before redialing a node that was dropped or has left.
 pub(crate) const BACKOFF_AFTER_DISCONNECT: Duration = Duration::from_secs(10);
 
-/// Backoff after a peer closed a link during the handshake without a reply, which it may do every time.
+/// Backoff after a peer closed a link during the handshake without a reply. The peer may do so on every
+/// attempt.
 const BACKOFF_UNANSWERED: Duration = Duration::from_secs(1);
 
-/// Backoff before redialing a suspended member. Only an isolated node dials one, since no neighbor can report
-/// its return.
+/// Backoff before redialing a suspended member. Only an isolated node dials such a member, because it has no
+/// neighbor that could report the member's return.
 const BACKOFF_SUSPENDED: Duration = Duration::from_secs(20);
 
 impl Overlay {
@@ -184,7 +185,8 @@ impl Overlay {
         self.maintain_soon(env.cx, now);
     }
 
-    /// Updates the passive view after a member changed. Only present members are candidates.
+    /// Updates the passive view after a member changed. Only members that are alive and not suspended are
+    /// candidates.
     pub(crate) fn on_member_changed(&mut self, env: &mut Env<'_>, now: Time, member: &Member) {
         let node = member.record.facts().node;
         if !is_present(member) {

@@ -24,22 +24,23 @@ use crate::links::{HEALING_MAX, Link, Links};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time after joining from which a node fills its far links before its near ones. Until then, it expects half
-/// of its far links to be opened by other nodes.
+/// Time after joining at which a node starts to dial far links before near ones. Until then, it expects other
+/// nodes to open half of its far links.
 const SETTLED: Duration = Duration::from_secs(60);
 
 /// Maximum number of far links into one /24 (IPv4) or /48 (IPv6) network, so that the hosts of one owner
 /// cannot eclipse a node (Marcus et al. 2018, section 2.3 of the literature on eclipses).
 const FAR_PER_PREFIX: usize = 2;
 
-/// Anchors that survive a restart (Bitcoin Core keeps two).
+/// Number of anchors: neighbors that are saved and dialed first after a restart (Bitcoin Core keeps two).
 const ANCHORS: usize = 2;
 
 /// The state of neighbor selection.
 #[derive(Debug)]
 pub(crate) struct Neighborhood {
     pub(super) sampler: Sampler,
-    /// Whether an inbound link came up since this node joined. If so, undialable nodes depend on it.
+    /// Whether an inbound link has come up since this node joined. If so, this node is dialable, and
+    /// undialable nodes depend on it.
     pub(super) dialable: bool,
     /// Time of the next top-up dial, which adds a link between the low limit and the target.
     pub(super) top_up: Option<Time>,
@@ -47,26 +48,27 @@ pub(crate) struct Neighborhood {
     pub(super) failed_top_ups: u32,
     /// The time since which this node has had fewer links than its low limit.
     pub(super) below_low: Option<Time>,
-    /// Whether this node has been below its low limit long enough to report that to the nodes it dials.
+    /// Whether this node has been below `neighbors_low` for long enough to report that to the nodes that it
+    /// dials.
     pub(super) lacking: bool,
     pub(super) swap: Swap,
     pub(super) swap_interval: Duration,
     pub(super) trials: TokenBucket,
-    /// Backoff for dials outside a crowd that shares one certificate holder.
+    /// Backoff for dials that look for other neighbors while one certificate holder dominates.
     pub(super) beside: SearchBackoff,
-    /// Backoff for dials that replace neighbors that withhold messages.
+    /// Backoff for dials that look for replacements for neighbors that withhold messages.
     pub(super) deliverers: SearchBackoff,
-    /// Referrals from neighbors that deliver messages, oldest first.
+    /// Nodes recommended by the neighbors that deliver messages, oldest first.
     pub(super) named: VecDeque<NodeAddress>,
     /// Whether all neighbors so far are joining too, so that none has sent a baseline.
     pub(super) awaits_baseline: bool,
-    /// The dial that is to replace a far link.
+    /// The pending dial for a link that will replace a far link.
     pub(super) rotation: Option<DialId>,
     /// When a neighbor was last evicted to admit an isolated node.
     pub(super) evicted: Option<Time>,
     /// The peers that connected to heal a partition.
     pub(super) healers: Healers,
-    /// The link to prune once its peer confirms that it can spare it.
+    /// The link that this node will prune once the peer confirms that it does not need the link.
     pub(super) pruning: Option<LinkId>,
 }
 
@@ -162,9 +164,10 @@ impl Overlay {
         }
     }
 
-    /// Returns whether a link may be replaced by a nearer one. Near links always may. Inbound far links may
-    /// only while the far links alone exceed the neighbor target, because the opener dials a replacement. A
-    /// threshold lower by a quarter of the target would be reached by chance at one node in three.
+    /// Returns whether a link may be replaced by one with a lower RTT. Near links are always replaceable.
+    /// Dropping an inbound far link makes its opener dial a replacement, so such a link is replaceable only
+    /// while the far links alone exceed the neighbor target. If that threshold were lower by a quarter, one
+    /// node in three would reach it by chance.
     pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
             LinkKind::Near => true,

@@ -20,8 +20,9 @@ use crate::time::Time;
 /// Mesh-wide interval between flooded probes of undialable members. Each probe reaches every member.
 const FLOODED_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Speed-up of liveness probes after a partition or mass failure, when some members may have failed with all
-/// their neighbors. Of 20 nodes, each then checks a member every 30 s, and the mesh floods a probe every 6 s.
+/// Factor by which liveness probes become more frequent after a partition or mass failure. Some members may
+/// then have failed together with all their neighbors. In a mesh of 20, each node then checks a member every
+/// 30 s, and a probe is flooded every 6 s.
 const SPEEDUP: u32 = 10;
 
 impl Overlay {
@@ -80,8 +81,8 @@ impl Overlay {
         }
     }
 
-    /// Schedules an early probe after a mass failure, which may include members whose neighbors all failed
-    /// too.
+    /// Schedules an early liveness probe after a mass failure. Some members may have failed together with all
+    /// their neighbors, so that no node has noticed.
     pub(super) fn probe_liveness_soon(&mut self, env: &mut Env<'_>, now: Time) {
         let (interval, speedup) = self.liveness_interval(env, now);
         // More members may fail in the next seconds, so the speed-up is decided when the timer fires.
@@ -100,7 +101,7 @@ impl Overlay {
     }
 
     /// Returns whether a quarter of the members recently failed and have not returned. Failure reports are
-    /// unsigned, but falsely reported members refute them, which ends the speed-up.
+    /// unsigned and may be false, but the members then refute them, and this returns `false` again.
     fn had_mass_failure(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();
@@ -110,8 +111,8 @@ impl Overlay {
         }
     }
 
-    /// Returns whether to keep a member that answered a liveness probe as a neighbor, because this node has
-    /// too few.
+    /// Returns whether this node has too few neighbors, and so keeps the link to a member that answered a
+    /// liveness dial.
     pub(crate) fn lacks(&self, env: &Env<'_>, peer: NodeId) -> bool {
         let linked = env.links.iter().filter(|link| link.counts()).count();
         let open = self.passive.takes_referrals() && !env.links.reaches(peer);

@@ -18,8 +18,9 @@ use crate::time::Time;
 /// Initial interval between resolver queries, which doubles after each query.
 const RESOLVE_FIRST: Duration = Duration::from_secs(1);
 
-/// Initial interval if the first reply may be partial. On a LAN, a node that has just answered another query
-/// stays silent for a second (RFC 6762 section 6), so an earlier query would find nothing new.
+/// Interval before the second resolver query, if the first reply may be partial. On a LAN, a node that has
+/// just answered another query stays silent for a second (RFC 6762 section 6), so an earlier query would find
+/// nothing new.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Maximum interval between resolver queries while the node has no neighbor (docs/protocol.md section 3).
@@ -34,22 +35,22 @@ const MAINTAIN_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum interval between maintenance runs while the node has enough links.
 const SATISFIED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval between top-up dials, made when the node has enough links to work but fewer than its target.
-/// Joining nodes may fill the slots meanwhile (a guess, tuned by simulation).
+/// Interval between top-up dials, which a node makes when it has at least `neighbors_low` links but fewer
+/// than its target. The delay lets joining nodes fill the slots instead (a guess, tuned by simulation).
 const TOP_UP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between top-up dials when the node is at least one link above its low limit.
 const TOP_UP_INTERVAL_ABOVE_LOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of times that the top-up interval doubles after failed dials, so that a working node does
-/// not keep dialing full peers.
+/// Maximum number of times that the top-up interval doubles after failed dials. The doubling keeps a node
+/// that has enough links from constantly dialing full peers.
 const TOP_UP_DOUBLINGS: u32 = 3;
 
-/// Time below the low limit after which a node reports that to the peers it dials, which then accept it above
-/// their high limit. A joining node usually finds other peers sooner.
+/// Time below `neighbors_low` after which a node reports its lack of links when it dials. Peers then accept
+/// it even above their `neighbors_high`. A joining node usually finds other peers before this time.
 const LACKING: Duration = Duration::from_secs(5);
 
-/// Time without any neighbor after which a node's dials count as retries in isolation.
+/// Time without any neighbor after which dials are counted in the `isolated_retries` statistic.
 const ALONE_FOR_LONG: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials.
@@ -122,7 +123,8 @@ impl Overlay {
         env.cx.config.neighbors_low.min(env.membership.members().alive()).max(1)
     }
 
-    /// Counts the neighbors, excluding those that connected to heal a partition, which any peer can claim.
+    /// Counts the neighbors, excluding those that connected to heal a partition. Any peer can claim that
+    /// purpose, so such neighbors are not trusted.
     fn own_neighbors(&self, links: &Links) -> usize {
         links.flooding().filter(|link| !link.opened_to_heal).count()
     }
@@ -196,8 +198,8 @@ impl Overlay {
         env.cx.timers.set(Timer::Maintain, next);
     }
 
-    /// Returns whether to start another dial now. Below the low limit, dials are immediate. Between it and
-    /// the target they are spaced out, since inbound links may fill the slots.
+    /// Returns whether to start another dial now. Below `neighbors_low`, dials are immediate. From there up
+    /// to the target they are spaced out, since inbound links may fill the slots.
     fn wants_to_dial(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         // Links opened to heal a partition do not count towards the target.
         let own = |link: &&Link| !link.opened_to_heal;
@@ -321,7 +323,7 @@ impl Overlay {
         self.resolve_soon(cx, now);
     }
 
-    /// Makes every candidate that has answered before eligible at once.
+    /// Clears the backoff of every candidate that has answered a dial before.
     pub(crate) fn redial_reachable(&mut self, cx: &mut Context, now: Time) {
         self.passive.retry_reachable(now);
         self.maintain_soon(cx, now);

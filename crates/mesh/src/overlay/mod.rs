@@ -62,7 +62,7 @@ pub(crate) struct Overlay {
     events: VecDeque<OverlayEvent>,
 }
 
-/// The lower components that [`Overlay`] works with during one call.
+/// References to the other components that a method of [`Overlay`] needs.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a mut Links,
@@ -70,7 +70,7 @@ pub(crate) struct Env<'a> {
     pub(crate) policy: &'a Policy,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from a struct.
 macro_rules! overlay_env {
     ($owner:expr) => {
         $crate::overlay::Env {

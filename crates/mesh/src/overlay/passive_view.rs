@@ -29,27 +29,28 @@ const BACKOFF_ISOLATED_MIN: Duration = Duration::from_secs(5);
 /// Maximum dial backoff of an isolated node with sixty or more candidates: about two dials a second in total.
 const BACKOFF_ISOLATED_MAX: Duration = Duration::from_secs(30);
 
-/// Backoff after a permanent refusal, or after a dial that reached this node itself.
+/// Backoff after a permanent refusal, or after this node dialed itself.
 const BACKOFF_LASTING: Duration = Duration::from_secs(60);
 
 /// Maximum number of consecutive dial failures for a referral. One more removes it.
 const FAILURES_MAX: u32 = 6;
 
-/// Number of failures that removes a referral that has never answered, if there are plenty of others. An
-/// unanswered dial costs more than a link.
+/// Number of failed dials after which a referral is removed, if it has never answered and there are plenty of
+/// others. An unanswered dial costs more than a link.
 const FAILURES_UNPROVEN_MAX: u32 = 1;
 
-/// How long referrals to a node that was removed for dial failures are ignored. Undialable nodes are referred
-/// as often as others.
+/// After a node is removed for failed dials, referrals to it are ignored for this long. Peers refer
+/// undialable nodes as often as dialable ones.
 const SHUNNED_FOR: Duration = Duration::from_secs(600);
 
-/// Maximum number of shunned nodes. At the limit, the entry that expires first is evicted.
+/// Maximum number of nodes whose referrals are being ignored. At the limit, the entry that expires first is
+/// evicted.
 const SHUNNED_MAX: usize = 128;
 
 /// Time after which an unanswered dial is hedged with a dial to another candidate.
 pub(super) const HEDGE: Duration = Duration::from_secs(2);
 
-/// Maximum time since a candidate was last seen for it to be advertised to other nodes.
+/// A candidate is advertised to other nodes only if it was seen alive within this time.
 const ADVERTISED_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -60,7 +61,7 @@ pub(crate) struct PassiveView {
     referrals_max: usize,
     resolved_max: usize,
     shunned: BTreeMap<NodeId, Time>,
-    /// Whether the node is below its low limit, and so ignores `spared_until`.
+    /// Whether the node has fewer links than `neighbors_low`, and so ignores the `spared_until` backoffs.
     needy: bool,
     /// Whether referrals are accepted.
     by_referral: bool,
@@ -201,9 +202,12 @@ impl PassiveView {
         }
     }
 
-    /// Evicts a random entry of the same source class from those with the most failures. If none has failed,
-    /// entries that have worked are spared while they fill at most half of the capacity, so a flood of new
-    /// entries cannot evict them all. Returns `false` if every entry is being dialed.
+    /// Evicts one entry to admit a candidate from `source`. Referrals compete only with referrals, and other
+    /// entries with each other. The victim is a random one of the entries with the most failures.
+    ///
+    /// If no entry has failed, entries that have been linked before are protected while they fill at most
+    /// half of the capacity. So a flood of new entries cannot evict them all. Returns `false` if every entry
+    /// is being dialed.
     fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
         let max = if source > Source::Referral { self.resolved_max } else { self.referrals_max };
         let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
@@ -231,7 +235,7 @@ impl PassiveView {
         self.shunned.contains_key(&node)
     }
 
-    /// Stops shunning a node that has rejoined or changed its addresses.
+    /// Stops ignoring referrals to a node, because it has rejoined or changed its addresses.
     pub(super) fn forgive(&mut self, node: NodeId) {
         self.shunned.remove(&node);
     }
@@ -259,8 +263,9 @@ impl PassiveView {
         chosen
     }
 
-    /// Returns the candidate that has been eligible the longest, for at least `HEDGE`. An isolated node uses
-    /// this so that a resolver that keeps returning new nodes cannot starve older candidates.
+    /// Returns the candidate that has been eligible for a dial the longest, if that is at least `HEDGE`. An
+    /// isolated node dials it first. Otherwise a resolver that keeps returning new nodes could starve older
+    /// candidates.
     pub(super) fn longest_waiting(
         &self,
         now: Time,
@@ -294,14 +299,15 @@ impl PassiveView {
             .min_by_key(|(_, rtt)| *rtt)
     }
 
-    /// Returns whether a node is not shunned, backing off or already being dialed.
+    /// Returns whether a node may be dialed: it is not ignored after failures, in backoff, or already being
+    /// dialed.
     pub(super) fn may_dial(&self, node: NodeId, now: Time) -> bool {
         let shunned = self.shunned.get(&node).is_some_and(|until| *until > now);
         !shunned
             && self.table.get(&CandidateKey::Node(node)).is_none_or(|entry| entry.is_ready(now, self.needy))
     }
 
-    /// Returns whether a node is known to answer dials and has not failed since.
+    /// Returns whether a node is known to be dialable, and no dial to it has failed since.
     pub(super) fn answers(&self, node: NodeId) -> bool {
         let answers = |entry: &Entry| (entry.worked || entry.vouched) && entry.failures == 0;
         self.table.get(&CandidateKey::Node(node)).is_some_and(answers)
@@ -463,7 +469,7 @@ impl PassiveView {
         (Duration::from_secs(1) * share).clamp(BACKOFF_ISOLATED_MIN, BACKOFF_ISOLATED_MAX)
     }
 
-    /// Caps every backoff at the isolated maximum, and clears the shunned nodes.
+    /// Caps every backoff at the maximum for an isolated node, and stops ignoring nodes whose dials failed.
     pub(super) fn hurry(&mut self, now: Time) {
         self.shunned.clear();
         let max = self.isolated_max();
@@ -472,7 +478,7 @@ impl PassiveView {
         }
     }
 
-    /// Makes every candidate that has answered before eligible at once.
+    /// Clears the backoff of every candidate that has answered a dial before.
     pub(super) fn retry_reachable(&mut self, now: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.failures == 0) {
             entry.not_before = entry.not_before.min(now);
@@ -508,8 +514,8 @@ impl PassiveView {
     }
 }
 
-/// Deduplicates addresses and truncates them to `NODE_ADDRESSES_MAX`. All of a candidate's addresses are
-/// dialed, and a source may list any number.
+/// Deduplicates addresses and truncates the list to `NODE_ADDRESSES_MAX`. The limit is needed because a dial
+/// tries every address, and a source may list any number.
 fn bounded(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut kept = Vec::with_capacity(addresses.len().min(NODE_ADDRESSES_MAX));
     for address in addresses {

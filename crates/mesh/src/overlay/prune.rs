@@ -20,31 +20,35 @@ use crate::time::Time;
 /// Interval between prune attempts, divided by the number of surplus links.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval between prune attempts above the high limit, divided by the number of surplus links. A bootstrap
-/// node that a join burst has pushed to 32 links is below the limit after about ten seconds. With
-/// `PRUNE_INTERVAL` and steps of at least 1.25 s, it took half a minute.
+/// Interval between prune attempts above the high limit, divided by the number of surplus links. If a join
+/// burst pushes a bootstrap node to 32 links, it is back below the limit after about ten seconds. With
+/// `PRUNE_INTERVAL` and steps of at least 1.25 s, that would take half a minute.
 const PRUNE_INTERVAL_ABOVE_HIGH: Duration = Duration::from_secs(5);
 
-/// Minimum age of a link that is pruned above the high limit: enough to receive its peer's balance.
+/// Minimum age of a link that is pruned above the high limit. By then the peer has reported how many links it
+/// can spare.
 const LINK_AGE_MIN_ABOVE_HIGH: Duration = Duration::from_secs(3);
 
-/// Minimum interval between balance queries to a peer that could spare no link, while this node is above the
-/// high limit. In a join burst, peers have found more links by then.
+/// Minimum interval before asking a peer again whether it can spare a link, while this node is above the high
+/// limit. In a join burst, the peer has found more links by then.
 const BALANCE_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Minimum interval between balance queries to a fully measured peer. If nearly all nodes are undialable, the
-/// dialable ones stay above their limit, and no peer can spare a link.
+/// Minimum interval before asking a long-standing neighbor again whether it can spare a link. Such a neighbor
+/// has a full set of RTT samples. If nearly all nodes are undialable, the dialable ones stay above their
+/// limit and no peer can spare a link, so frequent queries would be wasted.
 const BALANCE_QUERY_INTERVAL_STEADY: Duration = Duration::from_secs(60);
 
-/// Minimum number of received copies before a link's share of first copies is meaningful.
+/// Minimum number of messages received on a link, including duplicates, before its usefulness is rated.
 const COPIES_MIN: u64 = 64;
 
-/// Share of first copies, per mille, above which a link counts as useful. Each of eight equal links has 125.
+/// A link counts as useful if more than this share of its messages, per mille, were not duplicates. With
+/// eight equally good links, each has 125.
 const USEFUL: u64 = 250;
 
 impl Overlay {
-    /// Returns the least useful neighbor if there are more than `most`. Utility is the share of first copies,
-    /// and ties drop the newest link. Outbound far links are dropped last.
+    /// Returns the link to the least useful neighbor, if there are more than `most` neighbors. Usefulness is
+    /// the share of a link's messages that were not duplicates, and the newest link loses a tie. Outbound far
+    /// links are chosen last.
     pub(crate) fn link_to_shed(&self, env: &Env<'_>, now: Time, most: usize) -> Option<LinkId> {
         if env.links.flooding().count() <= most {
             return None;
@@ -67,7 +71,8 @@ impl Overlay {
         ranked.min().map(|(.., id)| id)
     }
 
-    /// Returns when the next healing link loses its protection, if the node is above its limit.
+    /// Returns when the next partition-healing link loses its protection from pruning, if the node is above
+    /// its neighbor limit.
     pub(super) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
         if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
@@ -104,7 +109,7 @@ impl Overlay {
         self.prune_soon(env, now);
     }
 
-    /// Handles the balance reply from the peer of a link that is to be pruned.
+    /// Handles the reply in which the peer of a link chosen for pruning reports how many links it can spare.
     pub(crate) fn prune_answered(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if self.neighborhood.pruning != Some(id) {
             return;
@@ -150,13 +155,14 @@ impl Overlay {
         self.is_surplus(env, now, link) && self.peer_can_spare(env, now, link)
     }
 
-    /// Counts the links, excluding those that are healing a partition. These never cause other links to be
-    /// pruned.
+    /// Counts the links, excluding those that are healing a partition. Healing links must not cause other
+    /// links to be pruned.
     fn lasting_links(&self, links: &Links, now: Time) -> usize {
         links.flooding().filter(|link| !link.is_healing(now)).count()
     }
 
-    /// Returns whether this node is above its high limit, or at it if `dialable_high` leaves no headroom.
+    /// Returns whether this node has more links than `neighbors_high`. If `dialable_high` equals that limit,
+    /// reaching it is enough.
     fn is_above_high(&self, env: &Env<'_>, now: Time) -> bool {
         let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
         have > high || (have == high && env.cx.config.dialable_high == high)
@@ -173,7 +179,7 @@ impl Overlay {
         self.lasting_links(env.links, now) > self.wanted(env) && able && lived && !link.is_healing(now)
     }
 
-    /// Returns whether the peer can spare the link, according to its last balance.
+    /// Returns whether the peer can spare the link, according to its last report.
     fn peer_can_spare(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let above_high = self.is_above_high(env, now);
         match link.balance {
@@ -189,14 +195,15 @@ impl Overlay {
         }
     }
 
-    /// Returns whether this node is above the high limit and the peer's balance is old enough to query again.
+    /// Returns whether to ask the peer again how many links it can spare. That is so if this node is above
+    /// the high limit and the last report is old.
     fn is_balance_stale(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let pause =
             if link.round_trips.is_full() { BALANCE_QUERY_INTERVAL_STEADY } else { BALANCE_QUERY_INTERVAL };
         self.is_above_high(env, now) && link.balance.is_some() && now.since(link.measured) >= pause
     }
 
-    /// Returns how many links this node has above its low limit and above its target.
+    /// Returns by how many links this node exceeds `neighbors_low`, and by how many it exceeds its target.
     pub(crate) fn balance(&self, env: &Env<'_>) -> Balance {
         // Links opened to heal a partition must not cause other links to be pruned.
         let links = env.links.flooding().filter(|link| !link.opened_to_heal).count();
@@ -211,7 +218,8 @@ fn opened_to_heal(now: Time, link: &Link) -> bool {
     link.opened_to_heal && !link.is_healing(now)
 }
 
-/// Returns the share of first copies per mille, once there are enough samples.
+/// Returns the share of a neighbor's messages that were not duplicates, per mille. Returns `None` until there
+/// are enough samples.
 fn useful_share(score: &PeerScore) -> Option<u64> {
     let copies = score.useful + score.duplicates;
     (copies >= COPIES_MIN).then(|| score.useful * 1000 / copies)

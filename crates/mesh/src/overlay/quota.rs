@@ -17,29 +17,29 @@ use crate::input::LinkId;
 use crate::links::{HEALING, HEALING_MAX, Link};
 use crate::time::Time;
 
-/// Number of links above the target up to which a node accepts trial links. Each accepted trial is offset by
-/// a dropped link, but not at the same time.
+/// A node accepts trial links, with which peers look for a lower RTT, until it is this many links above its
+/// target. Each accepted trial leads to a dropped link, but only later.
 const TRIALS_ABOVE_TARGET: usize = 1;
 
-/// Minimum interval between evictions in favor of isolated nodes. A node refused meanwhile gets referrals to
-/// ten others, each with its own interval (a guess).
+/// Minimum interval between evicting neighbors to admit isolated nodes (a guess). An isolated node that is
+/// refused meanwhile gets referrals to ten other nodes, which may evict instead.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which a previously isolated neighbor is protected from eviction. It has found other neighbors by
 /// then (a guess).
 const URGENT_KEPT: Duration = Duration::from_secs(10);
 
-/// Neighbors admitted by eviction may fill one over this value of the limit. This caps how many neighbors can
-/// be displaced by peers that falsely claim isolation (a guess).
+/// Divisor of the neighbor limit that gives the maximum number of neighbors admitted by evicting another.
+/// This caps how many neighbors can be displaced by peers that falsely claim isolation (a guess).
 const URGENT_SHARE: usize = 4;
 
-/// Number of healing links that one member may open within [`HEALERS_WINDOW`]. It allows for a flapping
-/// network and for links that fail at first (a guess).
+/// Number of partition-healing links that one member may open within [`HEALERS_WINDOW`]. It allows for a
+/// flapping network and for links that fail at first (a guess).
 const HEALER_BURST: usize = 3;
 
 const HEALERS_WINDOW: Duration = Duration::from_secs(600);
 
-/// Maximum number of members whose healing links are tracked, equal to the reservoir size.
+/// Maximum number of members with a rate limit on partition-healing links. Equal to `RESERVOIR_MAX`.
 const HEALERS_MAX: usize = 256;
 
 /// Per-member rate limits on links that claim to heal a partition.
@@ -117,8 +117,8 @@ impl Overlay {
         self.neighborhood.lacking || self.lacks_deliverers(env, now)
     }
 
-    /// Decides whether a Connect fits beside `neighbors`. May evict a neighbor that is useless or part of a
-    /// crowd.
+    /// Decides whether there is a slot for a Connect, given the current `neighbors`. To free one, it may
+    /// evict a neighbor that delivers nothing or whose certificate holder has too many slots.
     pub(crate) fn room_for(
         &mut self,
         env: &mut Env<'_>,
@@ -202,9 +202,9 @@ impl Overlay {
         env.cx.rng.sample(able, 1).first().copied()
     }
 
-    /// Returns whether to accept a Connect that claims to heal a partition, above the limit if necessary. Any
-    /// peer can claim that, so such links are rate limited per member and pruned first once their protection
-    /// ends.
+    /// Returns whether to accept a Connect that claims to heal a partition, even above the neighbor limit.
+    /// Any peer can make that claim. So such links are rate limited per member, and are pruned first once
+    /// their protection ends.
     fn admits_healer(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, others: usize) -> bool {
         let max = self.neighbors_max_now(env.cx, env.membership) + HEALING_MAX;
         let Some(link) = env.links.get(id) else { return false };
@@ -228,7 +228,7 @@ impl Overlay {
     }
 }
 
-/// The urgency with which an inbound link was admitted.
+/// Whether a link was admitted because its opener had no other neighbor.
 #[derive(Default, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
     /// The opener had other neighbors, or this node opened the link.

@@ -40,20 +40,22 @@ const BACKOFF_FIRST: Duration = Duration::from_secs(20);
 /// Maximum backoff after failed dials to a member.
 const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
-/// Backoff while a partition is suspected, since the other side may return at any moment.
+/// Backoff after a failed dial while a partition is suspected. It is short, because the other side may become
+/// reachable at any moment.
 const BACKOFF_PARTITION: Duration = Duration::from_secs(20);
 
-/// Maximum number of consecutive failed dials, which span half a day. One more removes the member. Failures
-/// during a suspected partition do not count.
+/// Maximum number of consecutive failed dials to a member; one more removes it. With backoff, these dials
+/// span half a day. Failures during a suspected partition do not count.
 const FAILURES_MAX: u32 = 18;
 
-/// How long a partition stays suspected: the longest one that must heal quickly (10 min), plus a margin.
+/// How long a partition stays suspected. Partitions of up to 10 min must heal quickly, and the rest is a
+/// margin.
 const SUSPECTED_FOR: Duration = Duration::from_secs(1800);
 
-/// Window over which broken links are counted.
+/// Period over which broken links are counted to detect a partition.
 const LOSSES_WITHIN: Duration = Duration::from_secs(30);
 
-/// Window over which member failures are counted: two periods of the estimate.
+/// Period over which member failures are counted to detect a partition.
 const FAILURES_WITHIN: Duration = Duration::from_secs(120);
 
 /// Maximum number of link losses tracked, which covers every link that a node can have.
@@ -155,7 +157,8 @@ impl Reservoir {
         now < self.suspected_until
     }
 
-    /// Records a broken link while `left` others remain. Returns whether a partition is newly suspected.
+    /// Records a broken link. `left` is the number of remaining links. Returns whether a partition is newly
+    /// suspected.
     pub(super) fn lost_link(&mut self, now: Time, left: usize) -> bool {
         self.losses.retain(|at| now.since(*at) < LOSSES_WITHIN);
         if self.losses.len() < LOSSES_MAX {
@@ -166,8 +169,8 @@ impl Reservoir {
         suspicious && self.suspect_partition(now)
     }
 
-    /// Records a member failure while `left` others are alive. Returns whether a partition is newly
-    /// suspected.
+    /// Records a member failure. `left` is the number of members still alive. Returns whether a partition is
+    /// newly suspected.
     fn lost_member(&mut self, now: Time, left: usize) -> bool {
         if now.since(self.failures.0) >= FAILURES_WITHIN {
             self.failures = (now, 0);
@@ -250,8 +253,8 @@ impl Overlay {
         env.cx.timers.set(Timer::Reservoir, now + pause);
     }
 
-    /// Returns whether the reservoir is dialed at the fast rate: a partition is suspected, or the node is
-    /// isolated and the reservoir is not empty.
+    /// Returns whether to dial former members at the fast rate. That is so while a partition is suspected, or
+    /// while the node is isolated and knows former members.
     pub(super) fn probes_reservoir_fast(&self, links: &Links, now: Time) -> bool {
         let alone = links.flooding().next().is_none() && self.reservoir.len() > 0;
         alone || self.reservoir.suspects_partition(now)
@@ -273,7 +276,7 @@ impl Overlay {
         self.probe_liveness_soon(env, now);
     }
 
-    /// Records a member failure while `alive` others remain.
+    /// Records a member failure. `alive` is the number of other members that remain.
     pub(crate) fn note_member_failed(&mut self, env: &mut Env<'_>, now: Time, alive: usize) {
         if self.reservoir.lost_member(now, alive) {
             self.on_partition_suspected(env, now);

@@ -9,8 +9,8 @@ use peerchannel_wire::{NodeAddress, NodeId};
 
 use crate::context::Rng;
 
-/// Number of slots: four per far link, so that enough remain when some nodes leave (Brahms: a few times the
-/// number of links drawn).
+/// Number of slots. There are four per far link, so that enough remain when some nodes leave (Brahms: a few
+/// times the number of links drawn).
 const SLOTS: usize = 16;
 
 #[derive(Debug)]

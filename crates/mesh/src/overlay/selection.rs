@@ -20,11 +20,12 @@ use crate::links::Link;
 use crate::policy::{Policy, SELECTING_FOR};
 use crate::time::Time;
 
-/// Maximum number of stored referrals from delivering neighbors. At the limit, the oldest is evicted.
+/// Maximum number of stored recommendations from neighbors that deliver messages. At the limit, the oldest is
+/// evicted.
 const NAMED_MAX: usize = 16;
 
-/// Time that a neighbor has to send its first message. One is pulled from it at the first digest comparison
-/// (a guess).
+/// Time that a new neighbor has to send its first message (a guess). This node tests it by pulling one
+/// message at the first digest comparison.
 const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials to recommended nodes.
@@ -42,8 +43,9 @@ pub(crate) enum Rating {
 }
 
 impl Overlay {
-    /// Stores the nodes in a delivering neighbor's own shuffle, which are dialed first. Shuffles that it only
-    /// forwards do not count as recommendations.
+    /// Stores the nodes that a neighbor advertised in a shuffle as recommendations, if that neighbor delivers
+    /// messages. Recommended nodes are dialed first. A shuffle that the neighbor only forwards does not
+    /// count.
     pub(super) fn learn_recommendations(
         &mut self,
         env: &Env<'_>,
@@ -79,14 +81,15 @@ impl Overlay {
         env.links.flooding().filter(|link| env.policy.delivers(env.links, link.id)).count()
     }
 
-    /// Returns whether score-based selection is on and fewer than half of the target neighbors deliver.
+    /// Returns whether score-based selection is on and the neighbors that deliver messages are fewer than
+    /// half of the neighbor target.
     pub(super) fn lacks_deliverers(&self, env: &Env<'_>, now: Time) -> bool {
         env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.deliverers(env) < env.cx.config.neighbors_target / 2
     }
 
-    /// Returns whether to dial for a delivering neighbor now. Recommended nodes are dialed immediately, and
-    /// others with backoff.
+    /// Returns whether to dial now in search of a neighbor that delivers messages. Recommended nodes are
+    /// dialed immediately, and others with backoff.
     pub(super) fn wants_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         if !self.lacks_deliverers(env, now) {
             self.neighborhood.deliverers = SearchBackoff::default();
@@ -121,7 +124,7 @@ impl Overlay {
         Some(CandidateKey::Node(chosen.node()))
     }
 
-    /// Chooses a random candidate, since an attacker can make its nodes look near or refer them often.
+    /// Chooses a candidate at random, because an attacker can fake a low RTT or send many referrals.
     /// Candidates from resolvers come first, because a resolver lists each node only once.
     fn choose_random_candidate(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let linked = env.links.flooding().next().is_some();
@@ -155,8 +158,8 @@ impl Overlay {
         links.filter(useless).min_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns the link's start time if score-based selection is on and the neighbor does not deliver. The
-    /// oldest such link is dropped first.
+    /// Returns when the link came up, if score-based selection is on and the neighbor delivers no messages.
+    /// Callers use this as a sort key, to drop the oldest such link first.
     pub(crate) fn turn(&self, env: &Env<'_>, now: Time, link: &Link) -> Option<Time> {
         (env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.delivers(env.links, link.id))

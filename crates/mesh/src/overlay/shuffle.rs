@@ -24,8 +24,8 @@ const SHUFFLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Time after joining during which a node shuffles at the faster rate.
 const YOUNG: Duration = Duration::from_secs(120);
 
-/// Length of a shuffle's random walk. With four random links per node and two entries taken at each relay,
-/// HyParView's 6 hops would only add cost.
+/// Number of hops in a shuffle's random walk. HyParView's 6 hops would only add cost here, since each node
+/// has four random links and each relay takes two entries.
 const HOPS: u32 = 4;
 
 /// Number of neighbors in a shuffle.
@@ -79,8 +79,8 @@ impl Overlay {
         }
     }
 
-    /// Picks the neighbors to advertise in a shuffle: those that this node dialed, which are therefore
-    /// dialable. With score-based selection, picks dialable neighbors that deliver.
+    /// Picks the neighbors to advertise in a shuffle. These are neighbors that this node dialed, which proves
+    /// them dialable. During score-based selection, it picks dialable neighbors that deliver messages.
     fn neighbors_to_advertise(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
         let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let says =

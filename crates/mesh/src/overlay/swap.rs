@@ -31,12 +31,13 @@ const SWAP_INTERVAL_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Maximum interval while swap attempts fail.
 const SWAP_INTERVAL_FAILED_MAX: Duration = Duration::from_secs(600);
 
-/// Burst limit for trials: enough to replace each near link once after joining.
+/// Burst limit for trial links, which test whether a candidate has a lower RTT. Enough to replace each near
+/// link once after joining.
 const TRIALS_BURST: usize = 4;
 
-/// Refill time of the trial limit: one per 10 minutes. One node's gain is often another's loss, so without a
-/// limit the nodes of a stable mesh keep taking each other's neighbors. Simulated, 300 nodes made 4 links a
-/// second, each with a handshake of about 8 KB on both sides.
+/// Refill time of the rate limit on trial links: one per 10 minutes. One node's gain is often another's loss,
+/// so without a limit the nodes of a stable mesh keep taking each other's neighbors. In a simulation without
+/// the limit, 300 nodes made 4 links a second, each with a handshake of about 8 KB on both sides.
 const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
 /// Minimum age of a link before it is replaced, which prevents oscillation.
@@ -57,7 +58,8 @@ const GAIN_MIN: Duration = Duration::from_millis(1);
 /// Interval at which a far link is replaced by one from the sampler (docs/protocol.md section 3.5).
 const ROTATION: Duration = Duration::from_secs(1200);
 
-/// Returns whether `new` is at least 20 % (X-BOT's hysteresis) and a millisecond below `old`.
+/// Returns whether the RTT `new` is lower than `old` by at least 20 % (X-BOT's hysteresis) and at least a
+/// millisecond.
 pub(super) fn gains(new: Duration, old: Duration) -> bool {
     new * 10 <= old * 8 && old.saturating_sub(new) >= GAIN_MIN
 }
@@ -123,7 +125,7 @@ impl Overlay {
         cx.timers.set(Timer::Swap, next);
     }
 
-    /// Returns the slowest replaceable link that its peer can spare.
+    /// Returns the link with the highest RTT among those that are replaceable and that the peer can spare.
     fn slowest<'a>(&self, env: &'a Env<'_>, now: Time, except: Option<LinkId>) -> Option<&'a Link> {
         env.links
             .flooding()
@@ -133,7 +135,7 @@ impl Overlay {
             .max_by_key(|link| (link.rtt, link.id))
     }
 
-    /// Advances the swap or rotation for which an outbound link has come up.
+    /// Continues a link swap or far-link rotation once the link that it dialed is up.
     pub(super) fn dialed_link_is_up(&mut self, env: &mut Env<'_>, now: Time, id: LinkId, dial: DialId) {
         self.neighborhood.failed_top_ups = 0;
         if self.neighborhood.swap == Swap::Dialing(dial) {
@@ -217,8 +219,9 @@ impl Overlay {
         }
     }
 
-    /// Drops the youngest other outbound far link once the new one is up, if there are enough and its peer
-    /// can spare it. The oldest ones are anchors.
+    /// Completes a rotation once the `new` far link is up, by dropping the youngest other outbound far link.
+    /// Drops nothing unless enough links remain and the peer can spare the link. The oldest far links stay,
+    /// because they serve as anchors after a restart.
     fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         env.cx.stats.rotations += 1;
         if self.own_far_links(env.links) <= self.own_far_min(env.cx)

@@ -24,11 +24,12 @@ const DOUBLINGS_MAX: u32 = 6;
 /// Time after which one offense is forgiven (a guess).
 const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 
-/// Maximum number of active backoffs, and of expired ones that are remembered. At the limit, the entry that
-/// ends first is evicted.
+/// Maximum number of active backoffs. The same limit applies to the expired backoffs that are remembered. At
+/// the limit, the entry that ends first is evicted.
 const BACKOFFS_MAX: usize = 1024;
 
-/// For each node, the end of its backoff or the time of the next forgiveness, and its number of offenses.
+/// Maps a node to a deadline and its number of offenses. The deadline is the end of its backoff or, after
+/// that, the time when one offense is forgiven.
 type Offenses = BTreeMap<NodeId, (Time, u32)>;
 
 /// The peers in backoff, and the offense counts of peers whose backoff has ended.

@@ -20,7 +20,8 @@ pub enum Origination {
 
 /// A filter's decision on one message.
 ///
-/// A verdict without `Remote` also prevents serving the message later, by pull or digest.
+/// If the verdict does not allow forwarding, this node also does not serve the message later when a neighbor
+/// pulls it or compares digests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Verdict {
     /// Neither deliver the message locally nor forward it.

@@ -40,7 +40,7 @@ pub(crate) struct Revocations {
 enum News {
     /// The revocation is already known, expired or invalid.
     None,
-    /// The table is full of revocations that expire later.
+    /// The revocation was dropped, because the table is full of revocations that expire later.
     NoRoom,
     /// The revocation is new and must be forwarded. `instead` is set if it evicted one that expires earlier.
     Revoked { instead: bool },

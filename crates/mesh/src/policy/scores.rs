@@ -13,31 +13,34 @@ use crate::links::{Link, Links, PerLink};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Number of consecutive unanswered pulls for announced messages that gets a neighbor evicted. An honest
-/// neighbor sends the messages or reports them as gone.
+/// A neighbor is evicted after it leaves this many consecutive pulls unanswered for messages that it
+/// announced. An honest neighbor sends the messages or reports them as gone.
 const UNANSWERED_MAX: u32 = 4;
 
-/// Minimum time between the first and the last unanswered pull, which tolerates a brief outage (a guess).
+/// Minimum time that a neighbor's unanswered pulls must span before it is evicted. This tolerates a brief
+/// outage (a guess).
 const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 
-/// Minimum interval between evictions while no neighbor delivers, since the fault may be this node's. An
-/// eclipsed node must try about a dozen neighbors before one delivers. In simulated meshes of 300 with half
-/// of the nodes withholding, half of the runs initially lost messages at 1 s, and one in eight at 250 ms.
+/// Minimum interval between evictions while no neighbor delivers messages, since the fault may be this
+/// node's. It must be short, because an eclipsed node tries about a dozen neighbors before one delivers.
+///
+/// In simulated meshes of 300 in which half of the nodes withhold messages, half of the runs initially lost
+/// messages with an interval of 1 s. With 250 ms, one run in eight did.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the eager-push fallback lasts after a neighbor withheld a message (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
-/// A neighbor counts as delivering if it sent a message within this time of the latest traffic. After half of
-/// this time it is tested again where necessary.
+/// A neighbor counts as delivering if it sent a message at most this long before the mesh's latest traffic.
+/// After half of this time, this node tests it again with a pull if necessary.
 pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 
-/// How long score-based selection lasts after a neighbor withheld a message. Equal to that neighbor's first
-/// backoff.
+/// How long this node selects neighbors by their delivery scores after a neighbor withheld a message. Equal
+/// to the backoff after a first offense.
 pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
-/// Minimum number of neighbors that should have sent a message, so that the node does not rely on a single
-/// one.
+/// If fewer neighbors than this have ever sent a message, the node tests the others, so that it does not rely
+/// on a single one.
 const DELIVERERS_MIN: usize = 3;
 
 /// The delivery statistics of one neighbor.
@@ -83,7 +86,7 @@ pub(crate) struct PeerScores {
     peers: PerLink<PeerScore>,
     /// When any stream last advanced. Scores do not age while the mesh is silent.
     last_activity: Time,
-    /// When a neighbor that never sent a message last left a pull unanswered.
+    /// The last time that a pull went unanswered by a neighbor that has never sent a message.
     last_unanswered: Option<Time>,
     /// When a neighbor was last proven to withhold a message.
     last_withheld: Option<Time>,
@@ -94,7 +97,7 @@ pub(crate) struct PeerScores {
 /// The consequences of an unanswered pull.
 #[derive(Default)]
 pub(crate) struct Unanswered {
-    /// Whether score-based selection began, so that every neighbor should be tested.
+    /// Whether this started score-based neighbor selection. If so, the caller should test every neighbor.
     pub(crate) began_selecting: bool,
     /// Whether the neighbor must be dropped. Its backoff has already started.
     pub(crate) evict: bool,
@@ -138,7 +141,8 @@ impl Policy {
         (score.sent, score.unanswered) = (Some(now), UnansweredPulls::default());
     }
 
-    /// Records that a neighbor sent `count` duplicates, or a chunk if `count` is zero.
+    /// Records that a neighbor sent `count` duplicate messages. A `count` of zero records a chunk of a large
+    /// message.
     pub(crate) fn note_copies(&mut self, links: &Links, now: Time, id: LinkId, count: u64) {
         let Some(link) = links.get(id) else { return };
         let score = self.scores.peers.of_mut(link);
@@ -146,7 +150,7 @@ impl Policy {
         score.sent = Some(now);
     }
 
-    /// Records that a neighbor answered a test pull.
+    /// Records that a neighbor answered a pull that was sent to test it.
     pub(crate) fn note_test_passed(&mut self, links: &Links, id: LinkId) {
         let Some(link) = links.get(id) else { return };
         self.scores.peers.of_mut(link).unanswered = UnansweredPulls::default();

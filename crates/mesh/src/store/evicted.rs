@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Channels};
 
-/// Maximum number of evicted keys tracked, and of channels tracked once that is reached (a guess).
+/// Maximum number of evicted keys that are tracked (a guess). Beyond that only their channels are tracked, up
+/// to the same limit.
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]

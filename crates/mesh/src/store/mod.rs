@@ -31,8 +31,9 @@ use crate::context::StreamList;
 /// headers. Measured by `tests/mesh/memory.rs`.
 const ENTRY_OVERHEAD: usize = 160;
 
-/// Maximum share of retention, in eighths, for the latest values of keys. A small value from a full batch
-/// costs 3 KB, so the default holds 12,500 of them in addition to a full publish window of small batches.
+/// Maximum share of retention, in eighths, for the latest values of keys. A small value that came in a full
+/// batch costs 3 KB. The default retention therefore holds 12,500 such values, in addition to
+/// `publish_window_bytes` of small batches.
 const VALUES_EIGHTHS: usize = 5;
 
 /// Maximum number of streams listed in reply to a history request. Those with the newest messages are chosen
@@ -140,7 +141,7 @@ impl Store {
         self.kept
     }
 
-    /// Returns a lower bound on the bytes that an origin may fill before its batches are evicted.
+    /// Returns how many bytes an origin can store at least before its batches are evicted.
     pub(crate) fn room_for(&self, origin: NodeId) -> usize {
         let own = self.origins.get(&origin).copied().unwrap_or(0);
         let limit = self.limit - self.values.bytes();
@@ -152,7 +153,7 @@ impl Store {
         self.largest.iter().rev().take_while(move |(share, _)| *share >= bytes).map(|(_, origin)| origin)
     }
 
-    /// Stores a batch. Of two batches with the same first sequence number, the one with more payloads is
+    /// Stores a batch. If two batches have the same first sequence number, the one with more payloads is
     /// retained.
     pub(crate) fn keep(&mut self, stream: &StreamId, retained: Retained) {
         self.keep_values(stream, &retained);
@@ -186,17 +187,17 @@ impl Store {
         self.shrink();
     }
 
-    /// See [`Values::stamp`].
+    /// Returns the publish time for a new value of `key`. See [`Values::stamp`].
     pub(crate) fn value_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
         self.values.stamp(stream, key, wall_ms)
     }
 
-    /// See [`Values::own_stamp`].
+    /// Returns the minimum publish time for a value that already has a timestamp. See [`Values::own_stamp`].
     pub(crate) fn own_value_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         self.values.own_stamp(stream, key, wall_ms)
     }
 
-    /// See [`Values::note_publish_time`].
+    /// Records a publish time that later values of `key` must exceed. See [`Values::note_publish_time`].
     pub(crate) fn note_value_publish_time(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.values.note_publish_time(channel, key, published_ms);
     }
@@ -231,8 +232,8 @@ impl Store {
             .map(|(_, (_, retained))| retained)
     }
 
-    /// Returns the retained ranges that match a history request and, if requested, the end positions of the
-    /// channel's other streams.
+    /// Returns the retained ranges that match a history request. If the request asks for them, also returns
+    /// the last positions of the channel's other streams.
     pub(crate) fn history(
         &self,
         channel: &ChannelName,
@@ -361,7 +362,8 @@ impl Store {
         }
     }
 
-    /// Returns the earliest stored batch among the first batches of an origin's streams.
+    /// Returns the batch that was stored earliest, considering the first batch of each of an origin's
+    /// streams.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
         let (first, _) = self.rings.get(stream)?.batches.first_key_value()?;
@@ -404,8 +406,9 @@ impl Store {
     }
 }
 
-/// Returns, in their original order, the streams of the chains with the newest messages. A listing ends at
-/// the first stream beyond [`LISTED_MAX`], so older chains need not be read.
+/// Drops the streams that are too old to appear in a history reply, which lists at most [`LISTED_MAX`]
+/// streams. Adjacent streams for which `continues` holds are ranked together, by their newest message. The
+/// order of the streams is preserved.
 fn newest_chains<'a>(
     streams: &[(&'a StreamId, &'a Ring)],
     continues: impl Fn(&StreamId, &StreamId) -> bool,

@@ -1,8 +1,9 @@
 //! Merges several streams into one history, newest message first.
 //!
-//! The sort key is (publish time, origin, epoch, sequence), but stream order always holds: a message's time
-//! is capped at that of its successor, whatever the publisher's clock said. Chained streams, the epochs of
-//! one publisher, are ordered as one stream (docs/protocol.md section 4.11).
+//! The sort key is (publish time, origin, epoch, sequence). The order within a stream always holds, because a
+//! message's time is capped at that of the next message, whatever the publisher's clock said. The streams of
+//! one publisher's successive epochs can be chained, and are then ordered as one stream (docs/protocol.md
+//! section 4.11).
 
 use std::collections::BinaryHeap;
 

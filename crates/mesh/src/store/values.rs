@@ -18,11 +18,11 @@ use crate::context::lower_bound;
 /// Memory overhead of a value: three map entries and reference counts.
 const VALUE_OVERHEAD: usize = 384;
 
-/// Maximum number of values listed in reply to a request, most recently updated first (a guess: 8 MiB of
-/// history holds slightly more of the smallest values).
+/// Maximum number of values listed in reply to a request, most recently updated first (a guess). A history of
+/// 8 MiB holds slightly more than this even if the values are as small as possible.
 const LISTED_MAX: usize = 8192;
 
-/// Maximum number of keys for which only a publish time is stored: a few MiB.
+/// Maximum number of keys for which the cache holds only a publish time and no value. They take a few MiB.
 const UNSTORED_MAX: usize = 16_384;
 
 /// The latest message with a given key.
@@ -40,8 +40,8 @@ impl Value {
         self.retained.batch.memory_bytes() + key.len() + VALUE_OVERHEAD
     }
 
-    /// Returns whether a message supersedes this value. The order is total, and the same as in the message
-    /// store.
+    /// Returns whether a message supersedes this value. Values are totally ordered, in the same way as in the
+    /// message store.
     fn is_before(&self, stream: &StreamId, sequence: Sequence, batch: &Batch) -> bool {
         if self.stream == *stream {
             return self.sequence < sequence;
@@ -140,16 +140,17 @@ impl Values {
         wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
     }
 
-    /// Returns the minimum publish time for a value that was stamped in advance: that of its publisher's
-    /// previous value. A value from an earlier epoch counts only if it is ahead of the clock, since it may
-    /// otherwise be the later write.
+    /// Returns the minimum publish time for a value that already has a timestamp. This is the time of the
+    /// same publisher's previous value for the key. A previous value from an earlier epoch counts only if its
+    /// time is after `wall_ms`, because otherwise it may really be the later write.
     pub(super) fn own_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         let known =
             self.value_of(&stream.channel, key).filter(|known| known.stream.origin == stream.origin)?;
         Some(known.published_ms()).filter(|ms| known.stream.epoch == stream.epoch || *ms > wall_ms)
     }
 
-    /// Records a publish time that later values of a key must exceed, even if that value is not stored.
+    /// Records the publish time of a value that this node may not store. Later values of the key must exceed
+    /// it.
     pub(super) fn note_publish_time(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         if self.value_of(channel, key).is_some_and(|known| known.published_ms() >= published_ms) {
             return;

@@ -45,7 +45,7 @@ impl<'a> Retention<'a> {
     }
 
     /// Iterates over the latest values of `channels` in (channel, key) order, starting after `after`. Each
-    /// batch has one body.
+    /// batch contains only the payload of that value.
     pub fn values(
         self,
         channels: &Channels,
