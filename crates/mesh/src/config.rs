@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn within_default_budget_matches_default_config() {
+    fn memory_budget_of_128_mib_gives_the_default_config() {
         assert_eq!(Config::default().within(128 << 20), Config::default());
         assert_eq!(Config::default().within(16 << 20).validate(), Ok(()));
         let text = Config::default().within(8 << 20).validate().unwrap_err().to_string();

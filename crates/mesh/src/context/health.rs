@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_timers_raise_the_score_and_it_decays() {
+    fn late_timers_raise_the_health_score_temporarily() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut health = Health::default();
         assert_eq!(health.factor(at(0)), 1);

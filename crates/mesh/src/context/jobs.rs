@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn record_jobs_are_deduplicated_and_capped_at_half() {
+    fn member_records_use_at_most_half_of_the_verify_jobs() {
         let record = |node: u8, epoch: u64, signature: u8| {
             let (node, epoch) = (NodeId::from_bytes([node; 32]), Epoch::new(epoch).unwrap());
             let facts = MemberFacts::new(node, epoch, 0, MemberName::default());

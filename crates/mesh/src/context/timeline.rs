@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn thinning_error_is_safe_and_proportional_to_age() {
+    fn dropped_checkpoints_cause_an_error_proportional_to_age() {
         let end = 3_600_000;
         let timeline = timeline((1..=end).step_by(20));
         assert_eq!(timeline.checkpoints.len(), CHECKPOINTS_MAX);
@@ -152,13 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn thinning_preserves_the_end_of_an_earlier_burst() {
+    fn checkpoint_at_the_end_of_an_earlier_burst_is_retained() {
         let timeline = timeline((1..=1000).chain(5000..6000));
         assert_eq!(timeline.before(Moment::at(time(3000))).get(), 1000);
     }
 
     #[test]
-    fn ages_carry_over_to_a_clock_that_started_later() {
+    fn timeline_transfers_to_a_node_whose_clock_started_later() {
         let sender = timeline([1000, 9000].into_iter());
         let mut receiver = Timeline::default();
         receiver.merge(time(2000), &sender.export(time(10_000), Sequence::new(9000).unwrap()));

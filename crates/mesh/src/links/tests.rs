@@ -31,7 +31,7 @@ impl Links {
 }
 
 #[test]
-fn link_drains_until_both_lanes_finish_and_keeps_the_first_reason() {
+fn disconnected_link_drains_until_both_data_lanes_finish() {
     let (mut cx, mut links) = (Context::for_tests(), Links::default());
     let id = links.add_neighbor(&mut cx, 1);
     assert!(links.begin_draining(&mut cx, Time::ZERO, id, DisconnectReason::LeavingMesh));
@@ -42,7 +42,7 @@ fn link_drains_until_both_lanes_finish_and_keeps_the_first_reason() {
 }
 
 #[test]
-fn per_link_state_is_separate_and_reads_as_default_once_removed() {
+fn removing_per_link_state_resets_only_that_link() {
     let (mut cx, mut links) = (Context::for_tests(), Links::default());
     let ids = [2, 1, 3].map(|n| links.add_neighbor(&mut cx, n));
     let mut state = PerLink::<u64>::default();

@@ -507,7 +507,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn statements_are_ranked_by_epoch_incarnation_and_status() {
+    fn member_updates_are_ranked_by_epoch_incarnation_and_status() {
         use MemberStatus::{Alive, Failed, Left};
         let mut members = members(10);
         let mut check = |epoch, incarnation, status, expected, alive| {
@@ -532,7 +532,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn first_record_is_a_join_and_higher_epoch_a_return() {
+    fn higher_epoch_of_a_known_member_counts_as_a_return() {
         let mut members = members(10);
         let mut apply = |epoch| members.apply(member(epoch, 0, MemberStatus::Alive), false, Time::ZERO);
         assert_eq!((apply(1), apply(2), apply(3)), (Change::Up, Change::Back, Change::Back));
@@ -585,7 +585,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn finer_level_is_rejected_if_neighbors_overfill_it() {
+    fn sample_does_not_grow_if_neighbors_would_overfill_it() {
         let mut members = members(4);
         for n in 0..12 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), true, Time::ZERO);
@@ -599,7 +599,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn tombstones_are_bounded_and_changes_rate_limited() {
+    fn member_churn_is_limited_in_memory_and_forwarding_rate() {
         let mut members = members(8);
         for n in 0..1000 {
             members.apply(of(id(n), 1, 0, MemberStatus::Left), false, Time::ZERO);

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn opener_announces_first_and_skips_informed_peers() {
+    fn link_opener_announces_first_to_peers_without_the_record() {
         let mut rumors = Rumors::default();
         rumors.add(node(1), at(0), vec![]);
         rumors.add(node(2), at(100), vec![OURS]);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn rumors_and_pulls_are_bounded_and_pulls_retried() {
+    fn pending_rumors_and_pulls_stay_within_their_limits() {
         let mut rumors = Rumors::default();
         for n in 0..10_000_u64 {
             let mut id = [0; 32];
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn full_push_budget_is_exhausted_and_refills() {
+    fn pushes_to_all_neighbors_are_rate_limited() {
         let mut rumors = Rumors::default();
         assert_eq!((0..100).filter(|_| rumors.take_full_push_token(at(0))).count(), FULL_PUSH_BURST);
         assert_eq!((0..100).filter(|_| rumors.take_full_push_token(at(600))).count(), 3);

@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn unchanged_table_stalls_until_the_limit() {
+    fn table_that_stops_growing_is_stalled_until_the_timeout() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(3)), Progress::Advancing);
         assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(3)), Progress::Stalled);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_requested_link_may_send_many_departed_members() {
+    fn only_the_asked_neighbor_may_send_many_departed_members() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_requested(Time::ZERO, ESTABLISHED);
         assert!(!snapshot.admit_departed(ANOTHER.link));

@@ -28,7 +28,7 @@ impl Membership {
 }
 
 #[test]
-fn suspect_without_a_vouch_is_reported_as_failed() {
+fn suspect_is_reported_as_failed_if_no_member_links_to_it() {
     let mut lower = lower();
     let mut membership = Membership::new(&lower.cx, NonZeroU32::MIN);
     let env = &mut membership_env!(lower);

@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_member_backs_off_and_left_one_is_not_dialed() {
+    fn dead_member_is_redialed_with_backoff_unless_it_left() {
         let mut rng = Rng::fork([0; 32], 0);
         let mut reservoir = Reservoir::new(&mut rng);
         reservoir.remember(&record(1), Time::ZERO);

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trial_budget_allows_a_burst_and_refills_slowly() {
+    fn trial_link_rate_limit_refills_slowly_after_a_burst() {
         use crate::context::TokenBucket;
 
         let mut trials = TokenBucket::default();

@@ -38,7 +38,7 @@ fn knowing(members: u8) -> (Overlay, Lower) {
 }
 
 #[test]
-fn probed_member_is_wanted_below_the_low_limit() {
+fn node_with_too_few_neighbors_keeps_a_liveness_link() {
     let (mut overlay, mut lower) = knowing(1);
     let env = &mut overlay_env!(lower);
     overlay.probe_liveness(env, Time::ZERO);

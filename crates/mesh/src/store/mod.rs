@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn full_listing_has_newest_streams_and_ends_of_others() {
+    fn history_over_the_stream_limit_lists_the_newest_streams() {
         let mut store = Store::new(1 << 24);
         let streams: Vec<StreamId> = (1..=2 * LISTED_MAX as u64)
             .map(|n| StreamId { epoch: Epoch::new(n).unwrap(), ..stream(1) })
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_batch_with_more_payloads_is_retained() {
+    fn duplicate_batch_replaces_one_with_fewer_payloads() {
         let mut ring = Store::new(1 << 20);
         let full = retained(1, &[10, 10]);
         let withheld = full.batch.withhold(|s| s == seq(1)).unwrap();

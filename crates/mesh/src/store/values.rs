@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn unstored_value_raises_the_timestamp_of_its_key() {
+    fn new_value_is_stamped_after_a_known_but_unstored_value() {
         let mut values = Values::new(1 << 20);
         values.note_publish_time(&stream(1).channel, b"a", 50);
         assert_eq!([b"a", b"b"].map(|key| values.stamp(&stream(1), key, 10)), [51, 10]);

@@ -15,7 +15,7 @@ fn key(n: u8) -> CandidateKey {
 }
 
 #[test]
-fn failure_backs_off_and_new_address_resets_backoff() {
+fn new_address_resets_the_backoff_after_a_failed_dial() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     candidates.add(candidate(1), Source::Referral, Time::ZERO, &mut rng);
@@ -67,7 +67,7 @@ fn address_limit_retains_the_last_good_address() {
 }
 
 #[test]
-fn view_of_proven_or_dialing_entries_stays_bounded() {
+fn view_stays_bounded_when_all_entries_worked_or_are_dialed() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(64, 8);
     for n in 1..=8 {
@@ -103,7 +103,7 @@ fn failures_remove_referrals_but_not_resolver_entries() {
 }
 
 #[test]
-fn failed_referral_in_full_view_is_shunned_temporarily() {
+fn failed_referral_is_ignored_for_a_while_if_the_view_is_full() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 8);
     for n in 1..=8 {
@@ -141,7 +141,7 @@ fn full_view_evicts_the_entry_with_most_failures() {
 }
 
 #[test]
-fn referral_flood_does_not_evict_proven_entries() {
+fn referral_flood_does_not_evict_candidates_that_worked() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(16, 16);
     for n in 1..=16 {
@@ -207,7 +207,7 @@ fn unanswered_dial_is_hedged_after_a_delay() {
 }
 
 #[test]
-fn promoted_referrals_respect_the_resolver_limit() {
+fn referral_returned_by_a_resolver_counts_against_its_limit() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 2);
     for n in 1..=4 {
