@@ -29,7 +29,7 @@ const VARIABLE: &str = "PEERCHANNEL_PASSWORD";
 pub(crate) enum Credential {
     /// No credential: anyone who knows the mesh name can join.
     Open,
-    /// An admitting ticket, which is passed among the resolvers.
+    /// A ticket that grants admission. The ticket itself is passed to the library as a resolver.
     Ticket,
     /// The mesh's password.
     Password(Secret),
@@ -78,7 +78,8 @@ impl Credential {
     }
 }
 
-/// Returns the tickets among the resolvers. Malformed ones are skipped here and reported when used.
+/// Returns the tickets among the resolver options. Skips malformed tickets, which are reported later, when
+/// joining.
 fn tickets(options: &MeshOptions) -> impl Iterator<Item = Ticket> {
     options.resolver.iter().filter_map(|uri| uri.parse().ok())
 }
@@ -135,8 +136,8 @@ async fn password(mesh: &str, options: &MeshOptions, stop: &mut Stop) -> Result<
     }
 }
 
-/// Prompts for the password. The prompt cannot be cancelled, so it runs on a blocking thread, and the
-/// terminal settings are restored here if a signal arrives.
+/// Prompts for the password. The prompt cannot be cancelled, so it runs on a blocking thread. If a signal
+/// arrives, this function restores the terminal settings.
 async fn ask(mesh: &str, stop: &mut Stop) -> Result<Zeroizing<String>, Failure> {
     let terminal = terminal::State::save();
     let text = format!("Password for {mesh}: ");

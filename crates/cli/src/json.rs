@@ -70,7 +70,7 @@ pub(crate) enum Line {
         addr: Option<SocketAddr>,
         detail: String,
     },
-    /// This node admitted a peer by a ticket; `left` is the number of remaining uses.
+    /// This node admitted a peer that presented a ticket; `left` is the number of remaining uses.
     AdmittedByTicket {
         node: String,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -82,7 +82,7 @@ pub(crate) enum Line {
     ResolverFailed { resolver: String, detail: String },
     /// A failed resolver answers again.
     ResolverRecovered { resolver: String },
-    /// The node did not run for a while: sleep, or a stopped process.
+    /// The node was not running for a while, because the machine slept or the process was stopped.
     Paused { lasted_ms: u64 },
     /// The machine lost the address that this node listens on, so the node is unreachable.
     ListenAddressLost { addr: SocketAddr, detail: String },
@@ -117,7 +117,7 @@ pub(crate) enum Line {
     MemberDown { node: String, name: String, reason: &'static str },
     /// A member's certificate is not accepted any more.
     Expelled { node: String, name: String, reason: &'static str, detail: String },
-    /// The mesh's password changed, or the former one is not accepted any more.
+    /// The mesh's password changed, or the previous password expired.
     Password {
         state: &'static str,
         // How long the previous password is still accepted, in ms.
@@ -167,7 +167,7 @@ pub(crate) enum Line {
     },
     /// Own messages that no neighbor acknowledged before the mesh was left: they may be lost.
     Uncommitted { channel: String, epoch: u64, first: u64, last: u64 },
-    /// Messages in this node's custody that no other member took before it left.
+    /// This node left while it was custodian of these messages, and no other member took them over.
     HandoffFailed { channel: String, from: String, epoch: u64, first: u64, last: u64 },
     /// Messages may be missing, although no gap identifies them.
     Incomplete { channel: Option<String>, reason: &'static str, detail: String },

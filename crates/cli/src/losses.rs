@@ -10,7 +10,7 @@ use crate::output::tell;
 /// Minimum interval between warnings. Stdout has every loss report, and the final error has their total.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long received messages may wait for the reader after a signal.
+/// How long the command waits, after a signal, for the reader of stdout to take the remaining messages.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
@@ -23,8 +23,8 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
-    /// Creates a tracker that warns of every loss without rate limiting, for output formats that omit loss
-    /// reports.
+    /// Creates a tracker that warns of every loss, without rate limiting. It is for output formats that omit
+    /// loss reports.
     pub(crate) fn unthrottled() -> Self {
         Self { is_unthrottled: true, ..Self::default() }
     }

@@ -1,7 +1,7 @@
 //! `--metrics`: serves the library's metrics over HTTP in the Prometheus text format.
 //!
-//! The format is one line per value and only one page is served, so this is implemented here: the usual
-//! exporter and its HTTP stack would add thirty crates.
+//! This module implements the endpoint itself, because the usual exporter and its HTTP stack would add thirty
+//! crates. The task is small: one page, with one line per value.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -24,8 +24,8 @@ use crate::output::tell;
 /// Maximum size of a request head, in bytes. A scraper never sends more.
 const HEAD_MAX: usize = 8 * 1024;
 
-/// Timeout for a request and its response. A scraper gives up after 10 s, and must not be starved by idle
-/// connections.
+/// Timeout for a request and its response. It is short so that idle connections cannot starve a scraper,
+/// which gives up after 10 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of concurrent requests. Further connections wait in the listen backlog.

@@ -14,7 +14,8 @@ use crate::refusals::explained;
 /// Number of distinct notes remembered for deduplication. Older ones may be repeated.
 const REPORTED_MAX: usize = 64;
 
-/// Maximum number of members and of former neighbors tracked. Beyond it, a note may be missed or spurious.
+/// Maximum number of members, and of former neighbors, that are tracked. Beyond the limit, a notice to the
+/// user may be missing or spurious.
 const NODES_MAX: usize = 1024;
 
 /// Selects the events worth reporting, and suppresses repeats while the node retries.
@@ -193,8 +194,8 @@ impl Notes {
         self.present.values().all(|name| name.as_str().is_empty())
     }
 
-    /// Returns a note about a node with a foreign credential, once per IP address, since a node can use a new
-    /// key for each attempt.
+    /// Returns a notice about a node with a different credential. Each IP address is reported only once,
+    /// since such a node can use a new key for each attempt.
     fn foreign_node_note(&mut self, address: IpAddr, reason: &Refusal) -> Option<String> {
         let text = match (foreign(reason), reason) {
             (Some(what), _) => format!("a node at {address} has {what}"),
@@ -213,8 +214,11 @@ impl Notes {
         Some(text)
     }
 
-    /// Returns whether a failed dial is worth reporting. While this node is offline, every configured address
-    /// is; afterwards, only named members and configured addresses that never answered are.
+    /// Returns whether a failed dial is worth reporting to the user. These targets are reported:
+    ///
+    /// * a current member that has a name;
+    /// * an address that never belonged to a neighbor, if the node id is unknown;
+    /// * while this node is offline, a non-member that was never a neighbor.
     fn should_report_unreachable(&self, node: Option<NodeId>, address: Option<SocketAddr>) -> bool {
         match node.or_else(|| self.addresses.get(&address?).copied()) {
             Some(node) => self

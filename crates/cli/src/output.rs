@@ -17,7 +17,7 @@ const LINES_MAX: usize = 1024;
 /// Maximum number of bytes queued for stdout: a few of the largest messages (a guess).
 const BYTES_MAX: u32 = 8 << 20;
 
-/// How long to wait at exit for a stalled reader.
+/// How long to wait at exit for the reader of stdout to take the queued lines.
 const FINISH_TIME: Duration = Duration::from_millis(300);
 
 /// Interval between checks for a closed stdout: responsive for the user, and cheap.
@@ -36,7 +36,7 @@ pub(crate) struct Lines {
     hung_up: fn() -> bool,
 }
 
-/// Resolves when everything was written.
+/// A handle for waiting until the writer thread has written all queued lines.
 #[derive(Debug)]
 pub(crate) struct Written(oneshot::Receiver<io::Result<()>>);
 
@@ -70,7 +70,7 @@ impl Lines {
         self.bytes(line.into_bytes()).await
     }
 
-    /// Like [`line`](Self::line), with exactly these bytes.
+    /// Like [`line`](Self::line), but queues raw bytes and appends no newline.
     pub(crate) async fn bytes(&self, bytes: Vec<u8>) -> Result<(), Closed> {
         let size = u32::try_from(bytes.len()).unwrap_or(BYTES_MAX).min(BYTES_MAX);
         let capacity = self.capacity.clone().acquire_many_owned(size).await.map_err(|_| Closed)?;
@@ -137,7 +137,7 @@ pub(crate) fn say(text: &str) -> Result<(), Failure> {
     write_all(format!("{text}\n").as_bytes())
 }
 
-/// Like [`say`], with exactly these bytes.
+/// Like [`say`], but writes raw bytes and appends no newline.
 pub(crate) fn write_all(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| unwritable(&error))

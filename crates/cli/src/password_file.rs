@@ -22,8 +22,8 @@ pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 /// Number of consecutive checks that must find the file missing before a warning.
 const MISSING_CHECKS_MAX: u32 = 3;
 
-/// Period in which rewriting the same password counts as part of one change, since tools may write a file
-/// twice.
+/// Period after a password change in which another write of the same password is ignored, since tools may
+/// write a file twice. A later write ends the period in which the old password is accepted.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// A password file and its last seen metadata.
@@ -38,16 +38,18 @@ pub(crate) struct PasswordFile {
 type Stamp = (SystemTime, u64, (i64, i64));
 
 impl PasswordFile {
-    /// Records the state of the options' password file; call this before reading it. Returns `None` unless it
-    /// is a regular file, since a pipe is read only once.
+    /// Records the metadata of the `--password-file`. Call this before reading the file. Returns `None`
+    /// unless it is a regular file, since a pipe can be read only once.
     pub(crate) fn of(options: &MeshOptions) -> Option<Self> {
         let path = options.password_file.clone()?;
         let stamp = std::fs::metadata(&path).ok().filter(Metadata::is_file).map(|facts| stamp(&facts))?;
         Some(Self { path, overlap: options.password_overlap.unwrap_or(OVERLAP), stamp, taken: None })
     }
 
-    /// Applies a new password. Rewriting the same new password later signals that all members have it, and
-    /// ends the overlap at once.
+    /// Applies a new password; the old one stays valid for the overlap period.
+    ///
+    /// If the operator later writes the same new password again, the overlap ends at once. The second write
+    /// signals that all members have the new password.
     async fn change(
         &mut self,
         mesh: &Mesh,

@@ -1,4 +1,5 @@
-//! Detects permanent admission failures, which this node's own credential causes and retrying cannot fix.
+//! Detects permanent admission failures: those caused by this node's own credential, which retrying cannot
+//! fix.
 
 use std::time::Duration;
 
@@ -9,15 +10,15 @@ use tokio::time::{Instant, sleep_until};
 /// credential must not make this one give up.
 pub(crate) const REFUSED_GRACE: Duration = Duration::from_secs(1);
 
-/// The grace period when members other than the inviter refuse a ticket. The inviter may take as long as a
-/// dial timeout to answer.
+/// How long a node waits for the inviter after other members have refused its ticket. The inviter may take as
+/// long as a dial timeout to answer.
 const INVITER_GRACE: Duration = Duration::from_secs(6);
 
 /// The message for a refused password.
 pub(crate) const WRONG_PASSWORD: &str = "wrong password for this mesh";
 
-/// For a permanent refusal, returns the grace period in which another peer may still admit this node, and the
-/// remedy.
+/// Returns a grace period and a remedy if `reason` is a permanent refusal. During the grace period, another
+/// peer may still admit this node.
 fn advice(reason: &Refusal) -> Option<(Duration, String)> {
     let (grace, text) = match reason {
         Refusal::BadCredential => (REFUSED_GRACE, format!("{WRONG_PASSWORD}: ask a member for it")),
@@ -71,7 +72,8 @@ pub(crate) struct RefusalTracker {
 }
 
 impl RefusalTracker {
-    /// Records an event. Returns whether it is a permanent refusal, which the caller should not report yet.
+    /// Records an event. Returns whether it is a permanent refusal. The caller should not report such a
+    /// refusal yet, since another peer may still admit this node.
     pub(crate) fn note(&mut self, event: &MeshEvent) -> bool {
         match event {
             MeshEvent::Online => *self = Self { admitted: true, ..Self::default() },
@@ -94,7 +96,8 @@ impl RefusalTracker {
         false
     }
 
-    /// Waits until a permanent refusal is final, and returns its explanation.
+    /// Waits until the grace period of a permanent refusal has expired, and returns the refusal's
+    /// explanation.
     pub(crate) async fn final_refusal(&self) -> String {
         match &self.verdict {
             Some((due, why)) => {
@@ -105,7 +108,7 @@ impl RefusalTracker {
         }
     }
 
-    /// Returns the best explanation so far.
+    /// Returns the best available explanation of why this node has not been admitted.
     pub(crate) fn why(&self) -> Option<&str> {
         self.verdict.as_ref().map(|(_, why)| why).or(self.hint.as_ref()).map(String::as_str)
     }

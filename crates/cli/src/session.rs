@@ -45,7 +45,8 @@ pub(crate) async fn join(
     join_as(Role::Custodian, mesh, options, settings, stop).await
 }
 
-/// Joins as a transient member without a message store, since a configured store belongs to another command.
+/// Joins as a short-lived member (`Role::Transient`). Ignores any configured message store, which belongs to
+/// another command.
 pub(crate) async fn visit(
     mesh: Option<&str>,
     options: MeshOptions,
@@ -242,7 +243,8 @@ pub(crate) fn checked_config(options: &MeshOptions) -> Result<Config, Failure> {
     }
 }
 
-/// Suggests the nearest limits that work, keeping the highest one that was set.
+/// Builds the usage error for invalid neighbor limits. It suggests the nearest valid limits, and prefers the
+/// user's `max` to `ideal`, and `ideal` to `min`.
 fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Failure {
     const MOST: usize = 64;
     let flags =
@@ -261,8 +263,9 @@ pub(crate) async fn leave(mesh: &Mesh) {
     leave_as_consumer(mesh, |_| false).await;
 }
 
-/// Like [`leave`], but does not warn about channels that this process `consumed`, unless a suspended or
-/// failed member may lack their messages: the last subscriber of a mesh has done its job.
+/// Like [`leave`], but omits the warning for channels that this process `consumed`, because the last
+/// subscriber of a mesh needs no successor. It still warns if a member is suspended or has failed, since that
+/// member may lack the messages.
 pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelName) -> bool) {
     let members = mesh.members().await.unwrap_or_default();
     let absent = members

@@ -24,7 +24,7 @@ impl Stop {
         Ok(Self { receiver })
     }
 
-    /// Waits for a shutdown request, and returns immediately ever after. Cancel safe.
+    /// Waits for a shutdown request. Returns immediately if one has already arrived. Cancel safe.
     pub(crate) async fn requested(&mut self) {
         if self.receiver.wait_for(|stop| *stop).await.is_err() {
             // The signal task never ends before a signal, so pending is the safe fallback.
@@ -60,7 +60,8 @@ impl Signals {
     }
 }
 
-/// Returns whether SIGHUP appears to be ignored, which installing a handler would undo.
+/// Returns whether SIGHUP appears to be ignored, as under `nohup`. Installing a handler would then make the
+/// signal stop the process.
 #[cfg(unix)]
 fn is_under_nohup() -> bool {
     use std::io::IsTerminal as _;

@@ -15,7 +15,8 @@ pub(crate) async fn unsent(mesh: &Mesh, to: NodeId, error: &DirectError) -> (&'s
     explain(error, known.map(|member| (member.status, member.suspended)))
 }
 
-/// Explains an error by the recipient's status, but only if the recipient was unreachable or unknown.
+/// Returns the reason code and text for `error`. If the recipient was unreachable or unknown, its member
+/// status gives a more specific explanation.
 fn explain(error: &DirectError, receiver: Option<(MemberStatus, bool)>) -> (&'static str, String) {
     let missed = matches!(
         error,

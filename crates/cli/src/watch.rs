@@ -40,8 +40,8 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option
     }
 }
 
-/// Time without any member after which a note is printed. Most meshes are found within a second, and
-/// multicast and directory lookups have finished by then.
+/// Time without any member after which the command prints a notice. Multicast and directory lookups have
+/// finished by then, and most meshes are found within a second.
 pub(crate) const ALONE_TIME: Duration = Duration::from_secs(10);
 
 /// Resolves if no member is found within [`ALONE_TIME`], and otherwise never.

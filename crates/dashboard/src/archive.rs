@@ -28,18 +28,18 @@ pub struct Archive {
     pub report: Option<ArchiveReport>,
 }
 
-/// Why an archive needs attention. `Display` completes "the archive …".
+/// Why an archive needs attention. The `Display` text is a phrase that can follow the words "the archive".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ArchiveProblem {
-    /// No active member runs the archive's store.
+    /// No active member is running this archive.
     Absent,
     /// The archive's member does not answer.
     Unreachable,
     /// The archive cannot write to its store.
     Failing,
-    /// Data lost to damage is still missing.
+    /// The store was damaged, and some of the lost data has not been recovered.
     Damaged,
 }
 
@@ -47,11 +47,11 @@ pub enum ArchiveProblem {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ArchiveReport {
-    /// The first retention rules, in order.
+    /// The archive's retention rules, in order. A long list is truncated.
     pub rules: Vec<ArchiveRule>,
     /// Number of further rules omitted from `rules`.
     pub omitted_rules: u64,
-    /// Bytes that count against the limits of all rules.
+    /// Stored bytes that count against a retention limit, summed over all rules.
     pub bytes: u64,
     /// The sum of the rules' limits, in bytes.
     pub bytes_max: u64,
@@ -63,7 +63,7 @@ pub struct ArchiveReport {
     pub messages: u64,
     /// Number of latest values, including deletions.
     pub values: u64,
-    /// Number of times that damage was found.
+    /// Number of times that the archive has found damage in its store.
     pub damage_count: u64,
     /// Messages lost to damage and still missing.
     pub damaged_messages: u64,
@@ -83,9 +83,9 @@ pub struct ArchiveReport {
 pub struct ArchiveRule {
     /// The pattern of the channels that the rule retains; `None` for all. Untrusted text.
     pub pattern: Option<String>,
-    /// Bytes that count against the limit.
+    /// Stored bytes that count against `bytes_max`.
     pub bytes: u64,
-    /// The limit in bytes.
+    /// The rule's size limit, in bytes.
     pub bytes_max: u64,
     /// The age limit in ms.
     pub age_max_ms: Option<u64>,
@@ -103,7 +103,8 @@ impl Archive {
     }
 }
 
-/// Returns the page's key for an archive: its store id, or else its node id.
+/// Returns the key by which the web page identifies an archive: its store id, or its node id if it has no
+/// store id.
 pub(crate) fn key(store: Option<StoreId>, node: NodeId) -> String {
     store.map_or_else(|| node.to_string(), |store| store.to_string())
 }

@@ -1,4 +1,5 @@
-//! Accepting HTTP connections, within limits that hold before any token is checked.
+//! Accepts HTTP connections, and limits their number and idle time. These limits apply before the access
+//! token is checked.
 
 use std::convert::Infallible;
 use std::time::Duration;

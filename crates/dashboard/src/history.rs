@@ -1,4 +1,4 @@
-//! One bounded page of history or of latest values, read through a short-lived subscription.
+//! Reads a bounded page of a channel's history or latest values, through a short-lived subscription.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,16 +14,17 @@ use crate::traffic::Preview;
 /// Maximum number of rows per page: a few hundred kB of previews.
 const ROWS_MAX: usize = 500;
 
-/// Maximum number of distinct warnings per page, which exceeds the number of reasons for an incomplete
-/// history.
+/// Maximum number of distinct warnings per page of history. There are fewer possible reasons for an
+/// incomplete history than this.
 const WARNINGS_MAX: usize = 16;
 
-/// Timeout for reading a page. It covers the 3 s that a replay allows an unresponsive source, with retries.
+/// Timeout for reading a page of history. A replay waits 3 s for an unresponsive source, and this leaves time
+/// for retries.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
 pub(crate) struct Query {
-    /// A pattern or, if it is not a valid one, a channel's name.
+    /// A channel pattern. Text that is not a valid pattern is taken as a channel name.
     channel: String,
     #[serde(flatten)]
     view: View,
@@ -34,7 +35,7 @@ pub(crate) struct Query {
 enum View {
     /// The newest messages.
     Last,
-    /// The oldest messages within this age.
+    /// The oldest messages published in the last `age_ms` milliseconds.
     Since { age_ms: u64 },
     /// The latest value of each key.
     Values,

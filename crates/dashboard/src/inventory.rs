@@ -1,4 +1,5 @@
-//! The archives that a survey has seen, including those that the member table has dropped. No I/O.
+//! Tracks the archives that the dashboard has seen, including those that are no longer in the member table.
+//! Performs no I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! The event log of the page: joins, failures, partitions, slow members and losses.
+//! The event log of the web page: joins, failures, partitions, slow members and losses.
 //!
-//! A partition is detected in two ways. The observer may reach all members and find that their link graph is
-//! disconnected. More often it is on one side, and sees the members of the other side fail together.
+//! The dashboard detects a partition in two ways. Its node may reach all members and find that their link
+//! graph is disconnected. More often its node is on one side of the partition, and sees the members of the
+//! other side fail together.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,11 +18,11 @@ use crate::topology::{Topology, label};
 /// Number of recent events retained for newly connected pages.
 const EVENTS_MAX: usize = 200;
 
-/// Quiet period that ends a burst of failures or recoveries, which is logged as one incident.
+/// Time without further failures or recoveries that ends a burst of them. A burst is logged as one incident.
 const BURST_GAP: Duration = Duration::from_secs(4);
 
-/// Maximum number of losses, and of slow members, logged individually per second. They come in bursts, which
-/// must not push failures out of the log.
+/// Maximum number of message losses logged individually per second; the same limit applies to slow members.
+/// Both come in bursts, which must not push member failures out of the log.
 const DIGEST_MAX: usize = 3;
 
 /// Maximum number of member epochs remembered, to distinguish a partitioned member from a restarted one.
@@ -149,7 +150,7 @@ impl Journal {
         self.losses.add(publisher, text);
     }
 
-    /// Logs what has changed since the last topology.
+    /// Logs the changes between the previous topology snapshot and `topology`.
     pub(crate) fn topology(&mut self, now: Instant, topology: &Topology) {
         if let Some(count) = self.failures.end(now) {
             let text = format!("{count} members failed together: a network partition, or a common cause");
@@ -158,7 +159,8 @@ impl Journal {
         if let Some(count) = self.returns.end(now) {
             self.log(Kind::Healed, None, &format!("a partition healed: {count} members are back"));
         }
-        // Reports are taken at different moments, so a count has to hold for two topologies.
+        // Members report at different moments, so log a partition count only if two consecutive snapshots
+        // agree.
         let (logged, last) = self.partitions;
         let confirmed = if topology.partitions == last { last } else { logged };
         self.partitions = (confirmed, topology.partitions);

@@ -53,8 +53,8 @@ impl Update {
     }
 }
 
-/// Publishes updates, the first immediately, until the node leaves the mesh. `dismissals` carries the keys of
-/// retired archives.
+/// Sends page updates to `updates` until the node leaves the mesh. The first update is sent immediately.
+/// `dismissals` receives the keys of absent archives that the user has dismissed.
 pub(crate) async fn monitor(
     mesh: Mesh,
     updates: watch::Sender<Option<Arc<Update>>>,

@@ -15,8 +15,8 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum backoff after failed requests, each of which costs a dial or an admission.
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 
-/// A task that polls one member until this handle is dropped or the member reports that it has no
-/// diagnostics.
+/// A handle to the task that polls one member. The task ends when the handle is dropped, or when the member
+/// reports that it has no diagnostics.
 pub(crate) struct Poll {
     task: JoinHandle<()>,
     readings: watch::Receiver<Readings>,

@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use crate::clock::per_second;
 use crate::topology::{Counters, Rates, ReportState};
 
-/// Maximum age of a current report. Beyond it, the member has missed two polls and counts as unreachable.
+/// Age at which a member's report becomes stale. The member has then missed two polls and counts as
+/// unreachable.
 const FRESH: Duration = Duration::from_millis(3500);
 
 /// The outcome of polling one member.
@@ -46,7 +47,8 @@ impl Readings {
         }
     }
 
-    /// Returns whether a snapshot needs no further polls: there are two reports or a failure.
+    /// Returns whether this member needs no further polls for a snapshot: it has sent two reports, or a poll
+    /// has failed.
     pub(crate) const fn is_settled(&self) -> bool {
         self.previous.is_some() || self.failure.is_some()
     }
@@ -88,7 +90,7 @@ impl Readings {
         (rate(|link| link.bytes_out), rate(|link| link.bytes_in))
     }
 
-    /// Returns the reason if the member's own reports show that it is slow.
+    /// Returns why the member is slow, if its own reports show that it is.
     pub(crate) fn slowness(&self, now: Instant) -> Option<&'static str> {
         let report = self.report(now)?;
         if self.rate(|report| Some(report.dropped)).is_some_and(|rate| rate > 0.0) {

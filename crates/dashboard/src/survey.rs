@@ -1,4 +1,4 @@
-//! Collecting a [`Topology`]: which members are polled, and how their reports are combined.
+//! Collects a [`Topology`]: selects the members to poll, and combines their diagnostics reports.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,20 +12,21 @@ use crate::poll::{INTERVAL, Poll};
 use crate::readings::Readings;
 use crate::topology::{Link, Member, MemberState, ReportState, Topology};
 
-/// Maximum number of polled members. Each needs a connection, of which a node allows 1,024.
+/// Maximum number of polled members. Each needs a connection, and a node allows 1,024 connections.
 const MEMBERS_MAX: usize = 512;
 
 /// Delay between the first requests to different members, so that their handshakes do not all compete for the
 /// CPU.
 const STAGGER: Duration = Duration::from_millis(10);
 
-/// How long a departure, or a sign of slowness, stays visible.
+/// How long the dashboard keeps showing a departed member, or keeps marking a member as slow.
 const LINGER: Duration = Duration::from_secs(5);
 
 impl Topology {
-    /// Collects a snapshot by polling every member until it has reported twice, which gives rates, or until
-    /// `timeout`. This takes a little over a second if all answer. Wait for [the members](Mesh::wait_members)
-    /// first. Cancel safe.
+    /// Collects a snapshot by polling every member until it has reported twice, or until `timeout` expires.
+    /// Two reports are needed to compute rates. This takes a little over a second if all members answer.
+    ///
+    /// Wait for [the members](Mesh::wait_members) first. Cancel safe.
     ///
     /// # Errors
     /// [`Left`].
@@ -47,7 +48,7 @@ impl Topology {
     }
 }
 
-/// The members that are shown, with a task that polls each.
+/// Polls the diagnostics of the displayed members, with one task per member.
 pub(crate) struct Survey {
     mesh: Mesh,
     members: BTreeMap<NodeId, Watched>,
@@ -106,8 +107,8 @@ impl Survey {
         self.members.values().filter_map(|watched| watched.poll.as_ref()).all(Poll::is_settled)
     }
 
-    /// Starts and stops polls to match the member table. Returns whether every live member fits within the
-    /// limit.
+    /// Starts and stops polling tasks to match the member table. Returns whether all live members fit within
+    /// `MEMBERS_MAX`.
     fn follow(&mut self, now: Instant, mut table: Vec<MemberInfo>) -> bool {
         table.sort_by_key(|info| !info.own);
         let (mut before, mut all_watched) = (std::mem::take(&mut self.members), true);
@@ -170,11 +171,12 @@ impl Watched {
     }
 }
 
-/// The links in all fresh reports.
+/// The links that members list in their current diagnostics reports.
 #[derive(Default)]
 struct Links {
     links: BTreeMap<(NodeId, NodeId), Link>,
-    /// Includes links to nodes that are not polled, and links that the other end does not report.
+    /// Every link as (reporter, neighbor). Includes links to nodes that are not polled, and links that the
+    /// other end does not report.
     reported: Vec<(NodeId, NodeId)>,
     congested_towards: BTreeSet<NodeId>,
 }

@@ -24,12 +24,12 @@ pub struct Topology {
     pub size: usize,
     /// Whether `members` lists every member. It holds at most 512.
     pub complete: bool,
-    /// Number of groups of reporting members with no link between them; normally 1.
+    /// Number of connected components among the members that report their links; normally 1.
     pub partitions: usize,
     /// The members, sorted by node id.
     pub members: Vec<Member>,
-    /// The links, sorted by their ends. A link is listed if one end reports it and the other does not
-    /// contradict that.
+    /// The links, sorted by the node ids of their ends. A link is omitted if one end reports it but the other
+    /// end's report lacks it.
     pub links: Vec<Link>,
     /// The archives, including absent ones that the observer knows of.
     pub archives: Vec<Archive>,
@@ -51,11 +51,12 @@ pub struct Member {
     pub archive: bool,
     /// The addresses that the member advertises.
     pub addresses: Vec<SocketAddr>,
-    /// The index of the member's partition, where the observer's is 0; `None` without a report.
+    /// The index of the member's partition, or `None` if the member has no report. The observer's partition
+    /// has index 0.
     pub partition: Option<usize>,
     /// Whether the member answers diagnostics requests.
     pub data: ReportState,
-    /// The reason, if the member has been slow within the last 5 s.
+    /// Why the member is slow, if it has been slow within the last 5 s.
     pub slow: Option<&'static str>,
     /// The member's latest report, if `data` is [`ReportState::Ok`].
     pub diagnostics: Option<Counters>,
@@ -83,7 +84,8 @@ pub enum MemberState {
 pub enum ReportState {
     /// The member has a current report.
     Ok,
-    /// The first request is under way, or the member serves too many other readers.
+    /// The first request has not been answered yet, or the member is busy with too many other diagnostics
+    /// clients.
     Pending,
     /// The member runs a release without diagnostics.
     Unsupported,
@@ -169,10 +171,10 @@ pub(crate) fn label(name: &MemberName, node: NodeId) -> String {
 }
 
 impl Topology {
-    /// Numbers the partitions, given every link that any member reports.
+    /// Assigns each member a partition index, given every link that any member reports.
     ///
-    /// Links between non-reporting members are unknown, so those members all count as connected to each
-    /// other. A partition is thus shown only when it is certain.
+    /// Links between non-reporting members are unknown, so this assumes that those members are all connected
+    /// to each other. A partition is thus shown only when it is certain.
     pub(crate) fn find_partitions(&mut self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
         let reports = |member: &Member| member.data == ReportState::Ok && member.status == MemberState::Alive;
         // `None` stands for all members that do not report.

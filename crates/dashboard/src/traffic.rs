@@ -1,6 +1,7 @@
-//! The channels of a mesh as the dashboard's own subscription sees them: rates, gaps and a tail.
+//! Per-channel traffic as the dashboard's own subscription sees it: rates, gaps and the tail, a list of
+//! recent messages.
 //!
-//! The tail is a sample that is shared fairly, so a busy channel cannot hide a quiet one.
+//! The tail is a sample in which each channel gets a fair share, so a busy channel cannot hide a quiet one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -22,10 +23,10 @@ const IDLE: Duration = Duration::from_secs(60);
 /// Maximum number of publishers counted per channel.
 const PUBLISHERS_MAX: usize = 1024;
 
-/// Maximum number of messages sampled for the tail, per channel and interval.
+/// Maximum number of messages that one channel adds to the list of recent messages per update interval.
 const SAMPLE_MAX: usize = 20;
 
-/// Maximum number of messages in the tail.
+/// Maximum length of the list of recent messages.
 const TAIL_MAX: usize = 200;
 
 /// Maximum number of payload bytes in a preview.
@@ -55,7 +56,7 @@ pub(crate) struct Preview {
     truncated: bool,
 }
 
-/// The traffic of one interval.
+/// The traffic statistics of one update interval.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Summary {
     pub(crate) channels: Vec<ChannelRates>,
@@ -81,7 +82,7 @@ struct Channel {
     publishers: HashMap<NodeId, Instant>,
 }
 
-/// The messages of one interval.
+/// The message counts and sampled messages of one update interval.
 #[derive(Default)]
 struct Counts {
     messages: u64,
@@ -134,7 +135,8 @@ impl Traffic {
         self.dropped = self.dropped.saturating_add(missed);
     }
 
-    /// Ends an interval, and moves its sample to the tail.
+    /// Ends an update interval and returns its statistics. Appends its sampled messages to the list of recent
+    /// messages.
     pub(crate) fn end_interval(&mut self, now: Instant) -> Summary {
         let elapsed = now.duration_since(std::mem::replace(&mut self.interval_began, now));
         let unlisted = std::mem::take(&mut self.unlisted);

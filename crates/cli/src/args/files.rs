@@ -47,10 +47,11 @@ pub(crate) struct SendFileArgs {
 }
 
 impl SendFileArgs {
-    /// Returns the mesh and the files. With `--ticket-file`, `is_mesh` decides whether the first of several
-    /// operands is the mesh.
+    /// Splits the operands into the mesh and the files. With `--ticket-file` the mesh is optional, so
+    /// `is_mesh` decides whether the first of several operands is the mesh.
     ///
-    /// clap's `allow_missing_positional` would reject options between the operands.
+    /// This is done by hand, because clap's `allow_missing_positional` would reject options between the
+    /// operands.
     pub(crate) fn operands(
         &self,
         is_mesh: impl FnOnce(&str) -> Result<bool, Failure>,

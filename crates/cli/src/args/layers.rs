@@ -24,7 +24,7 @@ const FILE_BYTES_MAX: usize = 1 << 20;
 /// The prefix of all variables.
 const PREFIX: &str = "PEERCHANNEL_";
 
-/// The options that one source can set.
+/// The options from one source: the command line, the environment or the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Parser, Serialize)]
 #[command(no_binary_name = true, disable_help_flag = true)]
 pub(crate) struct Layer {

@@ -19,8 +19,8 @@ use crate::tuning::Tuned;
 const MESH: &str = "Mesh options";
 const CREDENTIAL: &str = "Credential (a password, certificates, both, or --open)";
 
-/// The options for joining a mesh, without defaults: a field is set only if the user set it. Serializes to
-/// the configuration file format.
+/// The options for joining a mesh. A field is set only if the user set it; defaults are applied later.
+/// Serializes to the configuration file format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize)]
 #[group(id = "mesh-options")]
 #[serde(rename_all = "kebab-case")]
@@ -175,7 +175,8 @@ impl From<Congestion> for CongestionControl {
     }
 }
 
-/// Parses the value of a switch, which lets a higher-precedence source turn it off again.
+/// Parses the explicit value of a boolean flag. The value lets a source turn off a flag that a
+/// lower-precedence source turned on.
 fn parse_switch(text: &str) -> Result<bool, String> {
     parse_bool(text).ok_or_else(|| "expected true or false".to_owned())
 }
@@ -265,8 +266,8 @@ fn refuse_password(_: &str) -> Result<(), &'static str> {
 }
 
 impl MeshOptions {
-    /// Fills the unset options from the lower-precedence layer `lower`. A credential replaces any credential
-    /// of `lower`, and a list replaces the whole list.
+    /// Fills the unset options from the lower-precedence layer `lower`. A credential in `self` overrides any
+    /// credential in `lower`. Lists are replaced, not merged.
     pub(crate) fn over(mut self, lower: Self) -> Self {
         fn list<T>(upper: Vec<T>, lower: Vec<T>) -> Vec<T> {
             if upper.is_empty() { lower } else { upper }

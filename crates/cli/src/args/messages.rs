@@ -128,7 +128,8 @@ pub(crate) struct SubscribeArgs {
     pub(crate) options: MeshOptions,
 }
 
-/// Resolves backslash escapes, since no argument can contain NUL.
+/// Parses `--delimiter` and resolves its backslash escapes. Escapes are needed because an argument cannot
+/// contain NUL.
 fn parse_delimiter(text: &str) -> Result<String, &'static str> {
     let (mut characters, mut delimiter) = (text.chars(), String::new());
     while let Some(character) = characters.next() {

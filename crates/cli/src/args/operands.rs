@@ -8,7 +8,8 @@ use clap::Args;
 use super::paths::path;
 use crate::failure::Failure;
 
-/// The operands as typed. The first is always the mesh, so that a mistyped name is never sent as the message.
+/// The positional arguments as typed. The first is always the mesh, so that a mistyped mesh name is never
+/// sent as the message.
 #[derive(Debug, Args)]
 pub(crate) struct Operands {
     /// Mesh name or ticket; optional with --ticket-file, unless MESSAGE follows

@@ -1,4 +1,4 @@
-//! Paths that no shell has expanded: in a configuration file, in a variable, or after `=`.
+//! Expands paths that the shell does not expand: those in a configuration file, in a variable, or after `=`.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,8 @@ pub(super) fn expand_home(path: PathBuf) -> PathBuf {
     }
 }
 
-/// Resolves a relative path against the configuration file's folder if it exists only there.
+/// Makes `path` relative to the configuration file's folder, if the file exists there but not in the working
+/// directory.
 pub(super) fn resolve_beside_config(config: &Path, path: &mut PathBuf) {
     let beside = config.with_file_name(&path);
     if !path.exists() && beside.exists() {

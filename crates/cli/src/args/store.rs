@@ -90,7 +90,7 @@ impl Serialize for Keep {
     }
 }
 
-/// Parses an age, which also accepts days and weeks and may exceed the limit of other durations.
+/// Parses an age. Unlike other durations, an age accepts days and weeks as units and may exceed one week.
 pub(super) fn parse_age(text: &str) -> Result<Duration, String> {
     let hours = |(unit, hours): (char, u64)| {
         text.trim().strip_suffix(unit)?.trim().parse::<u32>().ok().map(|count| u64::from(count) * hours)

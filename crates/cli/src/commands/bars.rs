@@ -14,7 +14,7 @@ const COUNT_BAR: &str = "{spinner} {wide_msg} [{bar:20}] {human_pos}/{human_len}
 /// The template used while the total size is unknown.
 const SPINNER: &str = "{spinner} {wide_msg}";
 
-/// How often a bar is redrawn while nothing moves, to show that the process is alive.
+/// Interval between redraws of a bar that makes no progress. The redraws show that the process is alive.
 const TICK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]

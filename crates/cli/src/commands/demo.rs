@@ -33,8 +33,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Additional timeout per node. Password stretching alone takes up to half a second.
 const TIME_PER_NODE: Duration = Duration::from_secs(1);
 
-/// Total message copies on all links in the load phase, unless `--messages` is given: what two cores flood in
-/// about a second.
+/// Target number of message transmissions in the load phase, summed over all links. Two cores flood this many
+/// in about a second. `--messages` overrides the target.
 const LOAD_COPIES: usize = 112_000;
 
 /// Upper bound on the default number of messages per member in the load phase.
@@ -43,7 +43,7 @@ const LOAD_MESSAGES_MAX: usize = 250;
 /// The mesh's name.
 const MESH: &str = "demo";
 
-/// The channel of both phases.
+/// The channel used in both the latency phase and the load phase.
 const CHANNEL: &str = "demo";
 
 /// Messages that each member publishes in the latency phase.
@@ -150,8 +150,8 @@ async fn demo(args: &DemoArgs) -> Result<(), Failure> {
     report(&workload, &verdicts, &stats, load)
 }
 
-/// Returns the default number of messages per member in the load phase, given that a flooded message crosses
-/// every link about once.
+/// Returns the default number of messages per member in the load phase. The calculation assumes that a
+/// flooded message crosses every link about once.
 fn load_messages(nodes: usize) -> u32 {
     let links = if nodes <= FULL_MESH_MAX { nodes * (nodes - 1) / 2 } else { nodes * 5 };
     let messages = (LOAD_COPIES / (nodes * links * 2).max(1)).clamp(1, LOAD_MESSAGES_MAX);

@@ -19,7 +19,8 @@ use crate::signals::Stop;
 /// Default lifetime of an admitting ticket.
 const ADMIT_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long to wait for the last newcomer to become a neighbor, which is how it learns of the other members.
+/// How long to wait for the last newcomer to become a neighbor. It needs that link to learn of the other
+/// members.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Joins briefly, so that the ticket names live nodes, and then creates or revokes the ticket.

@@ -131,7 +131,7 @@ impl Source {
 }
 
 /// Publishes all input and waits until it is committed. Returns the error that ended the run, if any. Errors
-/// of individual messages are recorded in the ledger.
+/// of individual messages are recorded in the `Ledger` instead.
 async fn publish_all(
     mesh: &Mesh,
     channel: &Channel,
@@ -247,7 +247,7 @@ async fn publish(
     }
 }
 
-/// The outcome of the messages so far.
+/// Tracks which of the input messages have been acknowledged, are outstanding or were rejected.
 #[derive(Default)]
 struct Ledger {
     /// Number of lines read. A message is identified by its line number.
@@ -280,8 +280,8 @@ impl Ledger {
         }
     }
 
-    /// Waits for an acknowledgement. The timeout starts at the first neighbor; `watch` enforces the timeout
-    /// for finding one.
+    /// Waits up to `time_limit` for `published` to be acknowledged. The timer starts once this node has had a
+    /// neighbor. `watch` enforces the separate timeout for finding one.
     async fn await_ack(
         &mut self,
         mesh: &Mesh,

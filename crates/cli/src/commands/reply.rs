@@ -18,8 +18,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// How long shutdown waits for requesters to be notified. Including the leave, shutdown takes under two
-/// seconds.
+/// How long shutdown waits for running requests to report their cancellation to the requesters. The whole
+/// shutdown, including leaving the mesh, takes under two seconds.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
 /// Answers requests until `--count` is reached or a signal arrives.

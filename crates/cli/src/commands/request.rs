@@ -21,7 +21,8 @@ use crate::signals::Stop;
 use crate::watch::{no_member_failure, watch};
 use crate::{payload, session};
 
-/// How often the member list is read while waiting: it is local, so this is cheap.
+/// Interval between reads of the member list while a request waits. The list is local, so reading it is
+/// cheap.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Maximum number of failed members listed in the error. The rest are only counted.

@@ -16,10 +16,10 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Time without events after which the initial links are considered established (a guess).
+/// Time without mesh events after which the command assumes that its initial links are established (a guess).
 const QUIET: Duration = Duration::from_millis(400);
 
-/// Maximum wait for the events to settle.
+/// Maximum time to wait for a `QUIET` period without events.
 const QUIET_LIMIT: Duration = Duration::from_secs(3);
 
 /// Minimum interval of `--watch`. Faster output would be unreadable.

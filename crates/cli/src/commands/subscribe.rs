@@ -20,9 +20,10 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::{no_member_text, watch};
 
-/// Subscription limits when reading history: four times the default retention. Half is for the history, in
-/// which a message of 256 bytes counts twice its size. The item limit is the number of such payloads that fit
-/// in the byte limit.
+/// Larger subscription limits for reading history.
+///
+/// The byte limit is four times the default retention. Half of it is available to the history, where a
+/// 256-byte message counts as twice its size. The item limit is the byte limit divided by 256.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
 /// Prints messages until `--count` is reached, `--timeout` expires or a signal arrives.
@@ -112,7 +113,8 @@ fn interrupted(printed: u64, count: u64) -> Failure {
     Failure::runtime(format!("interrupted: received {printed} of {count} messages"))
 }
 
-/// Subscribes to each selection, starting from its saved cursor or the requested history.
+/// Subscribes to each `--channel` and `--match`, starting from its saved cursor or from the requested
+/// history.
 async fn begin(
     mesh: &Mesh,
     selections: &[Selection],
@@ -130,8 +132,8 @@ async fn begin(
     Ok(merged)
 }
 
-/// Resolves when the timeout expires. Prints a note if no member was found, so that this is not mistaken for
-/// an idle mesh.
+/// Resolves when the timeout expires. Prints a note if no member was found, so that the user does not mistake
+/// the silence for an idle mesh.
 async fn after(mesh: &Mesh, time: Option<Duration>) {
     let Some(time) = time else { return std::future::pending().await };
     let (found, ()) = tokio::join!(tokio::time::timeout(time, mesh.wait_online()), tokio::time::sleep(time));

@@ -65,7 +65,8 @@ fn full_stats() -> peerchannel::MeshStats {
     stats
 }
 
-/// Returns a fully populated line of every variant, or two where fields are mutually exclusive.
+/// Returns a fully populated sample of every `Line` variant. A variant with mutually exclusive fields has two
+/// samples.
 fn lines() -> Vec<Line> {
     let reference = || Some(Value::from(1));
     let text = || "x".to_owned();

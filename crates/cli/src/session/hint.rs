@@ -1,4 +1,5 @@
-//! Commands that messages suggest, with the options that they need to reach this process's mesh.
+//! Builds the command lines that error messages suggest, including the options needed to reach this process's
+//! mesh.
 
 use std::sync::OnceLock;
 
@@ -7,8 +8,8 @@ use peerchannel::{MeshName, Ticket};
 use crate::args::MeshOptions;
 use crate::printable::shell_word;
 
-/// The credential and resolver options of the joined mesh: as this process was given them, and as another
-/// member would give them.
+/// The credential and resolver options of the joined mesh, as command-line text. The first string is for this
+/// machine. The second is for other members, and omits local files, variables and tickets.
 static OPTIONS: OnceLock<(String, String)> = OnceLock::new();
 
 /// Records the merged options with which the mesh is joined.

@@ -85,7 +85,8 @@ impl Fixtures {
         succeed(self.command(args), "")
     }
 
-    /// Damages the last piece of a file that a sender has hashed, so that only a fixture can supply it.
+    /// Corrupts the last byte of a file that the sender has already hashed. The sender then cannot serve the
+    /// last piece, so the receiver must take it from the fixture's partial download.
     pub(super) fn damage_last_byte(&self, name: &str) {
         let mut file = File::options().write(true).open(self.path(name)).unwrap();
         let modified = file.metadata().unwrap().modified().unwrap();

@@ -26,7 +26,7 @@ fn directory_uri(directory: &Proc) -> String {
     directory.wait("listening", ONLINE).event["resolver"].as_str().unwrap().to_owned()
 }
 
-/// Returns file content without zero bytes, so that it differs from the holes in a partial download.
+/// Returns file content that contains no zero bytes, so that it differs from the holes in a partial download.
 fn file_content(size: usize) -> Vec<u8> {
     (1..=251).cycle().take(size).collect()
 }

@@ -56,7 +56,8 @@ fn unwritable_stderr_does_not_change_exit_status() {
     assert_eq!(doctor.status().unwrap().code(), Some(1));
 }
 
-/// Otherwise a mistyped option would cause a join and a leave that every member sees.
+/// If validation came after the join, a mistyped option would cause a join and a leave that every member
+/// sees.
 #[test]
 fn channel_name_is_validated_before_join() {
     let place = Place::new();

@@ -17,9 +17,10 @@ use crate::common::{ONLINE, Place, Proc, peerchannel, run, run_to_timeout, timin
 /// midway.
 const FILE_MIB: usize = 96;
 
-/// Maximum heap and stack memory of a process that sends or receives a file of any size. The promised 64 MiB
-/// also cover the executable, whose resident pages in a debug build are 44 MiB or more and depend on the page
-/// cache.
+/// Maximum heap and stack memory of a process that sends or receives a file of any size.
+///
+/// The documented limit of 64 MiB is higher because it includes the executable. In a debug build the
+/// executable's resident pages take 44 MiB or more, depending on the page cache.
 const MEMORY_MAX: u64 = 20 << 20;
 
 /// Size of a piece, the unit in which a file is fetched.
@@ -35,9 +36,10 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Starts the first node of an open mesh. Stretching a password would take more memory than a transfer does.
+/// Starts the first node of an open mesh. The mesh has no password, because key derivation would take more
+/// memory than a transfer does.
 ///
-/// Discovery is disabled, because it would find another test's node on this machine, and that test's file.
+/// Discovery is disabled, because it would find the nodes and files of other tests on this machine.
 fn open_seed() -> Proc {
     let node =
         ["node", "m", "--json", "--open", "--listen", "127.0.0.1:0", "--resolver", "static:127.0.0.1:9"];

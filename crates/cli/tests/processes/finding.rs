@@ -1,7 +1,7 @@
 //! Real processes that form a mesh from only its name and a resolver, with one test per resolver.
 //!
-//! Each row gives a function that starts six nodes, and the expected output of `doctor` for a mesh without
-//! members.
+//! Each test case is a `Row`. It gives a function that starts six nodes, and the expected output of `doctor`
+//! for a mesh without members.
 
 #[path = "../../../resolver/tests/resolvers/dns_server.rs"]
 mod dns_server;

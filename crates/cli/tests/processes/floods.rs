@@ -1,5 +1,5 @@
-//! Floods from unauthenticated peers: their cost to a member, relative to 1000 messages per second, and that
-//! the mesh keeps working.
+//! Floods from unauthenticated peers. The tests measure a flood's cost to a member, relative to a normal load
+//! of 1000 messages per second, and check that the mesh keeps working.
 //!
 //! `cargo test --workspace --test processes floods::full -- --nocapture` prints the table of docs/attacks.md.
 //! The figures come from `/proc`, so this runs only on Linux.

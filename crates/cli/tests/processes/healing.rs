@@ -1,7 +1,7 @@
 //! Real processes that are partitioned or suspended.
 //!
-//! The outage ends once it has been detected. The `healing` tests of the `peerchannel` crate cover outages of
-//! a minute and assert the promised times, in virtual time.
+//! Each test ends its outage as soon as the nodes have detected it. The `healing` tests of the `peerchannel`
+//! crate cover outages of a minute and assert the documented time limits, in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ fn wait_alive(nodes: &mut [Proc], expected: &BTreeSet<String>, promised: Duratio
 }
 
 /// Asserts that `node` received each stream in order, without duplicates or unreported gaps. Returns the last
-/// sequence number of each.
+/// sequence number of each stream, keyed by origin and epoch.
 fn streams(node: &Proc) -> BTreeMap<(String, u64), u64> {
     let mut next: BTreeMap<(String, u64), u64> = BTreeMap::new();
     for seen in node.events() {

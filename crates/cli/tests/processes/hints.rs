@@ -1,4 +1,5 @@
-//! Errors name their flag, what they suggest works as printed, and `nohup` is respected.
+//! Tests that errors name the offending flag, that suggested commands work as printed, and that `nohup` is
+//! respected.
 
 use std::process::Command;
 

@@ -22,10 +22,12 @@ const KILLED: usize = 3;
 /// it.
 const MESSAGES: u64 = 1_000;
 
-/// Time limit per thousand messages of each node, in debug builds on two cores (measured: a third of this).
+/// Time limit per thousand messages that each node publishes. Debug builds on two cores were measured to need
+/// a third of this.
 const PER_THOUSAND: Duration = Duration::from_secs(30);
 
-/// Subscription limits that hold a full-size run, like those of `subscribe --history`.
+/// Subscription limits large enough for all messages of a full-size run. `subscribe --history` uses similar
+/// limits.
 const HISTORY_TUNING: [&str; 2] =
     ["--tuning=subscription_bytes=268435456", "--tuning=subscription_items=1048576"];
 
@@ -49,7 +51,8 @@ struct Line {
 /// A stream: its origin's node id and epoch.
 type Stream = (String, u64);
 
-/// The sequence range that a process reported for a stream, and how many of those messages it missed.
+/// The range of sequence numbers that a process reported for one stream, and the number of messages that it
+/// missed in that range.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Received {
     first: u64,
@@ -213,7 +216,7 @@ fn write(stdin: &mut ChildStdin, numbers: RangeInclusive<u64>) {
     }
 }
 
-/// Publishes `count` messages in parts, waiting for `turns` to advance before each part.
+/// Publishes `count` messages in `KILLED + 1` parts. Part N starts once the counter in `turns` has reached N.
 fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condvar)) {
     let part = count / (KILLED as u64 + 1);
     for turn in 0..=KILLED as u64 {

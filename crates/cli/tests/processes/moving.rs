@@ -14,10 +14,12 @@ const NOTICED: Duration = Duration::from_secs(2);
 /// Time limit for messages to flow both ways again after an address change.
 const MOVED: Duration = Duration::from_secs(5);
 
-/// Age after which a link no longer counts as part of a simultaneous dial (docs/protocol.md section 3.2).
+/// Link age after which a second connection from the same peer no longer counts as a simultaneous dial
+/// (docs/protocol.md section 3.2).
 const SETTLED: Duration = Duration::from_secs(5);
 
-/// Time limit for replacing a link that cannot migrate, well before the peer would detect its failure.
+/// Time limit for replacing a link that cannot migrate to the new address. It is well below the time that the
+/// peer needs to detect the link's failure.
 const REPLACED: Duration = Duration::from_secs(3);
 
 /// Duration of a temporary address loss, as when Wi-Fi roams or a DHCP client restarts.
@@ -38,8 +40,10 @@ fn ordered_keys(place: &Place) -> [String; 2] {
     keys.map(|(_, path)| path)
 }
 
-/// Starts three linked nodes. Bob dials ann and is dialed by cleo, so only his connection to ann can migrate
-/// to a new address. His node id is larger than cleo's, so his link would lose a simultaneous dial.
+/// Starts three linked nodes: bob dials ann, and cleo dials bob. Only the dialer can migrate a connection, so
+/// only bob's link to ann can follow his address change.
+///
+/// Bob's node id is larger than cleo's, so his connection would lose the tie-break of a simultaneous dial.
 fn linked(cable: &Cable, place: &Place) -> [Proc; 3] {
     let at =
         |address: &str, node: &Proc| format!("static:{address}:{}", node.addr().rsplit_once(':').unwrap().1);

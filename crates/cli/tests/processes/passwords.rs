@@ -9,8 +9,8 @@ use crate::common::{self, ONLINE, Place, Proc, complete, timing};
 
 const NEW: &str = "copper lantern misty walnut fable drum";
 
-/// Period during which both passwords are accepted: several times what a busy machine needs to poll the file
-/// and stretch the password.
+/// Period during which both passwords are accepted. It is several times what a busy machine needs to poll the
+/// file and derive the new key.
 const OVERLAP: Duration = Duration::from_secs(15);
 
 /// Time limit for disconnecting members without the new password once the overlap has ended.

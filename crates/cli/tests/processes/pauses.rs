@@ -10,15 +10,16 @@ use crate::common::{ONLINE, Proc, peerchannel};
 /// How long one node of each pair is stopped (docs/protocol.md section 1).
 const STOPPED: Duration = Duration::from_secs(5);
 
-/// Number of node pairs. In half of them the dialer is stopped. The pairs are linked one after another, so
-/// each is stopped at a different phase of its keep-alive, which determines the time left on both idle
-/// timers.
+/// Number of node pairs. The test stops the dialer in half of the pairs, and the acceptor in the others.
+///
+/// The pairs connect one after another, so each is stopped at a different point in its keep-alive interval.
+/// That point determines how much time is left on both idle timers.
 const PAIRS: usize = 12;
 
 /// Time for new links to become idle. Only an idle link gets close to its idle timeout.
 const QUIET: Duration = Duration::from_millis(7500);
 
-/// Time limit for a lost link to be reported, by which the peer's idle timer has also expired.
+/// How long the test waits for reports of lost links. By then the peer's idle timer has expired as well.
 const SHOWN: Duration = Duration::from_secs(2);
 
 fn node(name: &str, resolver: &str) -> Proc {

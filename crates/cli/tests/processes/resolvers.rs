@@ -20,8 +20,8 @@ const DELIVERED: Duration = Duration::from_secs(2);
 /// Maximum CPU time of one debug-build node during `WATCHED`. A busy loop would use the whole period.
 const CPU_MAX: Duration = Duration::from_millis(1500);
 
-/// Maximum handshakes from one node to a dead address during `WATCHED`. The backoff grows from one second,
-/// and five intervals fill half a minute.
+/// Maximum number of handshakes from one node to a dead address during `WATCHED`. The backoff starts at one
+/// second, and its first five intervals add up to half a minute.
 const DIALS_MAX: usize = 8;
 
 /// A UDP socket that never answers and counts connection attempts.

@@ -28,13 +28,13 @@ const STARTUP_LIMIT: Duration = Duration::from_secs(2);
 /// Time limit for failover to another instance.
 const FAIL_OVER: Duration = Duration::from_secs(2);
 
-/// Multiple of the promised time after which a wait counts as a hang.
+/// A wait fails as hung after this multiple of its expected duration.
 const HANG_FACTOR: u32 = 5;
 
 const CLIENTS: u8 = 16;
 
-/// Number of meshes in which each client registers in rotation, so that a registration lost in a kill is not
-/// overwritten before it is checked.
+/// Number of meshes that each client cycles through when registering. With a single mesh, the next write
+/// would hide a registration that was lost when a directory was killed.
 const MESHES: u16 = 40;
 
 const fn mesh_of(port: u16) -> MeshKey {
@@ -57,14 +57,14 @@ fn client(identity: Identity, uri: &str) -> ServiceResolver {
     ServiceResolver::new(identity, addresses)
 }
 
-/// The last acknowledged write of a client to one registration.
+/// A client's last acknowledged write to one registration.
 #[derive(Debug, Clone, Copy)]
 struct Acknowledged {
     /// The registered port, or `None` after unregistering.
     port: Option<u16>,
     /// When the request was sent.
     asked: Instant,
-    /// The port of the latest unacknowledged write since then.
+    /// The port of the latest write that followed the acknowledged one and got no acknowledgement.
     tried: Option<u16>,
 }
 

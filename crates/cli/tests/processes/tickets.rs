@@ -1,5 +1,5 @@
-//! Tickets admit nodes without the password to a mesh of real processes, unless they are expired, used up or
-//! revoked.
+//! Tests with real processes that a ticket admits a node without the password, unless the ticket is expired,
+//! used up or revoked.
 
 use std::time::{Duration, Instant};
 

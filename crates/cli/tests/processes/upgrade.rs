@@ -1,7 +1,7 @@
 //! Rolling upgrade and downgrade of a mesh of real processes.
 //!
-//! The older release is this build with all optional features disabled, which matches what the first release
-//! offers. If `PEERCHANNEL_OLDER` is set, the binary at that path is used instead.
+//! By default, this build stands in for the older release: with all optional features disabled, it offers
+//! what the first release does. If `PEERCHANNEL_OLDER` is set, the tests use the binary at that path instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

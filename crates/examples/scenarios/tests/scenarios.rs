@@ -13,8 +13,8 @@ use tempfile::TempDir;
 
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// Timeout for every wait: five times the longest documented duration, which is the 15 s until a dead
-/// worker's task is taken over.
+/// Timeout for every wait: five times the longest documented duration. That duration is the 15 s until
+/// another worker takes over a dead worker's task.
 const TIMEOUT: Duration = Duration::from_secs(75);
 
 const README: &str = include_str!("../../README.md");

@@ -65,7 +65,7 @@ impl Paths {
 }
 
 impl Authority {
-    /// Creates a CA with an empty register and an empty CRL.
+    /// Creates a CA with no issued certificates and an empty CRL.
     pub(super) fn create(dir: &Path, name: &str, days: u32, force: bool) -> Result<Paths, Failure> {
         let mut params = named(name, SystemTime::now(), days)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -142,7 +142,8 @@ impl Authority {
                 .map_err(|error| Failure::usage(format!("--dns {host:?} is not a host name: {error}")))?;
             params.subject_alt_names.push(SanType::DnsName(host));
         }
-        // RFC 5280 section 4.2.1 asks for both key identifiers; rcgen writes the subject's only with this.
+        // RFC 5280 section 4.2.1 asks for both key identifiers. rcgen writes the subject key identifier only
+        // with this setting.
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -218,7 +219,8 @@ impl Authority {
     }
 }
 
-/// Returns the CA's stated subject key identifier, since other tools derive it differently from rcgen.
+/// Returns the subject key identifier from the CA certificate. Recomputing it could give another value,
+/// because other tools derive it differently from rcgen.
 fn key_id(der: &[u8]) -> KeyIdMethod {
     let stated = X509Certificate::from_der(der).ok().and_then(|(_, ca)| {
         ca.extensions().iter().find_map(|extension| match extension.parsed_extension() {

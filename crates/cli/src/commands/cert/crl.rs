@@ -1,7 +1,8 @@
 //! The content of the CA's next CRL.
 //!
-//! It extends the previous CRL. Neither a register restored from a backup nor a clock that went back
-//! drops a revocation or lowers the CRL number, which members would report as a rollback.
+//! Each CRL extends the previous one. So a revocation is never dropped and the CRL number never decreases,
+//! even if the register of issued certificates is restored from a backup or the clock goes back. Members
+//! would report either as a rollback.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +16,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 use super::register::Entry;
 use crate::failure::Failure;
 
-/// The time until `nextUpdate`. Members also accept a CRL after that.
+/// Time from a CRL's issuance to its `nextUpdate`. Members still accept the CRL after that time.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The number and revocations of the CA's last published CRL.
@@ -44,7 +45,8 @@ impl PreviousCrl {
         Ok(previous)
     }
 
-    /// Returns the parameters of the next CRL, with the register's revoked entries added.
+    /// Returns the parameters of the next CRL: the previous revocations, plus the issued certificates that
+    /// are marked as revoked.
     pub(super) fn successor(
         mut self,
         entries: &[Entry],

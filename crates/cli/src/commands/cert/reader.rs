@@ -23,7 +23,8 @@ impl Reader {
         Ok(Self { passphrase: Some(bytes_of(&file, path)?) })
     }
 
-    /// Reads through the given handle only: on Windows, its lock bars every other one.
+    /// Reads and decrypts `file`, without reopening `path`. On Windows, a lock on `file` blocks reads through
+    /// any other handle.
     pub(super) fn read(&self, file: &File, path: &Path) -> Result<X509File, Failure> {
         X509File::decrypt(&bytes_of(file, path)?, self.passphrase.as_ref().map(|bytes| bytes.as_slice()))
             .map_err(|error| Failure::runtime(format!("{}: {error}", path.display())))

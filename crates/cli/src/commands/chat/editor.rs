@@ -34,8 +34,11 @@ impl Editor {
         }
     }
 
-    /// Inserts pasted text, and returns the lines that it completes, escaped so that they are sent as
-    /// messages. Within a typed command, the text becomes one argument and completes no line.
+    /// Inserts pasted text at the cursor. Returns the lines that its newlines complete, escaped so that they
+    /// are sent as messages and never run as commands.
+    ///
+    /// If the user has already typed a command, the text instead becomes its argument, with newlines replaced
+    /// by spaces.
     pub(super) fn paste(&mut self, text: &str) -> Vec<String> {
         let (line, cursor) = self.parts();
         let (before, after) = (line[..cursor].to_owned(), line[cursor..].to_owned());

@@ -24,15 +24,15 @@ use crate::watch::{ALONE_TIME, no_member_text, still_alone};
 /// Maximum length of an input line, in bytes. The mesh enforces the exact message size limit.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
-/// How long to wait for the last message to be committed after the input ends. Matches the default timeout of
-/// `publish`.
+/// How long to wait, after the input ends, for the last message to be committed. Matches the default timeout
+/// of `publish`.
 pub(super) const COMMIT_TIME: Duration = Duration::from_secs(30);
 
 /// The error shown when the chat exits before its last messages are committed.
 pub(super) const LOST: &str =
     "left before any member received the last messages: they are lost (is another member running?)";
 
-/// How long to wait for admission when the input ends without any message: long enough for the known nodes to
+/// How long to wait for admission if the input ends without any message. This gives the known nodes time to
 /// reject a wrong password.
 const ADMISSION_TIME: Duration = Duration::from_secs(3);
 

@@ -1,4 +1,5 @@
-//! Member labels in the chat: the name, or `name#node` while another member has the same name.
+//! Member labels in the chat. A label is the member's name, or `name#node` if another member has the same
+//! name.
 
 use std::collections::HashMap;
 
@@ -9,7 +10,7 @@ use crate::printable::printable;
 /// Minimum length of a node id prefix that selects a member: long enough not to match a name by accident.
 const ID_DIGITS_MIN: usize = 6;
 
-/// The names of the members that are present.
+/// The node ids of the current members, by name.
 #[derive(Debug, Default)]
 pub(super) struct Names(HashMap<MemberName, Vec<NodeId>>);
 

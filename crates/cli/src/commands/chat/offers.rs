@@ -18,7 +18,7 @@ const OFFERED_MAX: usize = 32;
 /// Maximum number of files queued while another is being read.
 const WAITING_MAX: usize = 8;
 
-/// Maximum number of queued status updates. At the limit the task waits, but transfers continue.
+/// Capacity of the queue of status updates. When it is full, the offer task waits, but transfers continue.
 const UPDATES_MAX: usize = 32;
 
 /// Maximum number of members tracked per file, equal to a node's default member limit. Identities are free to

@@ -1,7 +1,7 @@
-//! Pasted text is sent as text: it never runs a command.
+//! Paste detection, which ensures that pasted text is sent as messages and never runs a command.
 //!
-//! In bracketed paste mode a terminal marks where a paste begins and ends. The full-screen chat gets that as
-//! an event, and the plain one finds the marks in its lines.
+//! In bracketed paste mode, a terminal marks where a paste begins and ends. The full-screen chat receives
+//! each paste as an event. The line-mode chat finds the markers in its input lines.
 
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ratatui::crossterm::execute;
 const BEGIN: &str = "\u{1b}[200~";
 const END: &str = "\u{1b}[201~";
 
-/// Lines at least this far apart belong to different pastes.
+/// Time without input after which the next line no longer counts as part of the current paste.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Keeps the terminal in bracketed paste mode until it is dropped.
@@ -60,7 +60,7 @@ pub(super) fn of_burst(events: &[Event]) -> Option<String> {
     (text.len() > 2 && text.contains('\n')).then_some(text)
 }
 
-/// Finds pastes in the lines of the plain chat.
+/// Detects bracketed pastes in the input of the line-mode chat.
 #[derive(Debug, Default)]
 pub(super) struct PastedLines {
     // `Some` while a paste is open, holding whether it began within a command.
@@ -70,8 +70,10 @@ pub(super) struct PastedLines {
 }
 
 impl PastedLines {
-    /// Strips the paste markers from a line, and escapes it if it was pasted. Returns `None` for a multi-line
-    /// paste within a command: its lines may be private, and a pasted newline must not run the command.
+    /// Strips the paste markers from a line, and escapes the line if it was pasted.
+    ///
+    /// Returns `None`, to discard the line, if it is part of a multi-line paste into a command. Such lines
+    /// may be private, and a pasted newline must not run the command.
     pub(super) fn clean(&mut self, line: &str) -> Option<String> {
         // If a paste ends with a newline, its end marker precedes the next typed line.
         let rest = line.strip_prefix(END);
@@ -90,8 +92,10 @@ impl PastedLines {
         }
     }
 
-    /// Detects a pause in an open paste, in case its end marker is erased before Enter. Poll this only while
-    /// no line is queued. Cancel safe.
+    /// Resolves after `PAUSE` if a paste has begun but not ended. The pause then ends the paste, since the
+    /// user may have erased the end marker before pressing Enter.
+    ///
+    /// Poll this only while no line is queued. Cancel safe.
     pub(super) async fn pause(&mut self) {
         if self.open.is_none() || self.paused {
             std::future::pending::<()>().await;

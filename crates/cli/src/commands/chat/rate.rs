@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// The length of the sliding window.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Minimum interval between samples of the total, so at most 61 samples are retained.
+/// Minimum interval between samples of the message count. At most 61 samples are therefore retained.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A sliding-window message counter.

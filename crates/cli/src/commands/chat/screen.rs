@@ -182,8 +182,8 @@ async fn chat(
     }
 }
 
-/// Clears the screen and forces a full redraw. `Terminal::clear` would query the cursor position, and the key
-/// reader thread would consume the reply.
+/// Clears the screen and forces a full redraw. `Terminal::clear` is unusable here: it queries the cursor
+/// position, and the key reader thread would consume the reply.
 fn wipe(terminal: &mut DefaultTerminal) -> io::Result<()> {
     terminal.backend_mut().clear()?;
     // Both buffers are now blank, like the screen.
@@ -207,7 +207,7 @@ fn keys() -> mpsc::Receiver<io::Result<Event>> {
     receiver
 }
 
-/// Reads the next event, or on Windows all that have arrived.
+/// Reads the next terminal event. On Windows, reads all events that have arrived.
 fn read_events() -> io::Result<Vec<Event>> {
     let mut events = vec![event::read()?];
     while cfg!(windows) && events.len() < BURST_EVENTS_MAX && event::poll(Duration::from_millis(2))? {

@@ -32,7 +32,7 @@ pub(super) struct StatusLine {
     pub(super) online: bool,
     pub(super) neighbors: u64,
     pub(super) members: usize,
-    /// The mesh is so large that the number of members is an estimate.
+    /// Whether the member count is an estimate, as it is in a very large mesh.
     pub(super) estimated: bool,
     /// Messages in the last minute.
     pub(super) last_minute: u64,

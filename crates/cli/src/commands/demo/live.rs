@@ -27,8 +27,8 @@ const PUBLISHERS_MAX: usize = 8;
 /// Interval between a publisher's messages in a small mesh.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Mesh size at which the publish interval has doubled. The interval grows with the size to bound the
-/// delivery rate.
+/// Mesh size at which the publish interval is twice `PUBLISH_INTERVAL`. The interval grows with the mesh to
+/// bound the delivery rate.
 const INTERVAL_DOUBLES_AT: f64 = 64.0;
 
 const REMARKS: [&str; 4] = ["the kettle is on", "deploying the new build", "all green here", "back in five"];
@@ -72,7 +72,8 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Starts nodes one at a time, because each stretches the password, and serves the page's buttons.
+    /// Starts the nodes and handles the page's kill and add buttons. Nodes start one at a time, because each
+    /// runs the expensive password key derivation.
     async fn run(
         mut self,
         mut unstarted: u16,
@@ -123,7 +124,7 @@ impl Nodes {
     }
 }
 
-/// Reads all channels, and may publish made-up readings, jobs and remarks.
+/// Subscribes to all channels and, if `publishes` is set, publishes sample traffic.
 async fn chatter(mesh: Mesh, publishes: bool, pause: Duration) {
     let mut inbox = mesh.subscribe_all();
     let mut ticks = interval_at(Instant::now() + pause.mul_f64(rand::random()), pause);

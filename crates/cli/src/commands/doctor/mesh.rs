@@ -19,7 +19,7 @@ const FINDINGS_MAX: usize = 16;
 /// Interval between polls of the resolver and member state.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time within which all initial dials of a joining node have finished.
+/// Maximum time that a joining node needs to finish its initial dials.
 const DIALED_WITHIN: Duration = Duration::from_secs(6);
 
 /// Joins the mesh, waits for a neighbor, collects the findings and leaves.
@@ -92,8 +92,8 @@ async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
     findings
 }
 
-/// Reports registered nodes that do not appear as members although this node is online, which suggests a
-/// partition.
+/// Returns a warning if resolvers list nodes that this node, although online, does not see as members. This
+/// suggests a partition.
 async fn unreachable_nodes(mesh: &Mesh, time_limit: Duration) -> Option<Finding> {
     let deadline = Instant::now() + time_limit.min(DIALED_WITHIN);
     while mesh.is_online() {

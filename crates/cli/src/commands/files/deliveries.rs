@@ -11,24 +11,25 @@ use tokio::time::Instant;
 /// so a bound is needed.
 const MEMBERS_MAX: usize = 10_000;
 
-/// Maximum number of recent offers that no member has stored yet. A receiver queues 256 offers, and gets
-/// further ones only when they are repeated.
+/// Size of the offer window: the maximum number of recent offers that no member has stored yet. A receiver
+/// queues only 256 offers, and misses further ones until the sender repeats them.
 const WINDOW: usize = 64;
 
-/// Time after which an offer leaves the window anyway, since it may be large or declined by all members.
+/// Time after which an offer stops counting toward `WINDOW` even if no member has stored it. The file may be
+/// large, or all members may have declined it.
 const WINDOW_TIME: Duration = Duration::from_secs(2);
 
-/// How long a member with only some of the files may be idle before it counts as declining the rest. Longer
-/// than the 5 s after which offers are repeated.
+/// How long a member that has only some of the files may be idle. After that, the sender assumes that it
+/// declined the rest. This exceeds the 5 s after which the sender repeats its offers.
 const IDLE: Duration = Duration::from_secs(8);
 
-/// Timeout for an unfinished download while nothing is being uploaded. The member either no longer needs this
-/// node, or gave up silently, as version 0.1.0 does.
+/// How long the sender waits for a member's unfinished download while it uploads nothing. By then the member
+/// either no longer needs this node, or has given up silently, as version 0.1.0 does.
 const SILENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
-    /// Number of operands not yet read and offered.
+    /// Number of files and folders on the command line that have not been offered yet.
     unread: usize,
     offers: HashMap<(ObjectId, String, Kind), Offer>,
     window: VecDeque<(usize, Instant)>,
@@ -47,7 +48,8 @@ struct Offer {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// Downloads started minus files stored or declined, per content id. Zero counts are removed.
+    /// The member's unfinished downloads by content id: the number started, minus the number stored or
+    /// declined. Zero counts are removed.
     downloads: HashMap<ObjectId, i64>,
     stored: BTreeSet<usize>,
     // Invariant: disjoint from `stored`.
@@ -63,8 +65,8 @@ impl Deliveries {
         Self { unread: operands, ..Self::default() }
     }
 
-    /// Records an operand that has been read. Returns `false` if an earlier one has the same name and
-    /// content.
+    /// Records a file or folder that is ready to be offered. Returns `false` if an earlier one has the same
+    /// name and content.
     pub(super) fn add(&mut self, info: &Info, now: Instant) -> bool {
         self.unread -= 1;
         if self.offers.contains_key(&key(info)) {
@@ -78,7 +80,7 @@ impl Deliveries {
         true
     }
 
-    /// Applies a content event. Returns the member if this is the first sign that it is fetching.
+    /// Applies a content event. Returns a member's id if the event shows that member's first download.
     pub(super) fn note(&mut self, event: &ContentEvent, now: Instant) -> Option<NodeId> {
         match event {
             ContentEvent::Fetches { id, member } => {
@@ -112,7 +114,7 @@ impl Deliveries {
         None
     }
 
-    /// Records that a member has left, so that it is no longer awaited.
+    /// Records that a member has left, so that the sender stops waiting for it.
     pub(super) fn note_left(&mut self, member: NodeId) {
         if let Some(member) = self.members.get_mut(&member) {
             member.last_active = None;
@@ -130,7 +132,7 @@ impl Deliveries {
         .collect()
     }
 
-    /// Returns whether the window has capacity for another offer.
+    /// Returns whether another file may be offered: fewer than `WINDOW` recent offers are outstanding.
     pub(super) fn has_capacity(&self, now: Instant) -> bool {
         self.window.iter().filter(|(_, offered)| now < *offered + WINDOW_TIME).count() < WINDOW
     }

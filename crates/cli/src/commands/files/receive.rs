@@ -15,7 +15,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Maximum number of missing files tracked for the exit status, since peers control the number of offers.
+/// Maximum number of failed or incomplete files tracked for the exit status. The bound is needed because
+/// peers control the number of offers.
 const MISSING_MAX: usize = 1024;
 
 /// Receives files until `--count` is reached, `--timeout` expires or a signal arrives.

@@ -22,14 +22,15 @@ use crate::{output, session};
 /// Time without any download after which a hint is printed. Offers are repeated after 5 s.
 const UNANSWERED: Duration = Duration::from_secs(8);
 
-/// How often the conditions that depend on time are checked.
+/// Interval between checks of the timeouts.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Maximum number of operands. Each is one offer, and a receiver remembers 16,384 offers.
+/// Maximum number of files and folders on the command line. Each is one offer, and a receiver remembers
+/// 16,384 offers.
 const OPERANDS_MAX: usize = 10_000;
 
-/// Maximum number of operands for which files are held open, so that they survive a rename. macOS allows 256
-/// descriptors by default.
+/// The sender keeps its files open only if it was given at most this many paths. An open file survives a
+/// rename, but macOS allows only 256 descriptors by default.
 const OPEN_MAX: usize = 32;
 
 /// Maximum number of skipped folder entries listed by name. The rest are only counted.
@@ -72,7 +73,8 @@ pub(crate) async fn send(args: SendFileArgs, settings: &Settings, mut stop: Stop
     })
 }
 
-/// Returns whether the first of several operands names the mesh, which `--ticket-file` makes optional.
+/// Returns whether the first of several operands is the mesh rather than a file. `--ticket-file` makes the
+/// mesh optional.
 fn is_mesh(first: &str, args: &SendFileArgs) -> Result<bool, Failure> {
     if first.parse::<Ticket>().is_ok() {
         return Ok(true);

@@ -13,8 +13,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Grace period after a signal for a message that is being written. It reaches the outbox anyway, so it must
-/// be counted.
+/// Grace period after a signal, in which a write to the outbox can finish. That message is stored anyway, so
+/// the command must count it as accepted.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
 /// Publishes the input, then sends the outbox for as long as that makes progress.
@@ -91,8 +91,8 @@ pub(super) async fn run(
     }
 }
 
-/// Publishes the input and returns the last message. Stops at the first rejection, so that the accepted
-/// messages are exactly those before it.
+/// Publishes the input and returns the last accepted message. Stops at the first rejected message, so that
+/// the accepted messages are a prefix of the input.
 async fn accept(
     (mesh, channel): (&Mesh, &Channel),
     (mut source, key): (Source, &str),
@@ -118,7 +118,7 @@ async fn accept(
     Ok(last)
 }
 
-/// Fails if damage may have destroyed messages that an earlier run had accepted.
+/// Fails if `events` report store damage, which may have destroyed messages from an earlier run.
 fn check_intact(events: &[MeshEvent]) -> Result<(), Failure> {
     let is_damage =
         |event: &&MeshEvent| matches!(event, MeshEvent::StoreDamaged { damage, .. } if damage.bytes > 0);

@@ -21,7 +21,8 @@ pub(super) struct ShellCommand {
 }
 
 impl ShellCommand {
-    /// `password_variables` are those that `--password-env` names.
+    /// Prepares the shell command `text`. `password_variables` are the variables named by `--password-env`,
+    /// which the command must not inherit.
     pub(super) fn new(
         text: String,
         timeout: Duration,
@@ -99,10 +100,10 @@ async fn output(child: &mut Child, payload: &[u8]) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Builds a shell command in a new process group, and returns it with the group's leader.
+/// Builds a shell command in a new process group. Also returns a watchdog process, which leads the group.
 ///
-/// The leader kills the group when its stdin closes: when it is dropped, and also when this process is killed
-/// and cannot clean up.
+/// The watchdog kills the group when its stdin closes. That happens when its `Child` is dropped, and also
+/// when this process is killed and cannot clean up.
 #[cfg(unix)]
 fn shell(text: &str) -> io::Result<(Command, Option<Child>)> {
     let leader = Command::new("/bin/sh")

@@ -1,8 +1,9 @@
-//! Decides which member is asked next, and when a request is finished.
+//! Decides which member to ask next, and when a request is finished.
 //!
-//! The library's `request_any` and `request_all` ask the members known at one moment, once. A process that
-//! has just joined must also wait for members to appear or to start listening. So a member is asked again
-//! if it certainly has not handled the request, and never otherwise.
+//! The library's `request_any` and `request_all` ask only the members that are known at the time of the call,
+//! and each only once. A process that has just joined must also wait for members to appear or to start
+//! listening. This module therefore retries a member, but only if that member has certainly not handled the
+//! request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +14,11 @@ use tokio::time::Instant;
 /// Maximum number of concurrent requests, since each may need its own connection (as in `request_all`).
 const OPEN_MAX: usize = 32;
 
-/// Delay before retrying a member, and the time allowed for its leave notice to arrive (a guess).
+/// Delay before retrying a member (a guess). It also gives a departing member's leave notice time to arrive.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// Divisor of the timeout that gives the hedging delay, after which another member is also asked (as in
-/// `request_any`).
+/// The request's timeout divided by this value is the hedging delay. If a member has not replied within that
+/// delay, another member is asked as well, as in `request_any`.
 const HEDGE_DIVISOR: u32 = 4;
 
 /// Whose replies are wanted.

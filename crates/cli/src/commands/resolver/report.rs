@@ -27,7 +27,7 @@ const fn number(
     Number { name, metric, about, read }
 }
 
-/// All directory metrics. Never reuse a name for something else: users' dashboards depend on them.
+/// All directory metrics. Never reuse a name with a different meaning: users' dashboards depend on the names.
 #[rustfmt::skip] // A table.
 const NUMBERS: &[Number] = &[
     number("clients", "peerchannel_directory_clients", |m| m.clients, "Connected clients"),

@@ -16,17 +16,18 @@ use super::selection::Selection;
 use crate::failure::Failure;
 use crate::printable::printable;
 
-/// Interval between cursor saves while messages arrive. It bounds what is redelivered after a crash.
+/// Interval between cursor saves while messages arrive. It bounds the number of messages redelivered after a
+/// crash.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum file size per selection, in bytes: several times the largest cursor.
+/// Maximum size of the cursor file per `--channel` or `--match`, in bytes: several times the largest cursor.
 const FILE_BYTES_MAX: usize = 64 << 20;
 
-/// Placeholder for a selection that has no cursor yet while another has one.
+/// The text written to the file in place of a cursor, for a `--channel` or `--match` that has none yet.
 const NO_CURSOR: &str = "-";
 
-/// The saved cursors and their file, which has two lines per selection: the cursor and a description of the
-/// selection.
+/// The saved cursors and their file. The file has two lines for each selection (`--channel` or `--match`):
+/// its cursor and its description.
 pub(super) struct Checkpoint {
     file: PathBuf,
     // Held until a save has ended, even if its caller was cancelled.
@@ -76,8 +77,8 @@ impl Checkpoint {
         Ok(Self { file, writer, is_unfinished, of, saved, at: Instant::now(), starts: Vec::new() })
     }
 
-    /// Saves the current time as the start of each selection without a cursor. The next run then skips
-    /// nothing, even if this one finds no member or is killed.
+    /// Saves the current time as the start position of each `--channel` or `--match` that has no cursor. The
+    /// next run then skips nothing, even if this run finds no member or is killed.
     pub(super) async fn start_now(&mut self, selections: &[Selection]) -> Result<(), Failure> {
         if self.is_unfinished {
             return Err(Failure::runtime(format!(
@@ -129,8 +130,10 @@ fn entry((of, cursor): (&String, &Option<Cursor>)) -> String {
     }
 }
 
-/// Parses the cursors, keyed by selection. Selections may be added, but omitting one is an error, since its
-/// position would be lost.
+/// Parses the cursor file into cursors keyed by the description of their `--channel` or `--match`.
+///
+/// `of` describes this run's selections. It may add new ones, but omitting a saved one is an error, since
+/// that position would be lost.
 fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, String> {
     let lines: Vec<&str> = text.trim_end().split('\n').collect();
     let cursor = |line: &&str| match *line {

@@ -29,7 +29,8 @@ pub(super) enum Selection {
 impl Selection {
     /// Returns the distinct selections, in an order that does not depend on the command line.
     ///
-    /// A narrower selection comes before one that covers it, because its last N messages reach further back.
+    /// A selection comes before any broader selection that covers it. The narrower one then handles the
+    /// shared channels, and its last N messages reach further back.
     pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
         let mut selections: Vec<Self> = patterns.iter().cloned().map(Self::Pattern).collect();
         for name in channels.iter().filter(|name| *name != "*") {

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use super::{seed, succeed};
 use crate::common::{ONLINE, PASSWORD, Place, Proc, command_of, complete, run};
 
-/// Defines the tests `SCENARIO::old_new` and `SCENARIO::new_old`, named after the argument order.
+/// Defines two tests for each scenario. One calls it with the old and the new build, and the other swaps the
+/// two.
 macro_rules! both_directions {
     ($($scenario:ident),+ $(,)?) => {$(
         mod $scenario {

@@ -5,7 +5,7 @@ use crate::common::{ONLINE, Proc};
 
 const EXPORT: &str = "openssl pkcs12 -export -in ann.pem -inkey ann.key -certfile issuers.pem";
 
-/// Starts the node that all others join.
+/// Starts the seed node, which the other nodes dial.
 fn hub(bench: &Workbench) -> Proc {
     bench.node("--ca root.pem --cert hub.pem --key hub.key", "none")
 }

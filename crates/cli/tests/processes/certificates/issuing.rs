@@ -44,8 +44,8 @@ fn ca_folder_accepts_encrypted_key_and_reencoded_files() {
     assert_eq!(bench.succeed("cert show ca/crl.pem").matches("serial").count(), 2);
 }
 
-/// With mandatory locks, a second handle cannot read the locked file. The test simulates this by renaming the
-/// file.
+/// With mandatory locks, as on Windows, a second handle cannot read the locked `ca.pem`. The test simulates
+/// this by renaming the file while the command waits for the lock.
 #[cfg(target_os = "linux")]
 #[test]
 fn issue_locks_ca_cert_and_reads_via_locked_handle() {

@@ -1,7 +1,8 @@
 //! Harness that starts `peerchannel` processes, reads their output and always kills them.
 //!
-//! Every wait times out after five times the promised time; measured times go to
-//! `cargo xtask test --timings`. A panic or a logged error on a process's stderr always fails its test.
+//! Each wait takes a `promised` time, within which the operation should finish, and times out after five
+//! times that. `cargo xtask test --timings` checks the measured times. A panic or a logged error on a
+//! process's stderr always fails its test.
 
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;
@@ -26,7 +27,7 @@ use crate::port::ReservedPort;
 /// A password of six words, as the documentation recommends.
 pub(crate) const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 
-/// Multiple of the promised time after which a wait counts as a hang.
+/// A wait fails as hung after this multiple of its expected (`promised`) duration.
 const HANG_FACTOR: u32 = 5;
 
 /// Time limit for joining, including password stretching. It is generous because many debug-build processes
@@ -161,11 +162,11 @@ pub(crate) fn run(mut command: Command, stdin: &str, promised: Duration) -> Ran 
     ran
 }
 
-/// Runs a command that can only end at its `--timeout`, and asserts that it reports `reasons`. `TIMEOUT` in a
-/// reason stands for the timeout's value.
+/// Runs a command that can only end at its `--timeout`, and asserts that its stderr contains all `reasons`.
+/// `TIMEOUT` in a reason stands for the timeout's value.
 ///
-/// The timeout also covers startup and joining, for which no fixed value suits every machine. So it starts
-/// short and doubles until the command reports the reasons.
+/// The timeout also covers startup and joining, whose duration depends on the machine. This function
+/// therefore starts with a short timeout, and doubles it until the command reports the reasons.
 pub(crate) fn run_to_timeout(command: impl Fn() -> Command, stdin: &str, reasons: &[&str]) {
     for seconds in (0..=5).map(|doublings| 1 << doublings) {
         let (mut command, timeout) = (command(), format!("{seconds}s"));
@@ -559,8 +560,8 @@ pub(crate) fn complete(nodes: &mut [Proc]) {
     }
 }
 
-/// Records a measured time with its promised limit. `cargo xtask test --timings` enforces the limit, not this
-/// function, because other tests share the machine.
+/// Records a measured duration with its limit, `promised`. This function does not enforce the limit, because
+/// other tests share the machine; `cargo xtask test --timings` does.
 pub(crate) fn timing(name: &str, promised: Duration, measured: Duration) {
     append(
         "PEERCHANNEL_TIMINGS",

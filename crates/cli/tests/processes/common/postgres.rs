@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-/// The user that runs the server when the test runs as root, which PostgreSQL refuses.
+/// The user that runs the server if the test runs as root, because PostgreSQL refuses to run as root.
 const SERVER_USER: &str = "postgres";
 
 /// Startup timeout, sized for a busy machine.

@@ -1,8 +1,9 @@
-//! A userspace UDP relay that can partition processes on loopback. Nodes know each other only by addresses of
-//! the relay.
+//! A userspace UDP relay that can partition processes on loopback. Nodes reach each other only through the
+//! relay.
 //!
-//! Node X is known as `R_X`. A datagram from Y to `R_X` arrives at X from `R_Y`, so both ends agree on each
-//! other's addresses and a partition affects both directions.
+//! The relay has one address `R_X` for each node X. When node Y sends a datagram to `R_X`, the relay forwards
+//! it to X with the source address `R_Y`. Both ends thus agree on each other's addresses, and a partition
+//! affects both directions.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};

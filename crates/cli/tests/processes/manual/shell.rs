@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::common::cable::Cable;
 use crate::common::{ONLINE, Proc};
 
-/// Multiple of its expected duration after which a step counts as hung.
+/// A step fails as hung after this multiple of its expected duration.
 const HANG_FACTOR: u32 = 5;
 
 /// Markers that the shell prints after each block and on exit.

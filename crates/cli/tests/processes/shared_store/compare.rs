@@ -56,8 +56,8 @@ pub(super) fn serve(place: &Place, connection: &str) -> Proc {
     Proc::start("directory", command(place, connection, &[]))
 }
 
-/// Starts a directory and returns the result of calling `inspect` while it runs, or its stderr if it does not
-/// start.
+/// Starts a directory, calls `inspect` while it runs, and returns the result. Returns the directory's stderr
+/// as the error if it does not start.
 pub(super) fn directory<T>(
     place: &Place,
     connection: &str,

@@ -12,8 +12,8 @@ const TLS13: Result<&str, &str> = Ok("TLSv1.3");
 const PLAIN: Result<&str, &str> = Ok("");
 const UNTRUSTED: Result<&str, &str> = Err("not from a trusted authority");
 
-/// The `pg_hba.conf`: `secure` needs TLS, `clear` must not use it, `holder` needs a certificate, and `either`
-/// only a password.
+/// The server's `pg_hba.conf`. The user `secure` must use TLS, `clear` must not, `holder` needs a client
+/// certificate, and `either` needs only a password.
 const ACCESS: &str = "host all directory 127.0.0.1/32 trust\n\
                       hostssl all secure 127.0.0.1/32 scram-sha-256\n\
                       hostnossl all clear 127.0.0.1/32 scram-sha-256\n\
@@ -49,8 +49,8 @@ impl Setup {
         Some(Self { place, postgres })
     }
 
-    /// Asserts the directory's TLS version or error for both connection string forms, and that `psql` gets
-    /// the same version or also fails.
+    /// Connects with both forms of the connection string, and asserts that the directory gets the `expected`
+    /// TLS version or error. Also asserts that `psql` gets the same version, or fails too.
     #[track_caller]
     fn check_with_psql(&self, login: &str, parameters: &str, expected: Result<&str, &str>) {
         let sql = "SELECT version FROM pg_stat_ssl WHERE pid = pg_backend_pid()";
