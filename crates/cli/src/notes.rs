@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_note_is_suppressed_until_online() {
+    fn repeated_notice_is_suppressed_until_node_goes_online() {
         let mut notes = Notes::default();
         let event = MeshEvent::ResolverFailed { resolver: "r".into(), error: "e".into() };
         assert!(notes.of(&event).is_some());
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn unnamed_member_leaving_causes_no_offline_note() {
+    fn offline_is_not_reported_when_unnamed_member_leaves() {
         let gone = |reason| MeshEvent::NeighborDown { node: node(1), reason };
         let left = NeighborLoss::Disconnected(DisconnectReason::LeavingMesh);
         let lost = NeighborLoss::Lost(peerchannel::LinkLoss::TimedOut);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn unreachable_note_skips_departed_and_unnamed() {
+    fn failed_dial_to_departed_or_unnamed_member_is_not_reported() {
         let mut notes = Notes::default();
         assert!(notes.of(&unreachable(Some(9), 9)).is_some(), "alone, everything matters");
         notes.of(&MeshEvent::Online);

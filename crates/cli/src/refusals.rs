@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn earliest_final_refusal_wins_until_admitted() {
+    fn refusal_with_earliest_deadline_is_reported_until_admission() {
         let mut refusals = RefusalTracker::default();
         assert!(!refusals.note(&refused(Refusal::UnknownMesh)));
         assert!(refusals.why().is_some_and(|why| why.contains("certificates, both")), "{refusals:?}");

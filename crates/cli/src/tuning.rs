@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_adjust_to_explicit_values() {
+    fn defaults_adjust_to_avoid_conflict_with_explicit_values() {
         assert!(applied("").mesh.trees && !applied("trees=false").mesh.trees);
         for text in [
             "max_message=20000000",

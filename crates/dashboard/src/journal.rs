@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn partition_is_logged_after_two_topologies() {
+    fn partition_is_logged_once_two_snapshots_show_it() {
         let (whole, split) = (&topology(2, &[], &[(0, 1)]), &topology(2, &[], &[]));
         assert_eq!(texts(&[whole, split, whole, whole]), [""; 0]);
         assert_eq!(

@@ -84,7 +84,7 @@ async fn token_host_and_origin_are_checked_on_every_path() {
 }
 
 #[tokio::test]
-async fn publish_is_confirmed_and_bad_input_is_explained() {
+async fn publish_endpoint_returns_confirmation_or_explains_error() {
     let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
     let ann = join().resolver(format!("static:{}", server.mesh.local_address())).await.unwrap();
     let mut inbox = ann.channel("c").subscribe();
@@ -121,7 +121,7 @@ async fn updates_stream_to_a_bounded_number_of_pages() {
 }
 
 #[tokio::test]
-async fn demo_controls_reach_the_program() {
+async fn demo_button_clicks_reach_the_request_receiver() {
     let mut dashboard = Dashboard::bind(0).await.unwrap();
     let mut requests = dashboard.demo_controls();
     let server = Server::start(dashboard).await;

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn released_duration_syntax_still_parses() {
+    fn durations_accepted_by_earlier_releases_still_parse() {
         let check =
             |text: &str, ms| assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         check(".5s", 500);

@@ -226,13 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn store_variable_does_not_set_message_store() {
+    fn store_env_var_does_not_configure_the_message_store() {
         let store = |name| variables(&[(name, "postgres://db/directory")]).unwrap().mesh.store;
         assert!(store("PEERCHANNEL_STORE").is_none() && store("PEERCHANNEL_MESSAGE_STORE").is_some());
     }
 
     #[test]
-    fn variables_parse_like_options() {
+    fn environment_variables_parse_like_command_line_options() {
         let layer = variables(&[
             ("PEERCHANNEL_NAME", "ann"),
             ("PEERCHANNEL_OPEN", "1"),

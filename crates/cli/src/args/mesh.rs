@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credential_overrides_lower_layer_credential() {
+    fn credential_from_higher_precedence_source_wins() {
         let upper = MeshOptions { open: true, ..MeshOptions::default() };
         let lower =
             MeshOptions { password_env: Some("V".into()), echo: Some(true), ..MeshOptions::default() };
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_files_merge_across_layers() {
+    fn certificate_options_merge_across_config_sources() {
         let upper = MeshOptions { cert: Some("ann.pem".into()), ..MeshOptions::default() };
         let lower = MeshOptions {
             ca: Some("ca.pem".into()),
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn password_and_certificate_in_one_layer_both_apply() {
+    fn password_and_certificate_from_one_source_both_apply() {
         let file = MeshOptions {
             ca: Some("ca.pem".into()),
             password_env: Some("V".into()),
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn list_option_replaces_lower_layer_list() {
+    fn list_from_higher_precedence_source_replaces_whole_list() {
         let one = |uri: &str| MeshOptions { resolver: vec![uri.into()], ..MeshOptions::default() };
         assert_eq!(one("lan").over(one("static:h:1")).resolver, ["lan"]);
         assert_eq!(MeshOptions::default().over(one("lan")).resolver, ["lan"]);

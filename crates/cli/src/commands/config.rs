@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documented_template_matches_config_default() {
+    fn template_in_docs_matches_config_default_output() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
         let documented = std::fs::read_to_string(path).unwrap();
         let block = format!("```toml\n{}\n```\n", default_text().unwrap().trim_end());

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn hint_for_others_omits_local_details() {
+    fn command_suggested_to_other_members_omits_local_details() {
         let options = MeshOptions {
             password_file: Some("secret".into()),
             resolver: vec!["none".into(), "dns:mesh.example".into()],

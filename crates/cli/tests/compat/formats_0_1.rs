@@ -27,7 +27,7 @@ fn identities_keep_their_node_ids() {
 }
 
 #[test]
-fn epochs_continue_in_every_mesh() {
+fn next_epoch_follows_the_stored_epoch_of_each_mesh() {
     let fixtures = Fixtures::copy("0.1.0");
     let mut identity = IdentityFile::open(fixtures.path("cy.key")).unwrap();
     let other = Admission::open(&MeshName::new("other").unwrap());
@@ -188,7 +188,7 @@ fn partial_download_resumes_without_refetching() {
 }
 
 #[test]
-fn ca_folder_still_admits_refuses_issues_and_revokes() {
+fn old_ca_folder_still_supports_every_operation() {
     let fixtures = Fixtures::copy("0.1.0");
     let node = |name: &str, resolver: &str| {
         let files = format!("--ca ca/ca.pem --crl ca/crl.pem --cert ca/{name}.pem --key ca/{name}.key");

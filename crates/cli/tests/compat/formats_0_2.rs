@@ -47,7 +47,7 @@ fn archive_keeps_latest_values_and_deletions() {
 }
 
 #[test]
-fn outbox_is_sent_whole_and_once() {
+fn every_outbox_message_is_sent_exactly_once() {
     let fixtures = Fixtures::copy("0.2.0");
     let reader = fixtures.start("node m --password-file password", "none");
     let publish = |input| {

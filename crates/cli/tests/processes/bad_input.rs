@@ -20,7 +20,7 @@ fn check(args: &[&str], code: i32, parts: &[&str]) {
 }
 
 #[test]
-fn mesh_and_member_names_are_checked() {
+fn invalid_mesh_or_member_name_is_a_usage_error() {
     check(&["", "--open"], 2, &["mesh name \"\""]);
     let long = "m".repeat(191);
     check(&[&long, "--open"], 2, &["mesh name \"mmm", "190"]);
@@ -157,7 +157,7 @@ fn weak_password_can_be_allowed() {
 }
 
 #[test]
-fn addresses_are_checked() {
+fn unusable_listen_or_advertise_address_is_rejected() {
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     check(&["m", "--open", "--listen", &address], 1, &[&address, "in use", "another port"]);
@@ -179,7 +179,7 @@ fn addresses_are_checked() {
 }
 
 #[test]
-fn resolvers_and_tickets_are_checked() {
+fn malformed_resolver_or_ticket_is_a_usage_error() {
     let resolver = |uri: &str, code, parts: &[&str]| check(&["m", "--open", "--resolver", uri], code, parts);
     resolver("pigeon:x", 2, &["pigeon:x", "static:HOST:PORT"]);
     resolver("static:127.0.0.1", 2, &["static:127.0.0.1", "no port"]);
@@ -254,7 +254,7 @@ fn config_file_can_set_credential_paths() {
 }
 
 #[test]
-fn malformed_commands_get_errors_and_node_survives() {
+fn node_keeps_running_after_rejecting_malformed_commands() {
     let place = Place::new();
     let mut node = place.node("node", &[]);
     node.wait("listening", ONLINE);

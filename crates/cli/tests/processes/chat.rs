@@ -22,7 +22,7 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
 }
 
 #[test]
-fn send_offers_file_and_reports_progress() {
+fn chat_send_command_offers_file_and_reports_progress() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let address = ann.addr();

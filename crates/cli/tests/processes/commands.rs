@@ -29,7 +29,7 @@ fn place_with_wrong_password() -> Place {
 }
 
 #[test]
-fn publish_succeeds_when_all_are_acknowledged() {
+fn publish_succeeds_when_all_messages_are_acknowledged() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let publish = at(&place, &ann.addr(), &["publish", "m", "--channel", "c"]);

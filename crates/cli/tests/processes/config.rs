@@ -24,7 +24,7 @@ fn line_of(shown: &str, key: &str) -> String {
 }
 
 #[test]
-fn flag_env_file_precedence_holds_for_all_key_types() {
+fn flag_overrides_env_overrides_file_for_every_key_type() {
     const FILE: &str = "name = 'file'\nresolver = ['dht']\n[tuning]\nmax_message = 1000\nslow_after = '5s'";
     const VARIABLES: &[(&str, &str)] = &[
         ("PEERCHANNEL_NAME", "variable"),

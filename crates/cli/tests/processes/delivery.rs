@@ -81,13 +81,13 @@ fn lossless_node_flushes_backlog_before_leaving() {
 }
 
 #[test]
-fn unanswered_history_is_a_failure() {
+fn subscribe_fails_if_history_request_is_unanswered() {
     let subscribe = command("subscribe", "none", &["--channel", "c", "--history", "5", "--timeout", "200ms"]);
     common::run(subscribe, "", ONLINE).expect(1, &["history request was not answered"]);
 }
 
 #[test]
-fn publish_fails_if_only_a_transient_node_has_the_messages() {
+fn publish_fails_if_only_a_short_lived_node_has_the_messages() {
     let mut transient = Proc::start("transient", command("node", "none", &["--transient"]));
     transient.send(&serde_json::json!({ "cmd": "subscribe", "channel": "other" }));
     let at = format!("static:{}", transient.addr());

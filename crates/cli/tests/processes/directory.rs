@@ -91,7 +91,7 @@ fn directory_prints_uri_and_exits_on_sigterm() {
 }
 
 #[test]
-fn locked_store_and_missing_path_are_reported() {
+fn directory_reports_locked_store_or_missing_path() {
     let place = Place::open();
     let _service = {
         let service = directory(&place, "127.0.0.1:0");
@@ -128,7 +128,7 @@ fn wait_stored(service: &Proc, count: u64) {
 }
 
 #[test]
-fn registrations_track_leave_crash_and_resume() {
+fn directory_lists_a_node_only_while_it_is_running() {
     let place = Place::open();
     let lease = format!("{}s", LEASE.as_secs());
     let service = directory_with(&place, "127.0.0.1:0", &["--refresh", &lease, "--report", "100ms"]);
@@ -177,7 +177,7 @@ fn single_mesh_directory_refuses_other_meshes() {
 }
 
 #[test]
-fn line_shape_directory_builds_line_topology() {
+fn directory_can_arrange_nodes_in_a_line() {
     let place = Place::open();
     let service = directory_with(&place, "127.0.0.1:0", &["--control-shape", "line", "--report", "100ms"]);
     let uri = resolver(&service);

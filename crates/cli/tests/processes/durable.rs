@@ -40,7 +40,7 @@ pub(crate) fn succeeds(ran: Ran) -> String {
 }
 
 #[test]
-fn killed_archive_serves_history_latest_and_cursor() {
+fn archive_serves_stored_messages_after_kill_and_restart() {
     let place = Place::open();
     let (first, at) = archive(&place, NO_SEED, "archive");
     let publish = |at: &str, more: &str, lines| {

@@ -149,7 +149,7 @@ fn download_resumes_after_receiver_is_killed() {
 }
 
 #[test]
-fn direct_send_works_and_bad_arguments_fail() {
+fn send_file_to_named_member_succeeds_unless_arguments_are_bad() {
     let place = Place::open();
     let first = place.node("first", &[]);
     let address = first.addr();

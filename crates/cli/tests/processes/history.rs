@@ -141,7 +141,7 @@ fn slow_reader_with_cursor_misses_nothing() {
 }
 
 #[test]
-fn cursor_is_saved_without_history() {
+fn cursor_is_saved_when_no_history_is_requested() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let address = ann.addr();

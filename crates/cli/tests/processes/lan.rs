@@ -86,10 +86,10 @@ fn link_local_mesh_spans_two_networks() {
 }
 
 #[test]
-fn cloned_identities_on_lan_both_report_conflict() {
+fn lan_nodes_with_same_identity_both_report_conflict() {
     let cable = match Cable::new() {
         Ok(cable) => cable,
-        Err(why) => return skip("cloned_identities_on_lan_both_report_conflict", &why),
+        Err(why) => return skip("lan_nodes_with_same_identity_both_report_conflict", &why),
     };
     let place = Place::open();
     let [original, copy] = ["original", "copy"].map(|name| place.path(name).display().to_string());

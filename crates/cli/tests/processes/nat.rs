@@ -61,7 +61,7 @@ fn exchange_direct(ann: &mut Proc, bob: &Proc) {
 }
 
 #[test]
-fn ticket_works_behind_nat_after_its_nodes_left() {
+fn ticket_works_behind_nat_after_the_nodes_it_lists_have_left() {
     let Some(mut lab) = lab() else { return };
     let (_service, uri) = service(&lab.public().unwrap(), "");
     let [first, second, third] =

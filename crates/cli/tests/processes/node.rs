@@ -28,7 +28,7 @@ fn payloads(node: &Proc, last: &str) -> Vec<Value> {
 }
 
 #[test]
-fn subscribe_narrows_default_and_star_restores_it() {
+fn node_reports_only_the_subscribed_channels() {
     let place = Place::open();
     let (mut ann, mut bob) = pair(&place);
     publish(&mut ann, "a", "1");
@@ -68,7 +68,7 @@ fn filter_drops_matching_messages_without_gap() {
 }
 
 #[test]
-fn local_and_volatile_messages_respect_limits() {
+fn local_hop_limit_and_volatile_size_limit_are_enforced() {
     let place = Place::open();
     let (mut ann, bob) = pair(&place);
     ann.send(&json!({ "cmd": "publish", "channel": "c", "payload": "near", "hops": 1, "ref": "r" }));
@@ -158,7 +158,7 @@ fn direct_message_is_acked_and_reaches_only_recipient() {
 }
 
 #[test]
-fn held_messages_flush_on_first_link_and_on_leave() {
+fn buffered_messages_are_sent_on_first_link_and_on_leave() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for number in 0..10 {
@@ -183,7 +183,7 @@ fn held_messages_flush_on_first_link_and_on_leave() {
 }
 
 #[test]
-fn slow_reader_gets_lagged_count() {
+fn slow_reader_is_notified_of_dropped_message_count() {
     let place = Place::open();
     let settings = place.secret("settings.toml", "[tuning]\nsubscription_items = 8\n");
     let mut ann = place.node("ann", &[]);

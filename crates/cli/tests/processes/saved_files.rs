@@ -29,7 +29,7 @@ fn write(place: &Place, name: &str, content: &[u8]) {
 }
 
 #[test]
-fn password_encodings_work_and_trailing_space_fails() {
+fn password_file_ignores_encoding_but_not_trailing_space() {
     let place = Place::new();
     place.secret("password", PASSWORD);
     let ann = place.node("ann", &[]);
@@ -65,7 +65,7 @@ fn pasted_ticket_is_accepted_in_every_option() {
 }
 
 #[test]
-fn stdin_and_identity_accept_editor_encodings() {
+fn stdin_and_identity_file_accept_common_text_encodings() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let mut new = peerchannel(["key", "new"]);
@@ -89,7 +89,7 @@ fn stdin_and_identity_accept_editor_encodings() {
 }
 
 #[test]
-fn config_accepts_editor_encodings_and_resolves_paths() {
+fn config_with_paths_loads_in_common_text_encodings() {
     let place = Place::new();
     fs::create_dir_all(place.path("etc")).unwrap();
     for name in ["etc/beside", "etc/both", "both"] {

@@ -28,7 +28,7 @@ fn find(place: &Place, text: &str) -> Option<(PathBuf, usize)> {
 }
 
 #[test]
-fn running_archive_is_inspected_backed_up_and_purged() {
+fn store_commands_work_while_the_archive_is_running() {
     let place = Place::open();
     let (_original, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --name ann --channel s/a --keyed k", "1\n2\n"));
@@ -54,7 +54,7 @@ fn running_archive_is_inspected_backed_up_and_purged() {
 }
 
 #[test]
-fn verify_and_archive_report_corrupt_message() {
+fn corrupt_message_is_reported_by_verify_and_by_archive() {
     let place = Place::open();
     let (archive, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "teapots\n"));
@@ -75,7 +75,7 @@ fn verify_and_archive_report_corrupt_message() {
 }
 
 #[test]
-fn empty_purge_does_not_block_replication() {
+fn purge_that_matches_nothing_does_not_block_replication() {
     let place = Place::open();
     let (_source, at) = archive(&place, NO_SEED, "a");
     succeeds(ran(&place, &at, "publish m --stored 1 --channel c", "1\n"));

@@ -116,7 +116,7 @@ fn single_use_ticket_admits_one_node() {
 }
 
 #[test]
-fn admission_ticket_needs_password_mesh_and_grant() {
+fn ticket_admits_only_with_a_grant_for_a_password_mesh() {
     let place = Place::new();
     let mut command = peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--open", "--resolver"]);
     command.arg("static:127.0.0.1:9");

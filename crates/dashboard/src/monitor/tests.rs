@@ -105,7 +105,7 @@ async fn links_and_channels_report_traffic_rates() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn crashed_member_goes_unreachable_failed_removed() {
+async fn crashed_member_becomes_unreachable_then_failed_then_removed() {
     let mut world = World::new().await;
     let [_ann, _bob, cleo] = world.members(["ann", "bob", "cleo"]).await;
     world.network.silence(address(2));
@@ -123,7 +123,7 @@ async fn crashed_member_goes_unreachable_failed_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn joint_failure_and_recovery_log_healed_partition() {
+async fn members_returning_together_are_logged_as_healed_partition() {
     let mut world = World::new().await;
     let _members = world.members(["ann", "bob", "cleo", "dan"]).await;
     [2, 3].into_iter().for_each(|node| world.network.silence(address(node)));
@@ -137,7 +137,7 @@ async fn joint_failure_and_recovery_log_healed_partition() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn non_reporting_member_keeps_peer_reported_links() {
+async fn links_of_non_reporting_member_come_from_its_peers() {
     let mut world = World::new().await;
     let mut config = Config::default();
     config.diagnostics = false;
@@ -150,7 +150,7 @@ async fn non_reporting_member_keeps_peer_reported_links() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stalled_subscriber_is_slow_until_it_reads() {
+async fn stalled_subscriber_is_marked_slow_until_it_reads() {
     let mut world = World::new().await;
     let mut config = Config::default();
     config.subscription_items = 10;
@@ -167,7 +167,7 @@ async fn stalled_subscriber_is_slow_until_it_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tail_and_channel_list_are_bounded_and_fair() {
+async fn message_flood_is_bounded_and_does_not_hide_quiet_channel() {
     let mut world = World::new().await;
     let [ann] = world.members(["ann"]).await;
     ann.channel("quiet").publish("needle").await.unwrap();

@@ -148,7 +148,7 @@ async fn logger_sends_offline_readings_after_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ticker_late_watcher_gets_latest_prices() {
+async fn ticker_sends_latest_prices_to_late_joiner() {
     let (_host, sandbox) = host("market").await;
     let mut exchange = sandbox.start("ticker", "exchange");
     for price in ["ACME 42.10", "INIT 7.00", "ACME 43.50"] {
@@ -180,7 +180,7 @@ async fn whiteboard_shares_notes_and_presence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pictures_copies_file_to_all_members() {
+async fn pictures_example_copies_file_to_all_members() {
     let (_host, sandbox) = host("pictures").await;
     let run = |name| sandbox.start("pictures -- album-$NAME", name);
     let (mut ann, others) = (run("ann"), [run("bob"), run("eve")]);
@@ -243,7 +243,7 @@ async fn pool_spreads_tasks_over_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn game_shares_chat_moves_and_star() {
+async fn game_players_see_the_same_chat_and_positions() {
     let (_host, sandbox) = host("arena").await;
     let (mut ann, bob) = (sandbox.start("game", "ann"), sandbox.start("game", "bob"));
     bob.expect_line("ann is at 0 0");
@@ -304,7 +304,7 @@ async fn phonebook_members_discover_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doorman_admits_only_listed_nodes() {
+async fn doorman_example_admits_only_listed_nodes() {
     let mut sandbox = Sandbox::new(NO_PEERS);
     let [ann, eve] = ["ann", "eve"].map(|name| sandbox.start("doorman -- $NAME.key", name));
     let [(ann_id, ann_at), (_, eve_at)] = [&ann, &eve].map(|guest| {
@@ -322,7 +322,7 @@ async fn doorman_admits_only_listed_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rooms_joins_several_meshes_in_one_process() {
+async fn rooms_example_joins_several_meshes_in_one_process() {
     let node = Node::options().listen("127.0.0.1:0".parse().unwrap()).start().await.unwrap();
     let join = |room| node.join(room).name("host").password(PASSWORD).resolver(NO_PEERS);
     let (kitchen, garden) = (join("kitchen").await.unwrap(), join("garden").await.unwrap());

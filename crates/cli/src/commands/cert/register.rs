@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn register_round_trips() {
+    fn list_of_issued_certificates_round_trips() {
         let revoked = Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000));
         let entries = vec![
             Entry { serial: 7, revoked: None, name: "ann of the kitchen".into() },

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn paste_is_text_except_as_command_argument() {
+    fn pasted_text_never_starts_a_command() {
         let check = |typed: &str, pasted: &str, sent: &[&str], left: &str| {
             let mut editor = Editor::default();
             typed.chars().for_each(|character| editor.insert(character));

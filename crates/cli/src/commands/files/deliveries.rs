@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn member_is_awaited_until_it_has_every_file() {
+    async fn sender_waits_until_member_has_every_file() {
         let (files, now) = (files(2).await, Instant::now());
         let [ann, bob] = [1, 2].map(|byte| NodeId::from_bytes([byte; 32]));
         let fetches = |member| ContentEvent::Fetches { id: files[0].id, member };
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn declined_file_is_not_awaited() {
+    async fn sender_does_not_wait_for_a_declined_file() {
         let (files, now, member) = (files(2).await, Instant::now(), NodeId::from_bytes([1; 32]));
         let mut deliveries = Deliveries::new(2);
         for file in &files {
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unanswered_offers_expire_from_window() {
+    async fn unanswered_offers_stop_blocking_new_ones_after_timeout() {
         let (files, now) = (files(WINDOW).await, Instant::now());
         let mut deliveries = Deliveries::new(WINDOW + 1);
         assert!(files.iter().all(|file| deliveries.has_capacity(now) && deliveries.add(file, now)));

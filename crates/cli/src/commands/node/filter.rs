@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_bounded() {
+    fn number_of_filter_rules_is_bounded() {
         let mut rules = Rules::default();
         for number in 0..RULES_MAX {
             let rule =

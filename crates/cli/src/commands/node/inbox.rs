@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_subscribe_narrows_and_star_restores_all() {
+    fn selected_channels_follow_subscribe_and_unsubscribe() {
         let mut chosen = ChannelSet::Initial;
         assert!(chosen.has("a") && chosen.has("b"));
         chosen.subscribe("a").unwrap();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn named_channels_are_bounded() {
+    fn number_of_selected_channels_is_bounded() {
         let mut chosen = ChannelSet::Only(BTreeSet::new());
         for number in 0..CHANNELS_MAX {
             chosen.subscribe(&number.to_string()).unwrap();

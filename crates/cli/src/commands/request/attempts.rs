@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_request_is_hedged_unless_member_is_named() {
+    fn slow_request_is_hedged_unless_it_targets_one_member() {
         for (goal, second) in [(Goal::Any, Some(BOB)), (Goal::One, None)] {
             let (mut attempts, now) = (Attempts::new(goal, TIMEOUT), Instant::now());
             assert_eq!(attempts.start(&[ANN, BOB], now), Some(ANN));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn goal_all_awaits_busy_but_not_departed_member() {
+    fn request_to_all_waits_for_busy_member_until_it_leaves() {
         let (mut attempts, now) = (Attempts::new(Goal::All { replies_min: 1 }, TIMEOUT), Instant::now());
         assert_eq!([(); 3].map(|()| attempts.start(&[ANN, BOB], now)), [Some(ANN), Some(BOB), None]);
         attempts.ended(ANN, None, now);

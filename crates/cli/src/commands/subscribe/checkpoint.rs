@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn initial_cursor_is_saved_and_survives_new_channel() {
+    async fn adding_a_channel_keeps_saved_start_cursors() {
         let folder = tempfile::tempdir().unwrap();
         let run = async |channels| {
             let (mut checkpoint, selections) = open(&folder, channels).unwrap();

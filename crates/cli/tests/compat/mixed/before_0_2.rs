@@ -8,7 +8,7 @@ use crate::compat::seed;
 
 #[test]
 #[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
-fn old_node_appears_in_topology_without_data() {
+fn old_node_appears_in_topology_without_diagnostics() {
     let old = Build::Old.node("old", "none");
     let topology = Build::New.open("topology m --json", &seed(&old));
     let ran = run(topology, "", ONLINE);
@@ -20,7 +20,7 @@ fn old_node_appears_in_topology_without_data() {
 
 #[test]
 #[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
-fn old_mesh_is_joined_by_unnormalized_name() {
+fn new_node_joins_old_mesh_with_unnormalized_name() {
     for mesh in ["ku\u{308}che", "net.p2p://kitchen/"] {
         let ann = Proc::start("ann", Build::Old.open(&format!("node {mesh}"), "none"));
         let publish = Build::New.open(&format!("publish {mesh} --channel c --name bob"), &seed(&ann));

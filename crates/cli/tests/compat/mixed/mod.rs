@@ -22,13 +22,13 @@ macro_rules! both_directions {
 
             #[test]
             #[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
-            fn old_new() {
+            fn scenario_passes_with_old_build_first() {
                 super::$scenario(Build::Old, Build::New);
             }
 
             #[test]
             #[ignore = "needs the old binary: run `cargo xtask compat mesh`"]
-            fn new_old() {
+            fn scenario_passes_with_new_build_first() {
                 super::$scenario(Build::New, Build::Old);
             }
         }

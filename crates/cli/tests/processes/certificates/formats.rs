@@ -167,7 +167,7 @@ fn v1_crl_error_suggests_working_fix() {
 const SERVE: &str = "resolver serve --json --listen 127.0.0.1:0 --store memory --identity directory.key";
 
 #[test]
-fn directory_and_relay_accept_member_cert_formats() {
+fn directory_and_relay_accept_same_cert_formats_as_members() {
     let Some(bench) = Workbench::with_pki("formats of a directory") else { return };
     bench.sh(&format!("{EXPORT} -passout file:pass -out ann.p12; cat mid.pem ann.pem > reversed.pem"));
     let (certificate, key) = (&bench.resave("reversed.pem")[2], &bench.resave("ann.key")[2]);

@@ -48,7 +48,7 @@ fn ca_folder_accepts_encrypted_key_and_reencoded_files() {
 /// this by renaming the file while the command waits for the lock.
 #[cfg(target_os = "linux")]
 #[test]
-fn issue_locks_ca_cert_and_reads_via_locked_handle() {
+fn cert_issue_reads_ca_cert_through_its_locked_handle() {
     use std::fs;
 
     use crate::common::{ONLINE, Proc, eventually};

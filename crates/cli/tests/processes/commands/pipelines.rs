@@ -148,7 +148,7 @@ fn overlapping_selections_print_each_message_once_and_resume() {
 }
 
 #[test]
-fn cursor_saved_offline_resumes_from_first_run() {
+fn second_run_gets_messages_published_since_offline_first_run() {
     let place = Place::open();
     let selections = "--channel z --match a/+ --raw --cursor place";
     let mut alone = at(&place, &place.reserve_address(), &["sub", "m", "--timeout", "200ms"]);

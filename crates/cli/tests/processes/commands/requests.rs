@@ -48,7 +48,7 @@ fn replied(ran: Ran) -> String {
 }
 
 #[test]
-fn payload_is_not_evaluated_and_reply_is_exact() {
+fn payload_round_trips_without_shell_evaluation() {
     let mesh = RequestMesh::new();
     let mut ann = mesh.reply("ann", "cat", &["--count", "3"]);
     let text = "$(touch ran) `touch ran`; touch ran '\"";
@@ -164,12 +164,12 @@ fn reply_command_does_not_inherit_password() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn request_finds_reply_on_lan_by_default() {
+fn request_discovers_responder_on_lan_by_default() {
     use crate::common::{cable::Cable, skip};
     let cable = match Cable::new() {
         Ok(cable) => cable,
         Err(why) => {
-            return skip("request_finds_reply_on_lan_by_default", &why);
+            return skip("request_discovers_responder_on_lan_by_default", &why);
         }
     };
     let place = Place::new();

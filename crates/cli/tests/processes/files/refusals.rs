@@ -47,7 +47,7 @@ fn receivers_sharing_a_dir_both_succeed() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn full_disk_on_unpack_declines_but_keeps_download() {
+fn receiver_keeps_download_if_disk_fills_while_unpacking() {
     use std::process::Command;
 
     use crate::common::{Proc, command_of, skip};

@@ -35,7 +35,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn crashed_archive_is_absent_until_store_returns() {
+async fn crashed_archive_is_shown_as_absent_until_it_restarts() {
     let (mut world, disk) = (World::new().await, SimulatedDisk::default());
     let _ann = world.members(["ann"]).await;
     let vault = world.archive(&disk).await;
@@ -70,7 +70,7 @@ async fn replaced_archive_is_absent_until_dismissed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disk_marks_archive_failing_until_freed() {
+async fn archive_is_shown_as_failing_while_its_disk_is_full() {
     let (mut world, disk) = (World::new().await, SimulatedDisk::default());
     let _vault = world.archive(&disk).await;
     disk.set_full(true);
