@@ -56,8 +56,8 @@ use passwords::Passwords;
 /// The label of the TLS exporter (RFC 8446 section 7.5) that admission is bound to.
 pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-peerchannel-admission-1";
 
-/// Timeout for an admission. Three flights take 2 s on a slow satellite link, and the rest is margin for a
-/// busy machine (protocol.md section 2).
+/// Timeout for an admission. The handshake's three flights take 2 s on a slow satellite link. The rest is
+/// margin for a busy machine (protocol.md section 2).
 pub const ADMISSION_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The credential of one mesh, which a member uses both to join and to admit others.
@@ -83,7 +83,7 @@ impl Admission {
         Self::of(mesh_id(name, CredentialKind::Open))
     }
 
-    /// Creates an admission that requires the password, for the mesh that `password` was stretched for.
+    /// Creates an admission that requires a password. The mesh is the one for which `password` was stretched.
     #[must_use]
     pub fn password(password: StretchedPassword) -> Self {
         let mesh = *password.mesh();
@@ -107,9 +107,8 @@ impl Admission {
         Self { certification: Some(certification), ..Self::password(password) }
     }
 
-    /// Creates an admission to a password mesh for a node that has an admitting ticket instead of the
-    /// password. The node receives the stretched password at its first admission, and is then an ordinary
-    /// member.
+    /// Creates an admission for a node that joins a password mesh with a ticket instead of the password. The
+    /// node receives the stretched password at its first admission, and is then an ordinary member.
     #[must_use]
     pub fn ticket(name: &MeshName, terms: GrantTerms, secret: [u8; 32]) -> Self {
         let password = Some(Passwords::of_ticket(terms, secret));
@@ -141,11 +140,11 @@ impl Admission {
         &self.bans
     }
 
-    /// Changes the mesh's password, for all clones too. This node then proves the new password, and accepts
-    /// both until [`forget_former_password`](Self::forget_former_password).
+    /// Changes the mesh's password, for all clones too. This node then proves the new password to peers, and
+    /// accepts the old and the new one until [`forget_former_password`](Self::forget_former_password).
     ///
-    /// Returns `false` and changes nothing if the mesh has no password, the password is unchanged, or it was
-    /// stretched for another mesh.
+    /// Returns `false` and changes nothing if the mesh has no password, `password` is the current one, or
+    /// `password` was stretched for another mesh.
     #[must_use]
     pub fn replace_password(&self, password: StretchedPassword) -> bool {
         let passwords = self.password.as_ref().filter(|_| *password.mesh() == self.mesh);
@@ -167,8 +166,9 @@ impl Admission {
         Some(Self { password: Some(Passwords::new(former)), ..self.clone() })
     }
 
-    /// Returns the admissions to try, in order, if a responder cannot prove the password: one with the [other
-    /// spelling](StretchedPassword::other_spelling), and one for each spelling of the previous password.
+    /// Returns the admissions to try, in order, if a responder cannot prove the current password. The first
+    /// uses the password's [other spelling](StretchedPassword::other_spelling) (with or without Unicode
+    /// normalization). The others use each spelling of the previous password.
     #[must_use]
     pub fn fallbacks(&self) -> Vec<Self> {
         let Some(accepted) = self.password.as_ref().map(Passwords::accepted) else { return Vec::new() };
@@ -180,8 +180,9 @@ impl Admission {
             .collect()
     }
 
-    /// Switches to the password's other spelling if `fallback`, one of the [`fallbacks`](Self::fallbacks),
-    /// uses it. That spelling is then tried first and used to derive tickets.
+    /// Adopts the spelling (raw or Unicode-normalized) that `fallback` uses for the current password.
+    /// `fallback` is one of the [`fallbacks`](Self::fallbacks). This node then tries that spelling first, and
+    /// derives tickets from it.
     pub fn prefer(&self, fallback: &Self) {
         let proven = fallback.password.as_ref().and_then(|passwords| passwords.accepted().newest);
         if let Some((passwords, proven)) = self.password.as_ref().zip(proven) {
@@ -211,13 +212,13 @@ impl Admission {
         Ok(Grant { id: terms.id, uses: terms.uses, secret: *password.grant_secret(terms) })
     }
 
-    /// Stops accepting a grant. The mesh, not this call, notifies the other members.
+    /// Stops accepting a grant on this node. This call does not notify the other members: the mesh does that.
     pub fn revoke_grant(&self, revocation: &Revocation, now_ms: u64) {
         self.grants.revoke(revocation, now_ms);
     }
 
-    /// Returns the remaining uses of a limited-use grant, or `None` if this node does not count the grant or
-    /// it was revoked.
+    /// Returns the remaining uses of a limited-use grant. Returns `None` if the grant was revoked, or this
+    /// node does not track its uses.
     #[must_use]
     pub fn grant_uses_left(&self, grant: &GrantId) -> Option<u32> {
         self.grants.left(grant)
@@ -359,7 +360,8 @@ impl Outbox {
         self.end(reason, retry_after, RefusedBy::Us);
     }
 
-    /// Fails the admission without notifying the peer, which either refused or never saw the attempt.
+    /// Fails the admission without notifying the peer. For use when the peer itself refused, or never saw the
+    /// attempt.
     fn end(&mut self, reason: AdmissionRefusal, retry_after: Option<Duration>, by: RefusedBy) {
         self.queue.push_back(Output::Refused(Refused { reason, retry_after, by }));
     }

@@ -45,7 +45,8 @@ const DIRECTORY: MeshId = MeshId::from_bytes(*b"peerchannel/1 directory service 
 pub struct Certified {
     /// The member's name: its common name, or the first of its DNS names if it has none.
     pub name: MemberName,
-    /// The earliest expiry in the chain, as time since 1970. The chain is accepted for [`CLOCK_SKEW`] longer.
+    /// The earliest expiry in the chain, as time since 1970. Members accept the chain until [`CLOCK_SKEW`]
+    /// after this time.
     pub expires: Duration,
 }
 
@@ -93,7 +94,8 @@ pub enum CertificateFault {
     /// Any other failure, with a description.
     #[error("the certificate cannot be used: {0}")]
     Invalid(String),
-    /// The configured CRLs are out of scope or unverifiable for a certificate of the chain.
+    /// The revocation status of a certificate in the chain is unknown, because the configured CRLs do not
+    /// cover it or cannot be verified.
     #[error("the certificate's revocation status is unknown: no configured CRL covers it")]
     RevocationUnknown,
 }
@@ -120,7 +122,7 @@ impl CertificateFault {
     }
 
     /// Returns whether every member detects this fault, regardless of its clock, CAs and CRLs. If so, the
-    /// peer that forwarded the certificate should have detected it too.
+    /// peer that forwarded the certificate should have detected the fault too.
     #[must_use]
     pub const fn is_plain(&self) -> bool {
         matches!(self, Self::Nameless | Self::BadDelegation | Self::Missing | Self::OtherName)
@@ -146,7 +148,8 @@ impl From<webpki::Error> for CertificateFault {
     }
 }
 
-/// The two halves of a command that issues a certificate for an existing key, with the extension between them.
+/// The first of two `openssl` commands that error messages suggest for reissuing a certificate with the same
+/// key. The missing extension follows it, and then `SIGN`.
 const REQUEST: &str = "openssl req -new -key KEY -subj /CN=NAME -addext";
 const SIGN: &str =
     "openssl x509 -req -copy_extensions copy -CA CA_CERT -CAkey CA_KEY -days 365 -out NEW_CERT";
@@ -179,7 +182,7 @@ pub enum CertificateError {
     /// A certificate that no member would accept.
     #[error(transparent)]
     Fault(#[from] CertificateFault),
-    /// A CRL names a known CA, whose key does not verify it.
+    /// A CRL names a known CA as its issuer, but its signature does not verify with that CA's key.
     #[error("the CRL of {0} has a bad or unsupported signature, or is from another CA of that name")]
     CrlSignature(String),
     /// A CRL cannot be verified without the certificate of the named issuer.
@@ -188,7 +191,7 @@ pub enum CertificateError {
          is part of its chain, append the issuer's certificate to this file"
     )]
     CrlIssuerUnknown(String),
-    /// No CRL of an issuer covers a configured certificate.
+    /// A configured certificate is outside the scope of all its issuer's CRLs.
     #[error(
         "the CRL of {issuer} does not cover {subject}: it is for another distribution point or type of \
          certificate; add the CRL that the certificate names"
@@ -226,13 +229,14 @@ pub enum CertificateError {
          `openssl pkcs12 -legacy -in FILE -out NEW_FILE`"
     )]
     Pkcs12(String),
-    /// The key's certificate is X.509 version 1, which `openssl x509 -req` writes if given no extensions.
+    /// The certificate is X.509 version 1. `openssl x509 -req` writes that version if it is given no
+    /// extensions.
     #[error(
         "the certificate is X.509 version 1, and version 3 is required: have its authority issue it again with \
          an extension, as in `{REQUEST} extendedKeyUsage=clientAuth,serverAuth | {SIGN}`"
     )]
     Version1,
-    /// The key's certificate restricts its usages, and omits one that members require.
+    /// The certificate restricts its key usages, and omits one that members require.
     #[error(
         "the certificate lacks the usage {usage}, so members would refuse it: have its authority issue it again, \
          as in `{REQUEST} {extension}={usage} | {SIGN}`"
@@ -240,10 +244,10 @@ pub enum CertificateError {
     MissingUsage {
         /// The extension, as OpenSSL names it.
         extension: &'static str,
-        /// The usage that it omits.
+        /// The required usage that the extension lacks.
         usage: &'static str,
     },
-    /// The key's certificate is that of a CA.
+    /// The private key belongs to a CA certificate, not to a member certificate.
     #[error(
         "the certificate is a CA certificate (CA:TRUE), so members would refuse it: use one that the CA \
          issued"
@@ -256,7 +260,7 @@ pub enum CertificateError {
          `echo 01 > crlnumber && openssl ca -config CONFIG -gencrl -crldays 30 -out NEW_CRL`"
     )]
     CrlVersion1,
-    /// The named format is not compiled in.
+    /// Support for the named file format is not compiled in.
     #[error("reading {0} needs the cargo feature `key-formats`")]
     FeatureDisabled(&'static str),
 }

@@ -1,8 +1,8 @@
-//! Epochs: the number of a node's join of a mesh, always larger than the one before.
+//! Epochs, which number a node's joins of a mesh in increasing order.
 //!
-//! Epoch = max(wall-clock ms, last epoch + 1), per mesh (protocol.md section 4). The wall
-//! clock makes epochs grow where nothing was stored; what was stored makes them grow where
-//! the clock went backwards.
+//! Epoch = max(wall-clock ms, last epoch + 1), per mesh (protocol.md section 4). The wall clock keeps epochs
+//! increasing if no last epoch was stored. The stored epoch keeps them increasing if the clock went
+//! backwards.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use peerchannel_wire::limits::SEQUENCE_MAX;
 use peerchannel_wire::{Epoch, MeshId};
 
 /// Maximum number of meshes whose last epoch is stored. Beyond that, the least recently joined mesh is
-/// evicted. Its next epoch then comes from the wall clock, which is wrong only if the clock was set back to
-/// before that join.
+/// evicted, and its next epoch comes from the wall clock alone. That epoch is too low only if the clock was
+/// set back to before the mesh's last join.
 pub(crate) const MESHES_MAX: usize = 4096;
 
 /// The reason that no next epoch exists.

@@ -2,10 +2,11 @@
 
 use std::fs::File;
 
-/// Returns the Unix mode of a secret file if other users can access it and its owner can fix that.
+/// Returns the Unix mode of a secret file if other users can access the file and its owner can change the
+/// mode.
 ///
-/// Mode 0440 and files on a read-only mount are accepted: that is how orchestrators such as Kubernetes
-/// provide secrets. Always `None` on other systems, and for a pipe.
+/// Returns `None` for mode 0440 and for files on a read-only mount, because orchestrators such as Kubernetes
+/// provide secrets that way. Always returns `None` on other systems, and for a pipe.
 #[must_use]
 pub fn exposed_mode(file: &File) -> Option<u32> {
     #[cfg(unix)]

@@ -1,15 +1,14 @@
 //! A node's identity: its Ed25519 key pair, in memory and in a file.
 //!
-//! The key file is a small text that is written once and never changed:
+//! The key file is a small text file that is written once and never changed:
 //!
 //! ```text
 //! peerchannel identity 1
 //! secret 9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60
 //! ```
 //!
-//! Ed25519 keys in PKCS#8 and OpenSSH format are read too, but never written.
-//! What changes while a node lives (its epochs) is in a file of its own; see
-//! [`IdentityFile`](crate::IdentityFile).
+//! Ed25519 keys in PKCS#8 and OpenSSH format are read too, but never written. A node's mutable state (its
+//! epochs) is in a separate file; see [`IdentityFile`](crate::IdentityFile).
 
 mod import;
 
@@ -31,10 +30,11 @@ use crate::text::{Text, TextError};
 const KIND: &str = "peerchannel identity";
 const VERSION: &str = "1";
 
-/// Longest key file that is read: enough to recognize an RSA key or a certificate chain given by mistake.
+/// Maximum number of bytes to read from a key file. This is enough to recognize an RSA key or a certificate
+/// chain given by mistake.
 const KEY_FILE_MAX: usize = 32 << 10;
 
-/// Why an identity file could not be used. The files are as they were before.
+/// The reason that an identity file could not be used. The files are left unchanged.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum IdentityError {
@@ -258,8 +258,8 @@ impl Fault {
     }
 }
 
-/// Checks the first line, `<kind> <version>`, and returns the others with their numbers.
-/// Lines that are empty or begin with `#` are left out.
+/// Checks that the first line is `<kind> <version>`, and returns the other lines with their line numbers.
+/// Skips lines that are empty or begin with `#`.
 pub(crate) fn lines<'a>(text: &'a str, kind: &str) -> Result<impl Iterator<Item = (usize, &'a str)>, Fault> {
     let mut lines =
         (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

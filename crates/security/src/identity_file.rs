@@ -20,7 +20,7 @@ use crate::identity::{Fault, Identity, IdentityError, lines, unhex};
 
 const KIND: &str = "peerchannel epochs";
 
-/// Longest epoch file that is read: a line is at most 82 bytes.
+/// Maximum size of an epoch file in bytes. Each mesh takes one line of at most 82 bytes.
 const EPOCH_FILE_MAX: usize = 128 + MESHES_MAX * 96;
 
 /// An identity file that is locked for exclusive use until this value is dropped.
@@ -41,19 +41,20 @@ pub struct IdentityFile {
 impl IdentityFile {
     /// Opens the identity at `path`, creating it if there is none, and locks it.
     ///
-    /// If its folder is read-only, nothing is stored: see [`is_persistent`](Self::is_persistent).
-    /// Reads and writes small files: blocks for a few milliseconds.
+    /// If its folder is read-only, nothing is stored: see [`is_persistent`](Self::is_persistent). Blocks for
+    /// a few milliseconds to read and write small files.
     ///
     /// # Errors
-    /// [`IdentityError::InUse`] if another process or another value has it, otherwise as
-    /// [`Identity::load`] and [`Identity::save_new`]. Nothing is created on an error except,
-    /// possibly, the lock file.
+    /// [`IdentityError::InUse`] if another process or another `IdentityFile` holds the lock, otherwise as
+    /// [`Identity::load`] and [`Identity::save_new`]. Nothing is created on an error except, possibly, the
+    /// lock file.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
         Self::open_in(&resolve(path.as_ref())?, None)
     }
 
-    /// Like [`open`](Self::open), with the lock, the epochs and other state in a folder that is created if it
-    /// is missing. Identities can share one. State that is beside the key is carried over.
+    /// Opens the identity like [`open`](Self::open), but stores the lock, the epochs and other state in
+    /// `folder`. Creates the folder if it is missing. Several identities can share one folder. Existing state
+    /// next to the key file is carried over.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -90,8 +91,8 @@ impl IdentityFile {
         Ok(Self { identity, key: key.to_owned(), state, epochs, _locks: locks })
     }
 
-    /// Returns whether state survives a restart. If not, because the key is in a read-only folder and there
-    /// is no state folder, epochs follow the clock and [`write_beside`](Self::write_beside) does nothing.
+    /// Returns whether state survives a restart. It does not if the key is in a read-only folder and there is
+    /// no state folder. Epochs then follow the clock, and [`write_beside`](Self::write_beside) does nothing.
     #[must_use]
     pub const fn is_persistent(&self) -> bool {
         self.state.is_some()
@@ -209,7 +210,7 @@ impl EpochSource {
 #[derive(Debug, Default)]
 pub struct EphemeralEpochs(Epochs);
 
-/// Follows a symbolic link, so that one key has one lock and one epoch file under all names.
+/// Resolves a symbolic link, so that all paths to one key share one lock and one epoch file.
 fn resolve(path: &Path) -> Result<PathBuf, IdentityError> {
     if path.is_symlink() {
         path.canonicalize().map_err(|source| unreadable(path, source))
@@ -226,8 +227,8 @@ fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// Locks an identity in a read-only folder, which needs no write access. Locks the lock file, if it exists,
-/// to exclude processes with write access, and on Unix the key itself.
+/// Locks an identity in a read-only folder, without writing anything. Locks the lock file if it exists, which
+/// excludes processes that have write access. On Unix, also locks the key file itself.
 fn lock_read_only(key: &Path) -> Result<Vec<File>, IdentityError> {
     // On Windows a locked key could not be read.
     let files = [Some(durable::beside(key, "lock")), cfg!(unix).then(|| key.to_owned())];

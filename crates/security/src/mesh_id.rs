@@ -42,8 +42,8 @@ pub fn resolver_key(mesh: &MeshId) -> [u8; 32] {
     blake3::derive_key(RESOLVER_KEY, mesh.as_bytes())
 }
 
-/// Returns the exporter context of the mesh tag: (attempt, opener). It omits the mesh, which the responder
-/// does not know yet. It includes the opener's id, so that a reflected tag matches no mesh.
+/// Returns the TLS exporter context for the mesh tag: (attempt, opener). It omits the mesh, which the
+/// responder does not know yet. It includes the opener's id, so that a reflected tag matches no mesh.
 pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     let mut context = [0; 36];
     context[..4].copy_from_slice(&attempt.to_be_bytes());
@@ -51,9 +51,9 @@ pub(crate) fn tag_context(attempt: u32, opener: &NodeId) -> [u8; 36] {
     context
 }
 
-/// Returns the exporter context of proofs: (attempt, opener, mesh id). The opener's id keeps attempts in
-/// opposite directions from sharing a session id. It is longer than the tag's context, so the two never
-/// coincide.
+/// Returns the TLS exporter context for password proofs: (attempt, opener, mesh id). The opener's id prevents
+/// attempts in opposite directions from sharing a session id. This context is longer than that of the mesh
+/// tag, so the two never coincide.
 pub(crate) fn proof_context(attempt: u32, opener: &NodeId, mesh: &MeshId) -> [u8; 68] {
     let mut context = [0; 68];
     context[..36].copy_from_slice(&tag_context(attempt, opener));

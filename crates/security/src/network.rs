@@ -66,8 +66,8 @@ struct Counts {
     all: usize,
 }
 
-/// Returns one network's limit out of `max` when other networks hold `others`: half of the remainder, and at
-/// least one if any remains.
+/// Returns how many of `max` units one network may hold while other networks hold `others`. The limit is half
+/// of the remaining units, but at least one if any remain.
 pub(crate) fn fair_share(max: usize, others: usize) -> usize {
     let left = max.saturating_sub(others);
     (left / 2).max(1).min(left)

@@ -7,7 +7,8 @@ use crate::network::Prefix;
 use crate::recent::Recent;
 use crate::token_bucket::TokenBucket;
 
-/// Maximum number of networks tracked (about 450 KB). An attacker with more networks gains their bursts.
+/// Maximum number of networks tracked (about 450 KB). An attacker with more networks can evict entries, and
+/// so gets a fresh burst for each of them.
 const NETWORKS_MAX: usize = 4096;
 
 /// A token bucket for each network: /24 of IPv4, /48 of IPv6.

@@ -1,17 +1,18 @@
-//! The password proof: CPace, then a confirmation each way.
+//! The password proof: CPace, then a key confirmation in each direction.
 //!
-//! Suite CPACE-RISTR255-SHA512 of draft-irtf-cfrg-cpace-21 in initiator-responder mode, by
-//! `pakery-cpace`, which is pinned and kept behind this module; the draft's test vectors are
-//! checked below. CPace's inputs here:
+//! Uses suite CPACE-RISTR255-SHA512 of draft-irtf-cfrg-cpace-21 in initiator-responder mode. The
+//! implementation is `pakery-cpace`, which is pinned and used only by this module. The tests check the
+//! draft's vectors. CPace's inputs are:
 //!
 //! - PRS = the stretched password,
-//! - CI  = protocol label and mesh id,
+//! - CI = protocol label and mesh id,
 //! - sid = a TLS exporter of the connection with context (attempt, opener, mesh id),
-//! - ADa, ADb = role and both node ids, since the exporter alone does not cover the client's
-//!   key (docs/protocol.md section 2).
+//! - ADa, ADb = role and both node ids, since the exporter alone does not cover the client's key
+//!   (docs/protocol.md section 2).
 //!
-//! The ISK never leaves this module: it keys two confirmations (keyed BLAKE3, a key per role)
-//! over the transcript of the admission, compared in constant time, and is wiped.
+//! The intermediate session key (ISK) never leaves this module, and is wiped after use. It yields one BLAKE3
+//! key per role for the confirmations over the admission transcript. Confirmations are compared in constant
+//! time.
 
 use pakery_cpace::{
     CpaceCiphersuite, CpaceInitiator, CpaceMode, CpaceOutput, CpaceResponder, InitiatorState,
@@ -37,7 +38,7 @@ impl CpaceCiphersuite for Suite {
     const FIELD_SIZE_BYTES: usize = 32;
 }
 
-/// The peer's share is not a point of the group, or is its identity.
+/// The peer's share is not a point of the group, or is the identity element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BadShare;
 
@@ -56,7 +57,7 @@ pub(crate) struct Binding<'a> {
     pub(crate) mesh: &'a MeshId,
     pub(crate) opener: &'a NodeId,
     pub(crate) responder: &'a NodeId,
-    /// The exporter with context (attempt, opener, mesh id).
+    /// The output of the TLS exporter for the context (attempt, opener, mesh id).
     pub(crate) exporter: &'a [u8; 32],
 }
 
@@ -129,8 +130,8 @@ pub(crate) fn respond(
     Ok((to_array(&own)?, SharedKey::new(&output)))
 }
 
-/// The confirmation keys from an exchange. Both sides have equal keys only if password, mesh, ids, roles and
-/// connection agree, which is unknown until a confirmation is verified.
+/// The confirmation keys from an exchange. Both sides have equal keys only if they agree on password, mesh,
+/// ids, roles and connection. Neither side knows whether they do until it has verified a confirmation.
 pub(crate) struct SharedKey {
     opener: Zeroizing<[u8; 32]>,
     responder: Zeroizing<[u8; 32]>,

@@ -15,19 +15,20 @@ use zeroize::Zeroizing;
 
 use crate::mesh_id::mesh_id;
 
-/// Longest password in UTF-8 bytes: far more than six words, and bounded.
+/// Maximum length of a password in UTF-8 bytes. This is far more than a six-word passphrase needs.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// Minimum password strength in bits (log2 of the estimated guesses). Guessing is online and subject to
-/// per-network backoff (see [`Gate`](crate::Gate)), so 2^40 guesses take a botnet of 100,000 networks about
-/// 20 years (protocol.md section 2).
+/// Minimum password strength in bits (log2 of the estimated guesses). Guessing is only possible online, and
+/// is subject to per-network backoff (see [`Gate`](crate::Gate)). A botnet of 100,000 networks would need
+/// about 20 years for 2^40 guesses (protocol.md section 2).
 pub const PASSWORD_BITS_MIN: f64 = 40.0;
 
-/// Maximum number of characters used to estimate strength, whose cost is superlinear in the length.
+/// Maximum number of characters used to estimate strength. The cost of the estimate grows faster than
+/// linearly with the length.
 const ESTIMATED_CHARS_MAX: usize = 100;
 
-/// Argon2id memory in KiB. 64 MiB and three passes cost 0.2 to 0.6 s of one core
-/// (measured 2026-11); RFC 9106 section 4 recommends both for machines that cannot spare 2 GiB.
+/// Argon2id memory in KiB. 64 MiB and three passes cost 0.2 to 0.6 s of one core (measured 2026-11). RFC 9106
+/// section 4 recommends these two values for machines that cannot spare 2 GiB.
 const STRETCH_KIB: u32 = 64 * 1024;
 /// Argon2id passes.
 const STRETCH_PASSES: u32 = 3;
@@ -58,7 +59,7 @@ pub enum PasswordError {
     WeakPassword {
         /// Its estimated strength: log2 of the guesses an informed attacker needs.
         bits: f64,
-        /// [`PASSWORD_BITS_MIN`].
+        /// The required strength, which is [`PASSWORD_BITS_MIN`].
         needed: f64,
     },
 }
@@ -91,7 +92,8 @@ impl Password {
         }
     }
 
-    /// Describes a character that is part of the password although its user probably cannot see it.
+    /// Returns a description such as "a trailing line break" if the password contains a character that the
+    /// user probably cannot see.
     #[must_use]
     pub fn invisible_character(&self) -> Option<&'static str> {
         let text = self.normalized();
@@ -160,8 +162,8 @@ impl fmt::Debug for Password {
 pub struct StretchedPassword {
     mesh: MeshId,
     key: Zeroizing<[u8; 32]>,
-    /// The key of the password's other spelling. Release 0.1.0 stretches the bytes as they are given, so a
-    /// password that normalization changes has two keys.
+    /// A second key, if Unicode normalization changes the password. The raw and the normalized spelling then
+    /// each have a key, because release 0.1.0 stretches the bytes without normalizing them.
     other_key: Option<Zeroizing<[u8; 32]>>,
     strong: bool,
 }
@@ -237,22 +239,22 @@ impl StretchedPassword {
         Self { mesh, key: Zeroizing::new(key.0), other_key: None, strong: true }
     }
 
-    /// Returns the password with the keys of its raw and normalized spellings swapped, or `None` if
-    /// normalization does not change it.
+    /// Returns a copy that uses the password's other spelling: raw instead of Unicode-normalized, or the
+    /// reverse. Returns `None` if normalization does not change the password.
     #[must_use]
     pub fn other_spelling(&self) -> Option<Self> {
         Some(Self { key: self.other_key.clone()?, other_key: Some(self.key.clone()), ..*self })
     }
 
-    /// Returns whether the two passwords have a key in common.
+    /// Returns whether the two passwords are equal in their raw or Unicode-normalized spelling.
     pub(crate) fn is_spelling_of(&self, other: &Self) -> bool {
         let keys =
             |password: &Self| [Some(password.key.clone()), password.other_key.clone()].into_iter().flatten();
         keys(self).any(|own| keys(other).any(|key| own.ct_eq(&*key).into()))
     }
 
-    /// Returns whether the password passed [`Password::check_strength`], and so may be exposed to offline
-    /// guessing.
+    /// Returns whether the password passed [`Password::check_strength`]. Only such a password can safely be
+    /// exposed to offline guessing.
     pub(crate) const fn is_strong(&self) -> bool {
         self.strong
     }
@@ -289,8 +291,8 @@ impl fmt::Debug for StretchedPassword {
 /// A secret shared by a mesh's members, for resolvers whose records are public.
 ///
 /// It is derived from the stretched password and does not grant admission. However, public data encrypted
-/// with it allows offline password guessing, at one stretch per guess, which admission alone does not allow.
-/// Do not use it with weak passwords.
+/// with it lets an attacker guess the password offline, at the cost of one stretch per guess. Admission alone
+/// allows no offline guessing. Do not use this secret with weak passwords.
 ///
 /// Wiped from memory on drop and never shown by `Debug`. Cloning is cheap.
 #[derive(Clone)]

@@ -35,7 +35,7 @@ impl TextEncoding {
     }
 }
 
-/// Why a file is not usable as text. It never repeats the content, which may be a secret.
+/// The reason that a file is not usable as text. The error never quotes the content, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TextError {
@@ -54,7 +54,7 @@ pub enum TextError {
     /// Longer than the caller accepts.
     #[error("it is too long: the limit is {limit} bytes")]
     TooLong {
-        /// The limit in bytes of the file.
+        /// The maximum file size in bytes.
         limit: usize,
     },
 }

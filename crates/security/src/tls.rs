@@ -48,8 +48,8 @@ pub fn node_id_from_spki(spki: &[u8]) -> Option<NodeId> {
     sound.then(|| NodeId::from_bytes(key))
 }
 
-/// The identity could not be turned into a TLS configuration. Not the peer's fault: the
-/// provider compiled in cannot use Ed25519 or TLS 1.3.
+/// The identity could not be turned into a TLS configuration, because the compiled-in crypto provider does
+/// not support Ed25519 or TLS 1.3. The peer is not at fault.
 #[derive(Debug, Clone, PartialEq, ThisError)]
 #[non_exhaustive]
 pub enum TlsError {

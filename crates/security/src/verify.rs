@@ -19,10 +19,10 @@ pub fn verify(node: &NodeId, transcript: &[u8], signature: &Signature) -> bool {
     verify_strict(node, transcript, signature)
 }
 
-/// Whether a point may have small order or a non-canonical encoding.
+/// Returns whether a point may have small order or a non-canonical encoding.
 ///
-/// AWS-LC and `verify_strict` check the same cofactorless equation, range of S and encoding of R. They
-/// differ only on these points, so the faster AWS-LC gets all others.
+/// AWS-LC and `verify_strict` check the same cofactorless equation, range of S and encoding of R. They differ
+/// only on these points, so all other points are verified with AWS-LC, which is faster.
 #[cfg(feature = "aws-lc-rs")]
 fn is_edge_case(point: &[u8; 32]) -> bool {
     /// Bytes 1 to 8 of the two y-coordinates that points of order 8 have.
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
     use crate::Identity;
 
-    /// Keys and commitments with every small-order component, alone or added to an ordinary point.
+    /// Tries every small-order point as the public key and as R, both alone and added to an ordinary point.
     #[test]
     fn verification_agrees_with_the_strict_rule_on_every_torsion_component() {
         let secrets = [Scalar::ZERO, Scalar::from(12_345_u32)];

@@ -10,8 +10,8 @@ use crate::generated as proto;
 use crate::id::NodeId;
 use crate::limits::NODE_ADDRESSES_MAX;
 
-/// A node and the socket addresses at which it can be dialed, best first. Also used as a referral to a third
-/// node.
+/// A node and the socket addresses at which it can be dialed, best first. Peers also send this type as a
+/// referral, to suggest a third node to dial.
 ///
 /// Invariant: 1 to 16 addresses, none with port 0, none unspecified or multicast.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,7 +67,8 @@ impl fmt::Debug for NodeAddress {
     }
 }
 
-/// Encodes the nodes of a directory's reply. Their dozens of ids and addresses share one allocation.
+/// Encodes the nodes of a directory's reply. A reply has dozens of ids and addresses, so they share one
+/// allocation.
 pub(crate) fn nodes_to_proto(nodes: &[NodeAddress]) -> Vec<proto::NodeAddress> {
     let mut bytes = BytesMut::new();
     for node in nodes {

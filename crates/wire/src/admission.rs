@@ -157,7 +157,8 @@ pub enum ReplyCredential {
         share: [u8; 32],
         /// The responder's proof that it derived the same key.
         confirmation: [u8; 32],
-        /// A proof for the previous password after a recent change, since the opener may have either.
+        /// A second proof, for the previous password. Sent after a recent password change, because the opener
+        /// may know either password.
         former: Option<FormerProof>,
     },
 }
@@ -186,7 +187,8 @@ pub struct HelloReply {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum AdmissionRefusal {
-    /// The responder is not a member of that mesh (or knows it under another credential).
+    /// The responder is not a member of the requested mesh. A mesh of the same name with another kind of
+    /// credential does not count.
     UnknownMesh,
     /// The password is wrong, or there is a man in the middle.
     BadCredential,

@@ -1,4 +1,5 @@
-//! What an archive advertises in its member record (docs/protocol.md section 9).
+//! The store id and channel list that an archive advertises in its member record (docs/protocol.md section
+//! 9).
 
 use std::num::NonZeroU64;
 
@@ -49,7 +50,8 @@ impl ArchiveScope {
         proto::ArchiveScope { store: self.store.get(), channels: self.channels.iter().map(text).collect() }
     }
 
-    /// An invalid scope counts as absent: older releases forward records without checking it.
+    /// Decodes a scope. Returns `None` rather than an error if it is invalid, because older releases forward
+    /// member records without checking the scope.
     pub(crate) fn from_proto(message: &proto::ArchiveScope) -> Option<Self> {
         let parse = |text: &String| match text.as_str() {
             "" => Some(Channels::All),

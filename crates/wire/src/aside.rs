@@ -1,7 +1,7 @@
-//! Messages outside the reliable sequence: hop-limited and volatile ones.
+//! Local (hop-limited) and volatile messages, which are not part of a stream's reliable sequence.
 //!
-//! Both have ids and signature contexts of their own and never take a number of a stream's
-//! reliable sequence (docs/protocol.md section 4, lanes).
+//! Both kinds have their own ids and signature contexts, and never consume a sequence number of the reliable
+//! stream (docs/protocol.md section 4, lanes).
 
 use std::sync::Arc;
 
@@ -27,17 +27,17 @@ pub enum AsideKind {
     Volatile,
 }
 
-/// The content of a message outside the reliable sequence, as its origin wrote it.
+/// The content of a local or volatile message, as its origin wrote it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AsideContent {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// Numbered per stream and kind, from 1.
+    /// The message's number. Each stream counts its local and its volatile messages separately, from 1.
     pub number: Sequence,
     /// The origin's wall clock in ms since 1970: advisory.
     pub published_ms: u64,
-    /// For volatile messages, only the highest number of each key is delivered. Always empty for local
-    /// messages.
+    /// The key of a volatile message. For each key, only the message with the highest number is delivered.
+    /// Always empty for local messages.
     pub key: Bytes,
     /// The message.
     pub payload: Bytes,

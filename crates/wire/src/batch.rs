@@ -132,9 +132,10 @@ impl UnsignedBatch {
         Some(Self { header: header.encode(), bodies })
     }
 
-    /// Sets the keys of some messages, as pairs of zero-based index and key in ascending order.
+    /// Sets the keys of some messages. Each pair is the zero-based index of a message and its key, in
+    /// ascending order of index.
     ///
-    /// Receivers accept keys of 1 to [`KEY_MAX`] bytes in batches of at most [`KEYED_BATCH_MAX`].
+    /// Receivers accept keys of 1 to [`KEY_MAX`] bytes, in batches of at most [`KEYED_BATCH_MAX`] messages.
     #[must_use]
     pub fn with_keys(mut self, keys: Vec<(u32, Bytes)>) -> Self {
         if !keys.is_empty() {
@@ -313,8 +314,8 @@ impl Batch {
         Self::decode(self.withhold(|other| other != sequence)?.encoded).ok()
     }
 
-    /// Returns the last message that an earlier run sent in the channel, as claimed by the publisher. Only
-    /// the first batch of a stream from an outbox has one.
+    /// Returns the position of the last message that the publisher claims to have sent in this channel before
+    /// it restarted. Only the first batch of a stream that is published from an outbox has this field.
     #[must_use]
     pub fn follows(&self) -> Option<Position> {
         let encoded = (self.first().get() == 1).then(|| self.header.follows())?;
@@ -349,15 +350,16 @@ impl Batch {
         }
     }
 
-    /// Creates the batch of a reassembled large message, whose body is the end of `encoded`.
+    /// Creates the batch of a reassembled large message. The body starts at offset `body_at` of `encoded`,
+    /// and extends to its end.
     pub(crate) fn assembled(manifest: Arc<Manifest>, encoded: Bytes, body_at: usize) -> Self {
         let (header, signature) = (manifest.header.clone(), manifest.signature().copied());
         let bodies = vec![Body::Payload(encoded.slice(body_at..))];
         Self { manifest: manifest.into(), ..Self::new(header, bodies, signature, encoded) }
     }
 
-    /// Returns the memory used: the encoded bytes and the decoded index of bodies and keys, which dominates
-    /// for small messages. Allocator overhead is not included.
+    /// Returns the memory used by the encoded bytes and by the decoded index of bodies and keys. For small
+    /// messages, the index is the larger part. Allocator overhead is not included.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Self>()
@@ -508,8 +510,8 @@ fn split_bodies(encoded: &Bytes, body_max: usize) -> Result<(proto::Batch, Vec<B
     Ok((message, bodies))
 }
 
-/// Decodes the keys of a batch. Invalid keys are ignored rather than rejected, because they are the origin's
-/// fault and forwarders may not have read them.
+/// Decodes the keys of a batch. Invalid keys are ignored rather than rejected. They are the origin's fault,
+/// and the forwarder may not have parsed them.
 fn decode_keys(encoded: &Bytes, count: usize) -> Vec<(u32, Bytes)> {
     let few = |listed: usize| listed <= count && count <= KEYED_BATCH_MAX;
     if encoded.is_empty() || !count_field(encoded, KEYS_FIELD).is_ok_and(few) {

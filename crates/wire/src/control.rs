@@ -41,20 +41,20 @@ pub struct Connect {
     pub epoch: Epoch,
     /// The purpose of the link.
     pub purpose: LinkPurpose,
-    /// The sender never had a link in this epoch and wants a baseline.
+    /// Whether the sender requests a baseline, because this is its first link in this epoch.
     pub joining: bool,
-    /// The sender has no neighbors. A full receiver drops another neighbor to accept it, so that no node is
-    /// locked out (HyParView section 4.2, high priority).
+    /// Whether the sender has no neighbors. A receiver at its neighbor limit then drops another neighbor to
+    /// accept the sender, so that no node is locked out (HyParView section 4.2, high priority).
     pub urgent: bool,
     /// Why the sender wants this neighbor.
     pub kind: LinkKind,
     /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
-    /// The sender suspects a partition, with the receiver on the other side. A full receiver accepts the link
-    /// unless it lists the sender as alive.
+    /// Whether the sender suspects a partition, with the receiver on the other side. A receiver at its
+    /// neighbor limit then accepts the link, unless its member table lists the sender as alive.
     pub healing: bool,
-    /// The sender has been below its low limit of neighbors for some time. A receiver at its high limit
-    /// accepts the link if it still has capacity.
+    /// Whether the sender has had too few neighbors for some time. A receiver that has reached
+    /// `neighbors_high` then still accepts the link, if it has capacity left.
     pub lacking: bool,
     /// The sender's own record.
     pub member: MemberRecord,
@@ -65,7 +65,7 @@ pub struct Connect {
 pub struct Welcome {
     /// The sender's epoch.
     pub epoch: Epoch,
-    /// The sender never had a link in this epoch and wants a baseline.
+    /// Whether the sender requests a baseline, because this is its first link in this epoch.
     pub joining: bool,
     /// The sender's own record.
     pub member: MemberRecord,
@@ -92,7 +92,8 @@ pub enum RefuseReason {
     LeavingMesh,
 }
 
-/// Why a link ends. [`Disconnect`] takes effect after the data lanes' FIN.
+/// The reason that a link is closed. A [`Disconnect`] takes effect only after the QUIC streams of the data
+/// lanes have ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DisconnectReason {
     /// The sender is leaving the mesh.
@@ -157,8 +158,8 @@ pub enum ControlFrame {
         node: NodeId,
         /// Echoed by the result.
         nonce: u64,
-        /// Widens the probe: a receiver without a link to the node forwards it to its other neighbors, and
-        /// only a positive result is returned.
+        /// Whether a receiver that has no link to the node forwards the probe to its other neighbors. Only a
+        /// positive result is then returned.
         spread: bool,
     },
     /// Answers a [`ControlFrame::Probe`].
@@ -198,7 +199,8 @@ pub enum ControlFrame {
     MemberDigest(MemberDigest),
     /// Requests the member records of the given nodes; at most 256.
     MemberPull(Vec<NodeId>),
-    /// Asks members that the sender lists as alive to refute a report that they failed; at most 256.
+    /// Asks the listed members to refute a report that they have failed. The sender still considers them
+    /// alive. At most 256 entries.
     MemberDoubt(Vec<MemberMark>),
     /// A message to the receiver alone; at most 32 KiB.
     Direct {
@@ -239,15 +241,16 @@ pub enum ControlFrame {
     ChunkPull(ChunkPull),
     /// Reports that the requested chunks are delayed. Requires `Features::LARGE_MESSAGES`.
     ChunksLater(ChunksLater),
-    /// Asks for only the positions of streams that neither the sender nor any node downstream needs; at most
-    /// 256. Requires [`Features::INTEREST`](crate::Features::INTEREST).
+    /// Reports streams that neither the sender nor any node downstream needs. The receiver then sends only
+    /// their positions, not their messages. At most 256 streams. Requires
+    /// [`Features::INTEREST`](crate::Features::INTEREST).
     Unwanted(Vec<StreamId>),
     /// Cancels `Unwanted` for the given streams; at most 256. Requires `Features::INTEREST`.
     Wanted(Vec<StreamId>),
     /// Revoked grants; at most 256. Requires [`Features::GRANTS`](crate::Features::GRANTS).
     Revocations(Vec<Revocation>),
-    /// Requests an introduction to a member that the caller cannot dial. Requests and answers require
-    /// [`Features::INTRODUCTIONS`](crate::Features::INTRODUCTIONS).
+    /// Requests help with connecting to a member that the requesting node cannot dial. Requests and answers
+    /// require [`Features::INTRODUCTIONS`](crate::Features::INTRODUCTIONS).
     Introduce(Introduce),
     /// Answers a [`ControlFrame::Introduce`].
     Introduced(Introduced),
@@ -298,8 +301,8 @@ impl ControlFrame {
         body.first() == Some(&WELCOME_TAG)
     }
 
-    /// Returns whether a frame's body is a [`Disconnect`], which a link defers until its data lanes have
-    /// ended. Does not decode it.
+    /// Returns whether a frame's body is a [`Disconnect`], without decoding it. A link defers that frame
+    /// until its data lanes have ended.
     #[must_use]
     pub fn is_disconnect(body: &[u8]) -> bool {
         body.first() == Some(&DISCONNECT_TAG)

@@ -1,8 +1,11 @@
-//! Archive coverage: the part of a cursor that accounts for streams it does not list (docs/protocol.md
-//! section 9.6).
+//! Archive coverage: how far a cursor has read each archive. This lets a cursor drop the positions of streams
+//! that were read to their end (docs/protocol.md section 9.6).
 //!
-//! [`Cursor`] is a released struct with public fields, so coverage is stored among its positions, in entries
-//! with the highest epoch. No stream has that epoch, and older releases preserve the entries.
+//! The *time* of a stream is the latest of its epoch, its last publish time and its last storage time.
+//!
+//! [`Cursor`] is a released struct with public fields, so it cannot gain a field. Coverage is therefore
+//! stored among its positions, in entries with the highest epoch. No stream has that epoch, and older
+//! releases preserve the entries.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -14,7 +17,8 @@ use crate::scan::Watermark;
 
 const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 
-/// Present if the cursor was used with an archive. Its position is the horizon plus one.
+/// Key of the entry that marks a cursor as used with an archive. The entry's value is `Coverage::horizon_ms`
+/// plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
 /// Entry types, stored in the first word of an entry's node id.
@@ -24,26 +28,31 @@ const BACKFILL: u64 = 3;
 const VALUE_DATE: u64 = 4;
 const FORGOTTEN_DATE: u64 = 5;
 
-/// How far the archives of a cursor's channels were read.
+/// How far a cursor has read the archives of its channels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Coverage {
-    /// The watermark up to which each archive was read. Each is paired with the newest time, in ms since
-    /// 1970, of a stream that was dropped from the cursor although this archive lacked it.
+    /// One pair for each archive. The watermark is how far the cursor has read the archive. The number
+    /// concerns streams that the cursor dropped although this watermark does not cover them: it is their
+    /// latest activity time, in ms since 1970.
     pub archives: Vec<(Watermark, u64)>,
-    /// The newest time of a stream that was dropped from the cursor, or zero if none was.
+    /// The latest activity time (join, publish or storage) of any stream whose position the cursor has
+    /// dropped, in ms since 1970. Zero if the cursor has dropped none.
     pub horizon_ms: u64,
-    /// Start time of a paged history read, or zero. Messages that had expired by then are not gaps.
+    /// The time at which a paginated read of the history began, or zero. Messages that had expired by then
+    /// are not reported as gaps.
     pub history_ms: u64,
 }
 
-/// The publish times, in ms since 1970, of the latest values that a cursor's subscription has yielded.
+/// The publish times, in ms since 1970, of the latest values that a subscription has already delivered. They
+/// are stored in its cursor.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ValueDates {
-    /// Maps a hash of channel and key to the publish time in ms and a hash of the value's stream.
+    /// One entry for each message key. The map key is a hash of the channel and the message key. The map
+    /// value is the publish time in ms, and a hash of the stream that carried the value.
     pub keys: BTreeMap<u64, (u64, u64)>,
-    /// The newest time of a key that is not listed, in ms.
+    /// The latest publish time among the entries that were evicted from `keys`, in ms.
     pub forgotten_ms: u64,
 }
 
@@ -54,7 +63,7 @@ impl Cursor {
         key.1 != RESERVED
     }
 
-    /// Returns how far the archives were read.
+    /// Returns how far this cursor has read each archive.
     #[must_use]
     pub fn coverage(&self) -> Coverage {
         let mut coverage = Coverage::default();
@@ -87,7 +96,8 @@ impl Cursor {
         }
     }
 
-    /// Removes and returns the value dates, which a running subscription stores separately.
+    /// Removes and returns the publish times of the delivered latest values. A running subscription stores
+    /// them outside its cursor.
     pub fn take_value_dates(&mut self) -> ValueDates {
         let mut dates = ValueDates::default();
         self.positions.retain(|key, position| {
@@ -102,7 +112,8 @@ impl Cursor {
         dates
     }
 
-    /// Replaces the value dates. Those that do not fit are folded into `forgotten_ms`.
+    /// Replaces the publish times of the delivered latest values. An entry that does not fit in the cursor is
+    /// omitted, and raises `forgotten_ms` to its time instead.
     pub fn set_value_dates(&mut self, dates: &ValueDates) {
         self.take_value_dates();
         let mut forgotten_ms = dates.forgotten_ms;

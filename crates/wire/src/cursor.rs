@@ -21,8 +21,8 @@ const PREFIX: &str = "pcc";
 const VERSION: u32 = 1;
 /// Format version of a cursor with more streams than version 1 allows. The encoding is unchanged.
 const WIDE_VERSION: u32 = 2;
-/// Format version of a cursor that has dropped streams, for which only its [`Coverage`](crate::Coverage)
-/// accounts. The encoding is unchanged.
+/// Format version of a cursor that has dropped the positions of some streams. Only its
+/// [`Coverage`](crate::Coverage) records that those streams were read. The encoding is unchanged.
 const COMPACT_VERSION: u32 = 3;
 const CHECKSUM_LEN: usize = 4;
 
@@ -35,8 +35,8 @@ const CHECKSUM_LEN: usize = 4;
 pub struct Cursor {
     /// The channel's name, or the text of the pattern.
     pub channel: ChannelName,
-    /// Start time of the subscription by the local clock, in ms since 1970. In unlisted streams, messages
-    /// published before this time count as read.
+    /// Start time of the subscription by the local clock, in ms since 1970. In streams that have no entry in
+    /// `positions`, messages published before this time count as read.
     pub since_ms: u64,
     /// The last message read in each stream, keyed by [`author`](Self::author) and epoch. Zero means none. At
     /// most [`WIDE_CURSOR_STREAMS_MAX`] entries.
@@ -62,8 +62,8 @@ pub enum ParseCursorError {
 }
 
 impl Cursor {
-    /// Returns a publisher's key in [`positions`](Self::positions): its node id or, in the cursor of a
-    /// pattern, a hash of its node id and the channel.
+    /// Returns the id under which [`positions`](Self::positions) stores a publisher. This is the publisher's
+    /// node id. If the cursor is for a channel pattern, it is a hash of the node id and the channel.
     #[must_use]
     pub fn author(&self, origin: NodeId, channel: &ChannelName) -> NodeId {
         if *channel == self.channel {
@@ -72,8 +72,8 @@ impl Cursor {
         NodeId::from_bytes(blake3::keyed_hash(origin.as_bytes(), channel.as_str().as_bytes()).into())
     }
 
-    /// Returns whether the cursor was last used with an archive, so that only an archive may know which
-    /// messages it missed.
+    /// Returns whether the cursor was last used with an archive. If so, it may take an archive to determine
+    /// which messages the reader has missed.
     #[must_use]
     pub fn relies_on_archive(&self) -> bool {
         self.positions.contains_key(&ARCHIVE_MARK)

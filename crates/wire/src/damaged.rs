@@ -1,4 +1,5 @@
-//! Reports of batches and latest values that an archive has lost to damage (docs/protocol.md section 9.7).
+//! Reports of batches and latest values that an archive has lost to storage corruption (docs/protocol.md
+//! section 9.7).
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -11,7 +12,7 @@ use crate::id::Sequence;
 use crate::limits::{BATCH_MESSAGES_MAX, DAMAGED_STORES_MAX, KEY_MAX};
 use crate::stream::{StreamId, StreamRange};
 
-/// An unsigned report of a batch that was lost to damage.
+/// An unsigned report of a batch that an archive lost to storage corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamagedBatch {
@@ -26,7 +27,7 @@ pub struct DamagedBatch {
 }
 
 impl DamagedBatch {
-    /// Creates a report without stores or dates.
+    /// Creates a report with no stores and unknown timestamps.
     #[must_use]
     pub const fn new(range: StreamRange) -> Self {
         Self { range, stores: BTreeSet::new(), published_ms: 0, stored_ms: 0 }
@@ -59,11 +60,11 @@ impl DamagedBatch {
     }
 }
 
-/// An unsigned report of a latest value that was lost to damage.
+/// An unsigned report of a latest value that an archive lost to storage corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamagedValue {
-    /// The stream of its message.
+    /// The stream of the value's message.
     pub stream: StreamId,
     /// The sequence of the value's message.
     pub sequence: Sequence,

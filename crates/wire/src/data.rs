@@ -1,7 +1,8 @@
-//! Data lanes: floods and hop-limited messages on uni streams, volatile ones in datagrams.
+//! Data frames. Floods and hop-limited messages use unidirectional QUIC streams (the data lanes), and
+//! volatile messages use datagrams.
 //!
-//! A stream is named in full once per lane and by a small index afterwards. The dictionary
-//! belongs to one QUIC stream: [`LaneEncoder`] fills it, [`LaneDecoder`] mirrors it.
+//! A lane sends the full id of a message stream once, and a small dictionary index afterwards. Each lane has
+//! its own dictionary: [`LaneEncoder`] fills it, and [`LaneDecoder`] mirrors it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -85,8 +86,8 @@ pub struct Flood {
 }
 
 impl Flood {
-    /// Returns whether the frame is bulk data or history, which uses the bulk lane so as not to delay live
-    /// messages.
+    /// Returns whether the frame is bulk data or history. Such frames use the bulk lane, so that they do not
+    /// delay live messages.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         self.batch.is_bulk() || self.route == Route::History
@@ -209,7 +210,8 @@ impl From<Bytes> for EncodedFrame {
 
 /// Encodes the frames of one data lane, in the order they are sent.
 ///
-/// Every encoded frame must be sent: the receiver's dictionary follows this one's.
+/// The caller must send every encoded frame. Otherwise the receiver's stream dictionary diverges from the
+/// encoder's.
 #[derive(Debug, Default)]
 pub struct LaneEncoder {
     indexes: BTreeMap<StreamId, u32>,
@@ -305,7 +307,7 @@ fn encode_with_shared_body(kind: u32, fields: &impl prost::Message, body: &Bytes
 /// Decodes the frames of one data lane, in the order they arrive.
 ///
 /// # Limits
-/// The dictionary holds at most 4096 streams; a definition beyond is an error.
+/// The stream dictionary holds at most 4096 entries. Defining an index beyond that limit is an error.
 #[derive(Debug, Default)]
 pub struct LaneDecoder {
     streams: Vec<StreamId>,

@@ -1,4 +1,4 @@
-//! What a member reports about itself to another one (docs/protocol.md section 5.12).
+//! The diagnostics report that a member sends about itself to another member (docs/protocol.md section 5.12).
 
 mod archive;
 
@@ -34,15 +34,17 @@ pub enum DiagnosticsReply {
 pub struct Diagnostics {
     /// The version of its software. Untrusted text.
     pub version: String,
-    /// Time since its join. Divide differences of counters by differences of this to get rates.
+    /// Time since the member joined. To compute a rate from two reports, divide the change in a counter by
+    /// the change in uptime.
     pub uptime: Duration,
     /// Messages that it published.
     pub published: u64,
-    /// Messages of others that it delivered.
+    /// Number of messages from other members that this member delivered.
     pub delivered: u64,
     /// Messages that it reported as lost.
     pub gaps: u64,
-    /// Messages that its open subscriptions dropped because they were read too slowly.
+    /// Number of messages that the member's open subscriptions dropped because the application read too
+    /// slowly.
     pub dropped: u64,
     /// Bytes queued in the member's subscriptions.
     pub backlog_bytes: u64,
@@ -56,7 +58,8 @@ pub struct Diagnostics {
     pub bytes_out: u64,
     /// Its links to neighbors.
     pub links: Vec<LinkDiagnostics>,
-    /// The state of the member's store, if it is an archive and its release reports this.
+    /// The state of the member's store. `None` if the member is not an archive, or runs a release that does
+    /// not report it.
     pub archive: Option<Box<ArchiveDiagnostics>>,
 }
 
@@ -83,9 +86,9 @@ pub struct LinkDiagnostics {
 /// The kind of network path that a link uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PathKind {
-    /// To an address that one side dialed.
+    /// A direct path to an address that one side dialed.
     Direct,
-    /// Directly, after hole punching.
+    /// A direct path that was opened by hole punching.
     Punched,
     /// Through a relay.
     Relayed,
@@ -106,7 +109,7 @@ impl DiagnosticsReply {
     /// Parses a frame without its length prefix.
     ///
     /// # Errors
-    /// [`DecodeError`], also for a kind of a later release.
+    /// [`DecodeError`] if the frame is invalid, or of a kind that this release does not know.
     pub fn decode(frame: Bytes) -> Result<Self, DecodeError> {
         Ok(match proto::DiagnosticsReply::decode(frame)?.kind.ok_or(DecodeError::Missing("kind"))? {
             Kind::Report(report) => Self::Report(Diagnostics::from_proto(report)?),

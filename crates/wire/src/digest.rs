@@ -1,7 +1,7 @@
 //! Digests: comparing two nodes' positions by fingerprints over ranges of streams.
 //!
-//! The streams are ordered; a range of that order whose fingerprints agree is done, one whose
-//! fingerprints differ is split or listed (range-based set reconciliation, Meyer 2022).
+//! Streams are sorted by id. If the two fingerprints of a range agree, the range is in sync. Otherwise the
+//! range is split, or its positions are listed (range-based set reconciliation, Meyer 2022).
 
 use bytes::Bytes;
 

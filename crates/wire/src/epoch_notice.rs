@@ -1,4 +1,5 @@
-//! Epoch notices, which notify a node of another join with its identity (docs/protocol.md section 3.12).
+//! Epoch notices, which notify a node that its identity has also joined the mesh from another process
+//! (docs/protocol.md section 3.12).
 
 use bytes::Bytes;
 
@@ -7,19 +8,20 @@ use crate::generated as proto;
 use crate::id::{Epoch, NodeId};
 use crate::member::MemberRecord;
 
-/// The state of a join according to the sender of an [`EpochNotice`]. It is not signed.
+/// The state of a join (one epoch of a node) according to the sender of an [`EpochNotice`]. The state is not
+/// signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum JoinState {
-    /// The join left or failed, or is known only from its messages.
+    /// The node has left or failed in this epoch, or the sender knows the epoch only from its messages.
     Ended,
-    /// The join is listed as alive, but may have crashed unnoticed.
+    /// The sender's member table lists the node as alive in this epoch, but it may have crashed unnoticed.
     Listed,
-    /// The join has just performed a handshake.
+    /// The node has just performed a handshake in this epoch.
     Running,
 }
 
-/// A join of an identity, described to other processes that use the same identity.
+/// Describes one join (a node id and an epoch) to another process that uses the same identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EpochNotice {
     node: NodeId,
@@ -36,7 +38,7 @@ impl EpochNotice {
         Self { node: record.facts().node, epoch: record.facts().epoch, state, record: Some(record) }
     }
 
-    /// Creates a notice for an ended join whose record has expired.
+    /// Creates a notice without a signed record, for a join that has ended and whose record has expired.
     #[must_use]
     pub const fn unsigned(node: NodeId, epoch: Epoch) -> Self {
         Self { node, epoch, state: JoinState::Ended, record: None }

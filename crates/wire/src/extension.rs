@@ -28,31 +28,33 @@ use crate::stream::{
 pub enum Extension {
     /// The sender's role and uptime.
     Status(PeerStatus),
-    /// The sender's stream positions, with age checkpoints.
+    /// The sender's stream positions, with the ages of some of the messages.
     Timelines {
         /// The streams.
         streams: Vec<StreamTimeline>,
-        /// This frame completes the baseline of a joining receiver.
+        /// Whether this frame completes the baseline of a joining receiver.
         ends_baseline: bool,
     },
-    /// Asks for the timeline of one stream.
+    /// Requests the position and message ages of one stream.
     TimelineRequest(StreamId),
-    /// Asks for a custodian.
+    /// Searches for a custodian that holds the given messages.
     CustodyRequest(CustodyRequest),
     /// Confirms that a custodian holds the requested messages.
     CustodyReply {
         /// The request's nonce.
         nonce: u64,
-        /// The last message in custody for each range.
+        /// For each requested range, the last message that the custodian holds.
         positions: Vec<Position>,
     },
-    /// The [`HistoryList`](crate::HistoryList) with this nonce, which follows, omits entries.
+    /// Announces that the following [`HistoryList`](crate::HistoryList) with this nonce is incomplete.
     HistoryTruncated(u64),
-    /// A partition healed after its other side had evicted messages. Holds the age of the newest of them.
+    /// Reports that a partition has healed, but the other side had already evicted some messages. Holds the
+    /// age of the newest evicted message.
     PartitionLoss(Duration),
-    /// Notifies the receiver of another join of an identity.
+    /// Notifies the receiver that another process has joined with the same identity.
     EpochNotice(EpochNotice),
-    /// The sender sends one of its own batches to a single neighbor, which forwards it to the others.
+    /// Announces that the sender, a publisher, sends a batch to only one neighbor. That neighbor forwards the
+    /// batch to the others.
     Stripe {
         /// The messages of the batch.
         messages: StreamRange,
@@ -65,7 +67,8 @@ pub enum Extension {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// Whether the neighbor is a custodian: its acknowledgements commit messages and take them into custody.
+    /// Whether the neighbor is a custodian. An acknowledgement from a custodian commits the messages, and
+    /// means that the custodian retains them for other members.
     pub custodian: bool,
     /// Whether the neighbor is leaving the mesh.
     pub leaving: bool,
@@ -86,7 +89,7 @@ pub struct StreamTimeline {
     pub checkpoints: Vec<Checkpoint>,
 }
 
-/// A lower bound on the age of messages.
+/// A lower bound on the age of a stream's messages, up to a given sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The last message that the checkpoint covers.
@@ -98,7 +101,7 @@ pub struct Checkpoint {
 /// Searches for a custodian that holds the given messages. Nodes that are not custodians forward it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CustodyRequest {
-    /// A random id, by which replies follow the reverse path.
+    /// A random id of the request. Forwarders use it to route replies back along the request's path.
     pub nonce: u64,
     /// The messages.
     pub ranges: Vec<StreamRange>,

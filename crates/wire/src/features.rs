@@ -21,8 +21,9 @@ impl Features {
     /// section 3).
     pub const NEIGHBORHOOD: Self = Self(1);
 
-    /// Membership by digest: member tables are compared and merged. In a large mesh, all tables hold the same
-    /// sample, from which the size is estimated (docs/protocol.md section 5).
+    /// Membership by digest: neighbors compare and merge their member tables. In a large mesh, all tables
+    /// hold the same sample of members, and nodes estimate the mesh size from it (docs/protocol.md section
+    /// 5).
     pub const MEMBERSHIP: Self = Self(1 << 1);
 
     /// Trees: messages are pushed along trees instead of over every link (docs/protocol.md
@@ -45,8 +46,8 @@ impl Features {
     /// section 4.14).
     pub const LARGE_MESSAGES: Self = Self(1 << 6);
 
-    /// Interest: neighbors report streams that no downstream node needs, and receive only their positions
-    /// (docs/protocol.md section 4.12).
+    /// Interest: a node reports the streams that no downstream node needs, and then receives only their
+    /// positions, not their messages (docs/protocol.md section 4.12).
     pub const INTEREST: Self = Self(1 << 7);
 
     /// Grants: neighbors exchange ticket revocations (docs/protocol.md section 2.9).
@@ -56,8 +57,8 @@ impl Features {
     /// 5.11).
     pub const INTRODUCTIONS: Self = Self(1 << 9);
 
-    /// Custody: only acknowledgements from members that stay in the mesh commit a message, and a joining node
-    /// learns the age of messages (docs/protocol.md sections 4.15 and 4.16).
+    /// Custody: a message is committed only when a custodian, a member that stays in the mesh, acknowledges
+    /// it. A joining node also learns the age of messages (docs/protocol.md sections 4.15 and 4.16).
     pub const CUSTODY: Self = Self(1 << 10);
 
     /// Stripes: members forward the batches of a publisher whose uplink is the bottleneck (docs/protocol.md

@@ -93,7 +93,7 @@ impl FrameDecoder {
         self.buffer.len() + self.partial.as_ref().map_or(0, |partial| partial.prefix + partial.body.len())
     }
 
-    /// Takes the bytes after the last returned frame, and leaves the decoder empty. For a stream that
+    /// Takes the bytes after the last returned frame, and leaves the decoder empty. Use this when a stream
     /// switches protocols, such as from admission to application bytes.
     #[must_use]
     pub fn take_rest(&mut self) -> Bytes {

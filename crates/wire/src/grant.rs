@@ -51,7 +51,8 @@ pub struct GrantTerms {
     pub inviter: NodeId,
     /// Expiry time, in milliseconds since 1970 UTC.
     pub expires_ms: u64,
-    /// Maximum number of nodes admitted, and only by the inviter. `None`: unlimited, by any member.
+    /// Maximum number of nodes that the grant admits. Only the inviter accepts a limited grant. `None`: the
+    /// grant is unlimited, and any member accepts it.
     pub uses: Option<NonZeroU32>,
 }
 

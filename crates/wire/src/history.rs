@@ -21,7 +21,8 @@ pub enum HistoryPart {
     Since {
         /// The time in ms since 1970, by the origins' clocks.
         ms: u64,
-        /// Whether to also report the last sequence of the channel's other retained streams.
+        /// Whether to also report the last sequence of each retained stream that has no message since that
+        /// time.
         ends: bool,
     },
     /// The latest value of each key. Only on links with
@@ -72,7 +73,7 @@ pub struct HistoryAnswer {
     pub later: Vec<StreamRange>,
     /// Ranges that the sender does not retain.
     pub gone: Vec<StreamRange>,
-    /// Ranges that the sender's propagation filter forbids serving.
+    /// Ranges that the sender will not serve because of its propagation filter.
     pub barred: Vec<StreamRange>,
 }
 

@@ -106,8 +106,8 @@ impl fmt::Debug for MeshId {
 pub struct Epoch(u64);
 
 impl Epoch {
-    /// Creates an epoch. Returns `None` above 2^53 - 1, which is beyond any wall clock in milliseconds and
-    /// the exact range of JSON numbers.
+    /// Creates an epoch. Returns `None` above 2^53 - 1, the largest integer that JSON numbers represent
+    /// exactly. No wall clock in milliseconds reaches that value.
     #[must_use]
     pub const fn new(number: u64) -> Option<Self> {
         if number <= SEQUENCE_MAX { Some(Self(number)) } else { None }
@@ -124,8 +124,8 @@ impl Epoch {
     }
 }
 
-/// The number of a message in its stream: contiguous from 1. Zero stands for "none yet"
-/// where a position is meant.
+/// The number of a message in its stream, counted from 1 without holes. As a position, zero means that there
+/// is no message yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Sequence(u64);
 

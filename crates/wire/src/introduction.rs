@@ -9,8 +9,8 @@ use crate::error::DecodeError;
 use crate::generated as proto;
 use crate::id::NodeId;
 
-/// Asks a member that cannot be dialed, such as one behind a NAT, to open a path for the caller
-/// (docs/protocol.md section 5.11).
+/// Asks a member that cannot be dialed, such as one behind a NAT, to open a network path to the requesting
+/// node (docs/protocol.md section 5.11).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Introduce {
     /// Echoed by the answer.
@@ -19,7 +19,7 @@ pub struct Introduce {
     pub node: NodeId,
     /// The node that requests the introduction.
     pub caller: NodeId,
-    /// The caller's address as observed and filled in by the caller's neighbor.
+    /// The caller's address. The caller's neighbor fills in the address that it observes.
     pub seen: Option<SocketAddr>,
     /// Whether the caller claims to have accepted inbound connections.
     pub dialable: bool,

@@ -167,7 +167,8 @@ pub struct Large {
 }
 
 impl Large {
-    /// Converts to protobuf, with the stream's dictionary index and its definition if needed.
+    /// Converts to protobuf. `stream` is the stream's index in the lane's dictionary, and `define` is the
+    /// full stream id if that index is new.
     pub(crate) fn to_proto(&self, stream: u32, define: Option<proto::Stream>) -> proto::Large {
         let supply = match self.supply {
             Supply::Asked => proto::Supply::Asked,

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-/// Longest mesh name in UTF-8 bytes. A PNRP classifier held 149 characters (WCF Peer
-/// Channel's limit); 190 leaves room for a scoped name and still fits a DNS label chain.
+/// Maximum length of a mesh name in UTF-8 bytes. WCF Peer Channel's limit was 149 characters, the size of a
+/// PNRP classifier. 190 bytes allow for a scoped name and still fit in a DNS name.
 pub const MESH_NAME_MAX: usize = 190;
 
-/// Longest channel name in UTF-8 bytes: one byte of length on the wire.
+/// Maximum length of a channel name in UTF-8 bytes, so that the length takes one byte on the wire.
 pub const CHANNEL_NAME_MAX: usize = 127;
 
 /// Longest member name in UTF-8 bytes: one line of a chat window.
@@ -25,9 +25,9 @@ pub const CERTIFICATE_CHAIN_MAX: usize = 4;
 /// stores every record. Fits three elliptic-curve certificates, or one with an RSA key of 4096 bits.
 pub const MEMBER_CERTIFICATE_MAX: usize = 2880;
 
-/// Maximum size of a member's encoded facts. This release uses at most 1.1 KiB, plus a certificate if the
-/// mesh requires one. The rest is for future fields, which this release stores and forwards unread. Without a
-/// limit, one member could fill every other member's table.
+/// Maximum size of the signed content of a member record, in bytes. This release uses at most 1.1 KiB, plus a
+/// certificate if the mesh requires one. The rest is for future fields, which this release stores and
+/// forwards unread. Without a limit, one member could fill every other member's table.
 pub const MEMBER_FACTS_MAX: usize = 4 * 1024;
 
 /// Maximum number of socket addresses that one node may advertise. PNRP registered at most 10 per cloud, and
@@ -40,17 +40,18 @@ pub const REFERRALS_MAX: usize = 10;
 /// Maximum number of nodes in one shuffle: twice what this release sends.
 pub const SHUFFLED_NODES_MAX: usize = 16;
 
-/// Maximum number of hops of a shuffle. A longer random walk on a random graph of this degree mixes no
-/// better, and every hop costs bandwidth.
+/// Maximum number of hops of a shuffle. At a mesh's usual number of neighbors, a longer random walk gives no
+/// better sample, and every hop costs bandwidth.
 pub const SHUFFLE_HOPS_MAX: u32 = 8;
 
 /// Maximum magnitude of a coordinate component in microseconds. A longer round trip would time out.
 pub const COORDINATE_MAX_US: u32 = 10_000_000;
 
-/// Longest control frame. Holds [`POSITIONS_MAX`] positions of ordinary channel names.
+/// Maximum size of a control frame in bytes. It fits [`POSITIONS_MAX`] positions if the channel names are of
+/// ordinary length.
 pub const CONTROL_FRAME_MAX: usize = 64 * 1024;
 
-/// Longest admission frame: two shares, a confirmation and small fields.
+/// Maximum size of an admission frame in bytes. It fits two CPace shares, a confirmation and small fields.
 pub const ADMISSION_FRAME_MAX: usize = 1024;
 
 /// Maximum size of an admission frame while a certificate is expected: the certificate plus framing.
@@ -72,10 +73,10 @@ pub const LEASE_MIN: Duration = Duration::from_secs(1);
 /// Maximum lifetime of a registration. A longer one would fill a directory with departed nodes.
 pub const LEASE_MAX: Duration = Duration::from_hours(24);
 
-/// Maximum lifetime of an admitting ticket, and so the longest time that members store a revocation.
+/// Maximum lifetime of a ticket with a grant. This is also the longest time that members store a revocation.
 pub const GRANT_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
 
-/// Maximum number of ticket revocations in one frame (a guess, far above the usual number of new ones).
+/// Maximum number of ticket revocations in one frame (a guess). A frame usually carries far fewer.
 pub const REVOCATIONS_MAX: usize = 256;
 
 /// Maximum number of nodes in a ticket: enough that one is likely up, and few enough to paste.
@@ -88,29 +89,32 @@ pub const TICKET_TEXT_MAX: usize = 8 * 1024;
 /// size fit.
 pub const POSITIONS_MAX: usize = 256;
 
-/// Maximum number of streams in one [`Extension`](crate::Extension), so that the longest timelines fit in
-/// [`DIRECT_PAYLOAD_MAX`].
+/// Maximum number of streams in one [`Extension`](crate::Extension). Even with the most age checkpoints per
+/// stream, the frame then fits in [`DIRECT_PAYLOAD_MAX`].
 pub const EXTENSION_STREAMS_MAX: usize = 64;
 
-/// Maximum number of checkpoints per stream: enough to space them geometrically from milliseconds to days.
+/// Maximum number of message age checkpoints per stream. This is enough to space them geometrically from
+/// milliseconds to days.
 pub const CHECKPOINTS_MAX: usize = 16;
 
 /// Maximum number of streams in a cursor (50 KiB). A channel has one stream per recent publisher.
 pub const CURSOR_STREAMS_MAX: usize = 1024;
 
-/// Maximum number of streams in a version 2 cursor, which archives and patterns need (a guess; 13 MiB).
+/// Maximum number of streams in a version 2 cursor (a guess; 13 MiB). Cursors for archives and channel
+/// patterns need this higher limit.
 pub const WIDE_CURSOR_STREAMS_MAX: usize = 1 << 18;
 
-/// Number of trees shared by origins that publish too rarely for their own. Each has a different root, so
-/// that no node carries all of their traffic (protocol.md section 4).
+/// Number of shared broadcast trees. Origins that publish too rarely to justify their own tree use these.
+/// Each tree has a different root, so that no single node carries all of that traffic (protocol.md section
+/// 4).
 pub const SHARED_TREES: u8 = 8;
 
-/// Maximum number of tree probes in one control frame (a guess, above the number of origins that start at
-/// once).
+/// Maximum number of tree probes in one control frame (a guess). It should exceed the number of origins that
+/// start publishing at the same time.
 pub const TREE_PROBES_MAX: usize = 64;
 
-/// Bodies above this travel on the bulk lane, so that a chat line never waits behind
-/// a picture (protocol.md section 4, sizes).
+/// Maximum size of a body on the interactive lane, in bytes. Larger bodies use the bulk lane, so that a chat
+/// line never waits behind a picture (protocol.md section 4, sizes).
 pub const INTERACTIVE_BODY_MAX: usize = 32 * 1024;
 
 /// Target limit for the total size of the bodies in one batch (protocol.md section 1: a guess).
@@ -120,16 +124,17 @@ pub const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// factor of 15, and larger batches only delay the first message.
 pub const BATCH_MESSAGES_MAX: usize = 1024;
 
-/// Maximum number of messages in a batch with keys. A latest value is retained with the hashes of the rest of
-/// its batch, so sharing one signature among sixteen values costs half a kilobyte each.
+/// Maximum number of messages in a batch with keys. To verify the batch's signature, a node retains each
+/// latest value with the hashes of the batch's other messages. With sixteen messages, that costs half a
+/// kilobyte per value.
 pub const KEYED_BATCH_MAX: usize = 16;
 
 /// Upper bound in bytes for a mesh's `max_message` in this protocol version. Equals a member's default
 /// retention per mesh.
 pub const MESSAGE_MAX: usize = 64 * 1024 * 1024;
 
-/// Maximum size in bytes of a body that is sent in one frame. This was the largest configurable message
-/// before the feature *large messages*.
+/// Maximum size in bytes of a body that is sent in one frame. Before the *large messages* feature was added,
+/// this was the largest message size that could be configured.
 pub const FRAMED_BODY_MAX: usize = 1024 * 1024;
 
 /// Size of a chunk of a large message, which is the unit of forwarding. It is a power-of-two multiple of
@@ -146,13 +151,13 @@ pub const BATCH_OVERHEAD_MAX: usize = 1024 + 8 * BATCH_MESSAGES_MAX;
 /// Maximum size of a frame on the interactive lane in bytes: a full batch plus one more body.
 pub const INTERACTIVE_FRAME_MAX: usize = BATCH_BYTES_MAX + INTERACTIVE_BODY_MAX + BATCH_OVERHEAD_MAX;
 
-/// Longest frame on the bulk lane, in bytes: one body.
+/// Maximum size of a frame on the bulk lane in bytes: the largest body plus the batch overhead.
 pub const BULK_FRAME_MAX: usize = FRAMED_BODY_MAX + BATCH_OVERHEAD_MAX;
 
 /// Longest key of a message in bytes: a node id in hexadecimal digits fits.
 pub const KEY_MAX: usize = 64;
 
-/// Largest payload of a direct message: it shares the control lane.
+/// Maximum payload of a direct message in bytes. It is small because direct messages share the control lane.
 pub const DIRECT_PAYLOAD_MAX: usize = 32 * 1024;
 
 /// Cap on hop counts: far above any mesh's diameter, and far below overflow. Larger values are clamped rather
@@ -191,15 +196,16 @@ pub const TICKET_DIRECTORY_MAX: usize = 512;
 /// Maximum number of ranges in one replay read, so that the longest request fits in [`REPLAY_REQUEST_MAX`].
 pub const REPLAY_RANGES_MAX: usize = 4096;
 
-/// Maximum number of streams in one page of a scan, or in one lookup. A cursor that lists them all takes 70
-/// kB.
+/// Maximum number of streams in one reply to an archive scan, or in one lookup by stream id. A cursor that
+/// lists this many streams takes 70 kB.
 pub const SCAN_STREAMS_MAX: usize = 1024;
 
-/// Maximum number of ranges that describe the held messages of one stream (a guess: each hole is an outage).
+/// Maximum number of sequence ranges with which a member lists the messages that it holds of one stream (a
+/// guess). Each hole between two ranges corresponds to an outage.
 pub const REPLAY_SPANS_MAX: usize = 1024;
 
-/// Maximum number of stores recorded as lacking a damaged batch (a guess). Readers wait for any store that is
-/// not recorded.
+/// Maximum number of stores that a damage report lists as lacking the batch (a guess). A reader keeps waiting
+/// for any store that is not listed.
 pub const DAMAGED_STORES_MAX: usize = 64;
 
 /// Longest request of a replay session, in bytes (a guess).
@@ -214,11 +220,11 @@ pub const REPLAY_FAILURE_MAX: usize = 1024;
 /// Maximum number of links in a diagnostics report: twice the highest neighbor limit.
 pub const DIAGNOSTICS_LINKS_MAX: usize = 128;
 
-/// Maximum number of retention rules in a diagnostics report. With the longest patterns, they take a sixth of
-/// a reply.
+/// Maximum number of retention rules in a diagnostics report. Even with the longest channel patterns, the
+/// rules take only a sixth of the maximum reply size.
 pub const DIAGNOSTICS_RULES_MAX: usize = 32;
 
-/// Longest diagnostics reply, in bytes: the longest report fits twice, which leaves room for new fields.
+/// Maximum size of a diagnostics reply in bytes. This is twice the longest report, to allow for new fields.
 pub const DIAGNOSTICS_REPLY_MAX: usize = 32 * 1024;
 
 /// Longest software version in a diagnostics report, in bytes: a semantic version with a commit fits.

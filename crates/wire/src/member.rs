@@ -70,14 +70,15 @@ impl MemberFacts {
         self.unsigned_with_instance(None)
     }
 
-    /// Like [`unsigned`](Self::unsigned), with an [instance](MemberRecord::instance).
+    /// Encodes the facts like [`unsigned`](Self::unsigned), and adds the random [instance
+    /// id](MemberRecord::instance) of this process.
     #[must_use]
     pub fn unsigned_with_instance(self, instance: Option<NonZeroU32>) -> UnsignedMember {
         self.encode(instance, false)
     }
 
-    /// Like [`unsigned_with_instance`](Self::unsigned_with_instance), for an
-    /// [archive](MemberRecord::is_archive).
+    /// Encodes the facts like [`unsigned_with_instance`](Self::unsigned_with_instance), and marks the node as
+    /// an [archive](MemberRecord::is_archive).
     #[must_use]
     pub fn unsigned_archive(self, instance: Option<NonZeroU32>) -> UnsignedMember {
         self.encode(instance, true)
@@ -105,7 +106,7 @@ impl MemberFacts {
     }
 }
 
-/// Encoded facts that are not signed yet.
+/// The encoded content of a member record that is not signed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnsignedMember {
     archive: bool,
@@ -310,8 +311,8 @@ impl Member {
         proto::Member { status: status_to_proto(self.status).into(), record: Some(self.record.to_proto()) }
     }
 
-    /// Decodes an entry that a neighbor forwarded. Invalid facts yield `None` rather than an error: the
-    /// member wrote and signed them, and the neighbor may run a release that considers them valid.
+    /// Decodes an entry that a neighbor forwarded. Returns `None` rather than an error if the signed content
+    /// is invalid. The neighbor did not write that content, and may run a release that considers it valid.
     pub(crate) fn from_proto(message: &proto::Member) -> Result<Option<Self>, DecodeError> {
         let status = status_from_proto(message.status)?;
         let record = message.record.as_ref().ok_or(DecodeError::Missing("member"))?;

@@ -1,4 +1,5 @@
-//! Frames for neighbor selection: spare link counts, shuffles, and network coordinates.
+//! Frames for neighbor selection: counts of spare links, shuffles (random samples of nodes), and network
+//! coordinates.
 //!
 //! They belong to [`Features::NEIGHBORHOOD`](crate::Features::NEIGHBORHOOD) (docs/protocol.md section 3).
 
@@ -96,9 +97,9 @@ impl Coordinate {
 /// The number of links that a node could give up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Balance {
-    /// Number of neighbors above the node's low limit.
+    /// Number of neighbors that the node has above its low limit, `neighbors_low`.
     pub spare: u32,
-    /// Number of neighbors above the node's target.
+    /// Number of neighbors that the node has above its target count.
     pub surplus: u32,
 }
 

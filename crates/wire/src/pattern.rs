@@ -91,7 +91,8 @@ impl ChannelPattern {
         self.0.as_str()
     }
 
-    /// Returns the pattern's text as a name, which is how a [`Cursor`](crate::Cursor) refers to it.
+    /// Returns the pattern's text as a channel name. A [`Cursor`](crate::Cursor) stores the pattern in this
+    /// form.
     #[must_use]
     pub const fn as_name(&self) -> &ChannelName {
         &self.0
@@ -124,8 +125,8 @@ pub enum Channels {
 }
 
 impl Channels {
-    /// Selects a channel in all canonically equivalent spellings, such as its Unicode NFC and NFD forms. A
-    /// name with a level that is `+` or `#` is selected exactly as written.
+    /// Selects a channel in all canonically equivalent spellings, such as its Unicode NFC and NFD forms. If a
+    /// level of the name is `+` or `#`, only the exact spelling is selected.
     #[must_use]
     pub fn named(name: ChannelName) -> Self {
         let pattern = ChannelPattern(name);
@@ -136,7 +137,8 @@ impl Channels {
         }
     }
 
-    /// Returns the name, if the selection is a single channel in one or all spellings.
+    /// Returns the channel name if the selection is a single channel, whether in one Unicode spelling or in
+    /// all.
     #[must_use]
     pub fn name(&self) -> Option<&ChannelName> {
         match self {
@@ -193,7 +195,8 @@ impl Channels {
         }
     }
 
-    /// Returns a prefix of all selected names, to narrow a search in sorted names.
+    /// Returns a prefix that all selected channel names share. Use it to narrow a search in a sorted list of
+    /// names.
     #[must_use]
     pub fn prefix(&self) -> &str {
         match self {

@@ -16,13 +16,13 @@ use crate::relay::key;
 /// Tests whether a direct path to a peer works.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathProbe {
-    /// Selects the receiver's probe key.
+    /// Identifies the key with which the receiver verifies `mac`.
     pub route: u64,
     /// A number to be echoed; 0 if no reply is wanted.
     pub challenge: u64,
     /// The challenge that this probe answers, or 0.
     pub response: u64,
-    /// The sender accepts the connection's packets from the receiver's address.
+    /// Whether the sender now accepts this connection's packets from the receiver's address.
     pub ready: bool,
     /// Authenticates the other fields.
     pub mac: [u8; 32],

@@ -44,7 +44,8 @@ pub struct Receipt {
     pub position: Sequence,
     /// Number of members that hold all of the messages, among the sender and the nodes downstream.
     pub members: u32,
-    /// Whether this is the final receipt: the sender and all downstream nodes that are not lagging are done.
+    /// Whether this is the final receipt. The sender and all downstream nodes are done, except those that lag
+    /// behind.
     pub complete: bool,
 }
 

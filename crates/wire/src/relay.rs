@@ -30,7 +30,7 @@ pub struct SessionId(pub u64);
 pub enum RelayFrame {
     /// The client's first frame.
     Hello {
-        /// Only clients of the same mesh reach each other.
+        /// The client's mesh. The relay connects only clients of the same mesh.
         mesh: MeshKey,
     },
     /// The relay's first frame, repeated when the client's address changes.
@@ -44,7 +44,8 @@ pub enum RelayFrame {
     Offer(PathOffer),
     /// A datagram of the QUIC connection between two clients.
     Packet {
-        /// The receiver, which the relay replaces with the sender.
+        /// The destination's session. The relay replaces it with the source's session when it forwards the
+        /// packet.
         session: SessionId,
         /// The datagram, which is encrypted end to end.
         datagram: Bytes,
@@ -58,13 +59,13 @@ pub enum RelayFrame {
 /// The offer or answer that two clients exchange before they relay packets and punch holes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PathOffer {
-    /// The receiver, which the relay replaces with the sender.
+    /// The destination node. The relay replaces it with the source node when it forwards the offer.
     pub node: NodeId,
-    /// The receiver's session in an answer. The relay replaces it with the sender's.
+    /// In an answer, the destination's session. The relay replaces it with the source's session.
     pub session: SessionId,
     /// Whether this answers an offer.
     pub answer: bool,
-    /// Authenticates probes to the sender.
+    /// The key that authenticates path probes addressed to the sender of this offer.
     pub probe_key: [u8; 32],
     /// The sender's addresses: at most 16.
     pub candidates: Vec<SocketAddr>,

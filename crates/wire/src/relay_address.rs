@@ -1,9 +1,8 @@
-//! "Reachable through this relay", written as an entry of an ordinary address list.
+//! Encoding of a relay's address as an entry of an ordinary address list.
 //!
 //! Member records, referrals, registrations, tickets, DHT slots and anchors all carry lists of socket
-//! addresses, and released nodes and services store and forward them. A relay is therefore encoded as an
-//! IPv6 address that is never routed, and all of these formats carry it unchanged
-//! (docs/protocol.md section 8.1):
+//! addresses, and released nodes and services store and forward them. A relay is therefore encoded as an IPv6
+//! address that is never routed, and all of these formats carry it unchanged (docs/protocol.md section 8.1):
 //!
 //! | relay | entry |
 //! |---|---|
@@ -15,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::address::is_dialable;
 
-/// The 96 bits before an IPv4 relay.
+/// The 96-bit IPv6 prefix of an entry that encodes an IPv4 relay address.
 const IPV4_PREFIX: u128 = 0x0100_0000_0000_0000_7265_6c79;
 
 /// XOR mask that maps an IPv6 relay address to its reserved range, and back.

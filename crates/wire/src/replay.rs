@@ -1,5 +1,5 @@
-//! The frames of a replay session, in which a member reads what another one retains or archives
-//! (docs/protocol.md section 9).
+//! The frames of a replay session, in which one member reads the messages that another member retains or
+//! archives (docs/protocol.md section 9).
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -40,21 +40,23 @@ pub enum Tier {
 pub enum ReplayRequest {
     /// Lists the streams that the member holds.
     List(Tier, ReplayQuery),
-    /// Requests the latest values, in the order of channel and key. Each is a batch with one body.
+    /// Requests the latest values, sorted by channel and key. Each value is returned as a batch with one
+    /// body.
     Values(Tier, ReplayQuery),
     /// Requests the batches of at most [`REPLAY_RANGES_MAX`] ranges, in the order of publish time.
     Read(Tier, Vec<StreamRange>),
-    /// Turns the session into a receipt session, which accepts only `Watch` and `Pull`.
+    /// Switches the session to storage receipts. The session then accepts only `Watch` and `Pull`.
     Receipts,
-    /// Requests a report after every synced change of a stream.
+    /// Requests a report whenever the archive has synced a change of this stream to disk.
     Watch(StreamId),
-    /// Asks the archive to fetch the sender's own messages from the sender's memory.
+    /// Asks the archive to fetch the messages that the sender published, from the sender's in-memory
+    /// retention.
     Pull,
-    /// Lists the streams that grew. A member that does not support scans answers as for [`List`](Self::List).
-    /// The memory tier may omit streams outside the window.
+    /// Lists the streams that have new messages. A member that does not support scans answers as for
+    /// [`List`](Self::List). The memory tier may omit streams that have no message in the query's `window`.
     Scan(Tier, Box<Scan>),
-    /// Requests an archive's [`Values`](Self::Values), followed by those lost to damage. Earlier releases
-    /// omit the damaged ones.
+    /// Requests an archive's [`Values`](Self::Values), followed by reports of the values lost to corruption.
+    /// Earlier releases omit those reports.
     ValuesAndDamage(ReplayQuery),
 }
 
@@ -67,7 +69,8 @@ pub struct ReplayQuery {
     pub publisher: Option<NodeId>,
     /// Excludes entries that have not changed since this revision of the store.
     pub changed_after: u64,
-    /// The window that determines [`Listed::start`]. Values from before a [`Window::Since`] may be omitted.
+    /// Selects the recent messages of interest, and so determines [`Listed::start`]. With [`Window::Since`],
+    /// the reply may omit older values.
     pub window: Window,
     /// For pagination of values: resume after this channel and key.
     pub after: Option<(ChannelName, Bytes)>,
@@ -87,10 +90,10 @@ impl ReplayQuery {
     }
 }
 
-/// The most recent part of some streams, by publish time.
+/// A selection of the most recent messages, by publish time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Window {
-    /// From this time on, in ms since 1970.
+    /// The messages published at or after this time, in ms since 1970.
     Since(u64),
     /// The given number of most recent messages, over all streams.
     Last(u32),
@@ -102,7 +105,7 @@ pub enum Window {
 pub enum ReplayReply {
     /// One stream of a listing.
     Listed(Listed),
-    /// The publisher of batches that follow.
+    /// The member record of the publisher of the batches that follow.
     Publisher(PublisherRecord),
     /// One batch, which has not been verified yet.
     Batch(LoggedBatch),
@@ -112,14 +115,14 @@ pub enum ReplayReply {
     Declined(StreamId),
     /// The session ends for this reason, which is untrusted text.
     Failed(String),
-    /// One stream of a scan.
+    /// One stream of a scan's result.
     Scanned(Scanned),
-    /// The page of a scan is complete. [`End`](Self::End) follows.
+    /// Ends one page of a scan's result. [`End`](Self::End) follows.
     ScanEnd(ScanEnd),
-    /// Precedes the page of a scan. The archive holds everything that another store had in the requested
-    /// channels at this watermark.
+    /// Reports that the archive has copied another store's messages in the requested channels, up to this
+    /// watermark of that store. Precedes a page of a scan's result.
     Copied(Watermark),
-    /// Replaces a batch of which the archive has no intact copy.
+    /// Sent instead of a batch if the archive has no intact copy of it.
     Damaged(DamagedBatch),
     /// A latest value of which the archive has no intact copy.
     DamagedValue(DamagedValue),
@@ -134,12 +137,12 @@ pub struct Listed {
     pub expired: Sequence,
     /// The held messages, in at most [`REPLAY_SPANS_MAX`] ranges.
     pub held: SequenceSet,
-    /// The part of `held` that may lack messages: withheld bodies, and holes that were merged to limit the
-    /// number of ranges.
+    /// The part of `held` in which messages may be missing. It covers withheld bodies, and holes that were
+    /// filled in to limit the number of ranges.
     pub doubtful: SequenceSet,
     /// The publish time of the last batch, in ms since 1970.
     pub last_ms: u64,
-    /// The first message within the query's window, and its publish time.
+    /// The sequence and publish time of the first message that the query's `window` selects.
     pub start: Option<(Sequence, u64)>,
 }
 
@@ -182,7 +185,7 @@ impl Listed {
     }
 }
 
-/// The member record of a publisher that may be long gone.
+/// The member record of a publisher, which may have left the mesh long ago.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublisherRecord {
     /// The record, with its name and certificate.
@@ -245,7 +248,7 @@ impl ReplayRequest {
     /// Parses a frame without its length prefix.
     ///
     /// # Errors
-    /// [`DecodeError`], also for a kind of a later release.
+    /// [`DecodeError`] if the frame is invalid, or of a kind that this release does not know.
     pub fn decode(frame: Bytes) -> Result<Self, DecodeError> {
         use replay_request::Kind;
         let message = proto::ReplayRequest::decode(frame)?;
@@ -351,7 +354,8 @@ impl ReplayReply {
         message.encode_raw(buffer);
     }
 
-    /// Parses a frame without its length prefix; `None` for a kind of a later release.
+    /// Parses a frame without its length prefix. Returns `None` for a kind of frame that this release does
+    /// not know.
     ///
     /// # Errors
     /// [`DecodeError`].

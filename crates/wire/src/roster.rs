@@ -12,7 +12,7 @@ use crate::id::{Epoch, MeshId, NodeId, array};
 use crate::limits::POSITIONS_MAX;
 use crate::member::{Member, MemberStatus, status_from_proto, status_to_proto};
 
-/// The version and status of a member, without its record.
+/// A member's version and status, without its record. Member digests compare these *marks*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberMark {
     /// The node.
@@ -26,15 +26,16 @@ pub struct MemberMark {
 }
 
 impl MemberMark {
-    /// Returns the mark of `member`.
+    /// Returns the version and status of `member`.
     #[must_use]
     pub fn of(member: &Member) -> Self {
         let facts = member.record.facts();
         Self { node: facts.node, epoch: facts.epoch, incarnation: facts.incarnation, status: member.status }
     }
 
-    /// Returns a node's sampling hash, by which all members of a mesh choose the same sample. It is uniform
-    /// over ids and differs between meshes.
+    /// Returns the hash that decides whether a node is in the member sample of a large mesh. All members
+    /// compute the same hash, and so choose the same sample. The hash is uniform over ids and differs between
+    /// meshes.
     #[must_use]
     pub fn place(mesh: &MeshId, node: &NodeId) -> u64 {
         let mut hasher = blake3::Hasher::new();
@@ -65,11 +66,11 @@ impl MemberMark {
     }
 }
 
-/// An order-independent fingerprint of a set of marks. Adding or removing a mark takes one addition or
-/// subtraction.
+/// An order-independent fingerprint of a set of marks (member versions and statuses). Adding or removing a
+/// mark takes one addition or subtraction.
 ///
-/// 128 bits suffice to distinguish honest tables. A member that searches for ids whose marks cancel out could
-/// hide a difference, but the next probe of the affected member reveals it.
+/// 128 bits suffice to distinguish honest tables. A malicious member could search for ids whose marks cancel
+/// out, and so hide a difference. The next probe of the affected member reveals that difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberSum {
     // One number as high and low halves. Tables hold a sum per member, and a `u128` would add padding for its

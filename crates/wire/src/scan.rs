@@ -1,5 +1,6 @@
-//! Scans: listings of the streams that grew since a position in an archive's arrival log
-//! (docs/protocol.md section 9.6).
+//! Scans, which list the streams that have received new messages in an archive. A scan starts at a watermark,
+//! a position in the archive's log of arrivals, and returns its result in pages (docs/protocol.md section
+//! 9.6).
 
 use std::num::NonZeroU64;
 
@@ -17,38 +18,41 @@ use crate::stream::{StreamId, streams_to_proto};
 /// Field number of `ReplayScan.streams`.
 const STREAMS_FIELD: u32 = 2;
 
-/// A position in the arrival log of one store.
+/// A position in the log in which one archive's store records the arrival of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Watermark {
     /// The store.
     pub store: NonZeroU64,
-    /// Identifies the run of the store that wrote this position. A store restored from a backup lacks later
-    /// runs.
+    /// A random id of the run of the store that issued this watermark. A store that was restored from a
+    /// backup does not know later runs, and so rejects their watermarks.
     pub era: u64,
     /// The number of log entries before this position.
     pub offset: u64,
-    /// Whether the scan began in the past and has not reached the end of the log yet.
+    /// Whether the scan is still in its first pass through the log, and has not reached the end yet.
     pub is_backfill: bool,
 }
 
-/// A request for one page of the streams that grew.
+/// A request for one page of the streams that have new messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Scan {
-    /// The streams, and the window to begin with if there is no valid watermark.
+    /// Selects the streams. If `after` is absent or invalid, the query's `window` determines how far back the
+    /// scan begins.
     pub query: ReplayQuery,
-    /// Where the previous page ended.
+    /// The watermark at which the previous page ended.
     pub after: Option<Watermark>,
     /// If not empty, exactly these streams are looked up. At most [`SCAN_STREAMS_MAX`].
     pub streams: Vec<StreamId>,
-    /// How far back the window of storage times reaches, in ms. Unlike a date, it needs no common clock.
+    /// Maximum time in ms since a message was stored for it to count as recent. Unlike a timestamp, an age
+    /// needs no synchronized clocks.
     pub age_ms: Option<u64>,
-    /// Whether to list unchanged streams too, if the query selects at most [`SCAN_STREAMS_MAX`].
+    /// Whether to list unchanged streams too. Applies only if the query selects at most [`SCAN_STREAMS_MAX`]
+    /// streams.
     pub is_exhaustive: bool,
 }
 
-/// One stream of a scan.
+/// One stream of a scan's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Scanned {
@@ -58,7 +62,7 @@ pub struct Scanned {
     pub growth: Growth,
 }
 
-/// How a stream grew between two watermarks.
+/// The messages that an archive added to a stream between two watermarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Growth {
@@ -68,21 +72,23 @@ pub struct Growth {
     pub through: Sequence,
     /// The publish time of the message after `before`, in ms since 1970.
     pub first_ms: u64,
-    /// The later of the publish and storage times of `through`.
+    /// The publish time or the storage time of the message `through`, whichever is later, in ms since 1970.
     pub through_ms: u64,
-    /// The first message after `before` that was stored within the window.
+    /// The first message after `before` that the archive stored within the time span that the scan requests.
     pub stored_since: Option<Sequence>,
-    /// The first message that arrived live since the watermark or, without one, within [`Scan::age_ms`].
+    /// The first message after the request's watermark that the archive received live, rather than by
+    /// catching up. Without a watermark, the first such message within [`Scan::age_ms`].
     pub live_since: Option<Sequence>,
-    /// When messages of the stream last expired; zero if none has, or that is unknown.
+    /// The time at which messages of the stream last expired, in ms since 1970. Zero if none has expired, or
+    /// the time is unknown.
     pub expired_ms: u64,
 }
 
-/// The end of a page.
+/// The end of one page of a scan's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScanEnd {
-    /// Where the next page begins.
+    /// The watermark at which the next page begins.
     pub watermark: Watermark,
     /// The archive's clock, in ms since 1970.
     pub now_ms: u64,
@@ -90,9 +96,10 @@ pub struct ScanEnd {
     pub is_resumed: bool,
     /// Whether every selected stream was listed.
     pub is_exhaustive: bool,
-    /// Whether streams that grew after the request's watermark have been removed from the log.
+    /// Whether the result may be incomplete. Either streams with new messages were removed from the log after
+    /// the request's watermark, or corruption destroyed unidentified records in the scanned part.
     pub is_truncated: bool,
-    /// Set if more pages follow: the time from which those pages list streams, in ms since 1970.
+    /// Set if more pages follow. Holds the start of the time span that those pages cover, in ms since 1970.
     pub more_since_ms: Option<u64>,
 }
 
@@ -185,7 +192,7 @@ impl Scanned {
 }
 
 impl ScanEnd {
-    /// Creates the end of a single-page scan that is neither resumed nor exhaustive.
+    /// Creates the end of a scan that has only one page, with all flags unset.
     #[must_use]
     pub const fn new(watermark: Watermark, now_ms: u64) -> Self {
         Self {

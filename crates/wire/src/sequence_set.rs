@@ -34,7 +34,8 @@ impl SequenceSet {
         self.ranges.splice(from..to, before.into_iter().chain(after));
     }
 
-    /// Fills the earliest holes until at most `most` ranges are left, and returns what was added.
+    /// Merges the lowest ranges by filling the holes between them, until at most `most` ranges are left.
+    /// Returns the sequences that were added.
     pub fn coarsen(&mut self, most: usize) -> Self {
         let excess = self.ranges.len().saturating_sub(most.max(1));
         let holes = self.ranges.windows(2).take(excess).map(|pair| (pair[0].1.next(), pair[1].0.previous()));

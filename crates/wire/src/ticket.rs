@@ -29,8 +29,8 @@ const CONTEXT: &str = "peerchannel/1 ticket";
 const PREFIX: &str = "pc";
 const VERSION: u32 = 1;
 
-/// Size of the BLAKE3 checksum in bytes. It misses one mistyped ticket in four billion, which the signature
-/// then catches.
+/// Size of the BLAKE3 checksum in bytes. The checksum misses one mistyped ticket in four billion, and
+/// signature verification catches that one.
 const CHECKSUM_LEN: usize = 4;
 
 /// The signed content of a ticket.
@@ -57,8 +57,8 @@ impl TicketFacts {
         self.unsigned_with_directories([])
     }
 
-    /// Like [`unsigned`](Self::unsigned), for a ticket that also names the mesh's directory services by
-    /// their URIs. It takes the first two that have at most 512 bytes.
+    /// Encodes the facts like [`unsigned`](Self::unsigned), and adds the URIs of the mesh's directory
+    /// services. Only the first two URIs of at most 512 bytes are included.
     ///
     /// # Errors
     /// As `unsigned`.
@@ -269,8 +269,8 @@ pub enum ParseTicketError {
 impl FromStr for Ticket {
     type Err = ParseTicketError;
 
-    /// Accepts a ticket as it is pasted from mail or chat. It ignores case, white space and `>` anywhere,
-    /// quotes, backticks or brackets around it, a `ticket:` prefix and a final period.
+    /// Parses a ticket as pasted from mail or chat. Ignores case, and white space and `>` anywhere in the
+    /// text. Also ignores surrounding quotes, backticks or brackets, a `ticket:` prefix and a final period.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if text.len() > TICKET_TEXT_MAX {
             return Err(ParseTicketError::TooLong(text.len()));

@@ -97,8 +97,8 @@ impl Route {
     }
 }
 
-/// Builds a tree. The probe is forwarded over every link without delay, so the neighbor from which a node
-/// first receives it is on the shortest path to the root.
+/// A frame that builds a broadcast tree. Nodes forward the probe over every link without delay. The first
+/// neighbor to deliver it to a node is therefore on that node's shortest path to the root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TreeProbe {
     /// The tree.
@@ -109,8 +109,8 @@ pub struct TreeProbe {
     pub round: u64,
     /// The sender's distance from the root in microseconds.
     pub distance_us: u32,
-    /// Identifies the sender's branch of the tree: the first bytes of the id of the root's child that heads
-    /// the branch, or 0 at the root. Branches have no nodes in common.
+    /// Identifies the sender's branch, which is the subtree under one child of the root. Holds the first
+    /// bytes of that child's id, or 0 if the sender is the root. Branches have no nodes in common.
     pub limb: u32,
 }
 

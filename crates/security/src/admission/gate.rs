@@ -29,9 +29,9 @@ use super::ADMISSION_DEADLINE;
 use crate::network::{Prefix, fair_share};
 use crate::recent::Recent;
 
-/// Failures per prefix before backoff starts. Allows for many users who mistype, or many nodes that have the
-/// old password. Also the limit on a prefix's concurrent guesses. 16 guesses are negligible against a 40-bit
-/// password.
+/// Number of failures that an address prefix may have before backoff starts. This allows for many users who
+/// mistype, or many nodes that have the old password. It also limits a prefix's concurrent guesses. 16
+/// guesses are negligible against a 40-bit password.
 pub(super) const FREE_FAILURES: u32 = 16;
 
 /// Initial backoff after the free failures. Doubles with each further failure.
@@ -44,23 +44,26 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 /// Time without a failure after which a prefix's failure count is reset.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
-/// Maximum number of prefixes with failures, and of blamed nodes, that are tracked (about 1 MB). An attacker
-/// with more prefixes gains nothing by evicting entries, since each prefix has its free failures anyway.
+/// Maximum number of address prefixes whose failures are tracked, and likewise of nodes (about 1 MB). An
+/// attacker with more prefixes gains nothing by evicting entries, because every new prefix may fail a few
+/// times without backoff anyway.
 const PREFIXES_MAX: usize = 4096;
 
-/// How long a node that proved a mesh's password is exempt from backoff in that mesh, unless it fails. Lets a
-/// mesh recover immediately after an attack (protocol.md section 2).
+/// How long a node that proved a mesh's password is exempt from backoff in that mesh. A failure ends the
+/// exemption early. The exemption lets a mesh recover immediately after an attack (protocol.md section 2).
 const EXEMPTION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Most (node, mesh) pairs remembered as admitted (about 2 MB): the member table's size.
+/// Maximum number of (node, mesh) pairs that the gate remembers as admitted (about 2 MB). Equals the size of
+/// the member table.
 const ADMITTED_MAX: usize = 10_000;
 
 /// Maximum number of concurrent admissions of unauthenticated peers. Each takes a stream, a few hundred bytes
 /// and at most 0.3 ms of CPU time. At one round trip each, 64 slots allow hundreds of joins per second.
 pub(super) const UNAUTHENTICATED_MAX: usize = 64;
 
-/// Maximum number of the slots for unauthenticated peers that prefixes with failures may use in total. The
-/// other half is reserved for prefixes without failures (protocol.md section 2).
+/// Maximum number of admission slots that all prefixes with failures may hold together. This is half of the
+/// slots for unauthenticated peers. The other half is reserved for prefixes without failures (protocol.md
+/// section 2).
 const SUSPECTS_MAX: usize = UNAUTHENTICATED_MAX / 2;
 
 /// Maximum number of concurrent admissions of previously admitted nodes, which have their own slots.
@@ -69,7 +72,8 @@ const KNOWN_MAX: usize = 64;
 /// Retry delay when all admission slots are taken: a few round trips.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Age at which an unreturned permit is reclaimed, on the assumption that its holder was dropped.
+/// Age at which the gate reclaims a permit that was never returned. The gate assumes that the permit's holder
+/// was dropped.
 const PERMIT_EXPIRES_AFTER: Duration = Duration::from_secs(2 * ADMISSION_DEADLINE.as_secs());
 
 const _: () = assert!(SUSPECTS_MAX >= FREE_FAILURES as usize);
@@ -78,16 +82,16 @@ const _: () = assert!(SUSPECTS_MAX >= FREE_FAILURES as usize);
 /// node, shared by all its [`Responder`](super::Responder)s.
 ///
 /// - **Failures** are counted per address prefix (/24 of IPv4, /48 of IPv6): a failed guess, a malformed
-///   frame, or silence until the deadline. The first 16 are free. Password proofs from the prefix then wait 1
-///   s, 2 s, 4 s and up to a minute between attempts, until an hour passes without a failure. Guesses in
-///   progress count too.
+///   frame, or silence until the deadline. The first 16 cause no delay. Password proofs from the prefix then
+///   wait 1 s, 2 s, 4 s and up to a minute between attempts, until an hour passes without a failure. Guesses
+///   in progress count too.
 /// - **Exemptions** apply to nodes that proved the mesh's password in the last 24 hours and have not failed
 ///   since. A successful proof forgives the node's earlier failures. Open meshes have no backoff, and
 ///   outbound dials bypass the gate.
-/// - **Concurrency** is limited to 64 admissions of unauthenticated peers and 64 of recently authenticated
-///   nodes. Of the former, prefixes with failures share 32, and one prefix gets at most half of the slots
-///   that other prefixes leave free.
-/// - **Memory** is bounded to 4,096 prefixes, 4,096 blamed nodes and 10,000 admitted nodes. The oldest
+/// - **Concurrency** is limited to 64 slots for unauthenticated peers and 64 for recently authenticated
+///   nodes. Prefixes with failures share 32 of the slots for unauthenticated peers. One prefix gets at most
+///   half of the slots that other prefixes leave free.
+/// - **Memory** is bounded to 4,096 prefixes, 4,096 nodes with failures and 10,000 admitted nodes. The oldest
 ///   entries are evicted first.
 #[derive(Debug)]
 pub struct Gate {
@@ -113,7 +117,7 @@ pub(super) struct Permit {
 pub(super) enum AttemptOutcome {
     /// The peer proved that it knows the password of this mesh.
     Proven(MeshId),
-    /// A guess was spent, or the peer misbehaved.
+    /// The peer used up a password guess without success, or misbehaved.
     Failed,
     /// The attempt ended with neither a proof nor a fault of the peer.
     Neutral,
@@ -125,7 +129,7 @@ struct Failures {
     blocked_until: Duration,
 }
 
-/// Guesses that one node spent, counted among the failures of a prefix.
+/// The failed guesses of one node, and the prefix that they were charged to.
 #[derive(Debug, Clone, Copy)]
 struct Blame {
     prefix: Prefix,
@@ -163,8 +167,8 @@ impl Gate {
     /// Records that `peer` authenticated in `mesh`. The peer is exempt from that mesh's backoff for 24 h, and
     /// its earlier failures are forgiven.
     ///
-    /// Call this when an [`Opener`](super::Opener) of a *password* mesh was admitted. Admission to an open
-    /// mesh proves nothing. [`Responder`](super::Responder)s call it themselves.
+    /// Call this when an [`Opener`](super::Opener) of a *password* mesh was admitted. Do not call it for an
+    /// open mesh, where admission proves nothing. [`Responder`](super::Responder)s call it themselves.
     pub fn admitted(&mut self, now: Duration, peer: NodeId, mesh: MeshId) {
         self.admitted.put(now, (peer, mesh), ());
         let Some(blame) = self.blamed.remove(&(peer, mesh)) else { return };
@@ -179,8 +183,8 @@ impl Gate {
     }
 
     /// Records a protocol violation by `peer`, which was admitted to `mesh` and connected from `ip`. The peer
-    /// loses its exemption, and the violation counts as a wrong guess from its prefix until it authenticates
-    /// again.
+    /// loses its exemption from backoff. The violation also counts as a wrong guess from the peer's prefix,
+    /// until the peer authenticates again.
     pub fn misbehaved(&mut self, now: Duration, peer: NodeId, ip: IpAddr, mesh: MeshId) {
         let prefix = Prefix::of(ip);
         self.admitted.remove(&(peer, mesh));

@@ -29,10 +29,10 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum GrantError {
-    /// The mesh's credential is not a password alone.
+    /// The mesh is not a password-only mesh.
     #[error("only a ticket for a mesh with a password, and without certificates, can admit its holder")]
     NoPassword,
-    /// This node joined by a ticket and was not admitted yet.
+    /// This node joined with a ticket and has not been admitted yet, so it does not know the password.
     #[error("this node has not been admitted yet: wait until it is online")]
     NotAdmitted,
     /// The password is weak enough for a ticket holder to guess it offline.
@@ -138,7 +138,7 @@ impl Grants {
         }
     }
 
-    /// Returns the remaining uses of a grant, or `None` if this node does not count it.
+    /// Returns the remaining uses of a grant, or `None` if this node does not track its uses.
     pub(super) fn left(&self, grant: &GrantId) -> Option<u32> {
         self.lock().counted.get(grant).map(Counted::left)
     }

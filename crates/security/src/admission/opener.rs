@@ -241,8 +241,8 @@ impl Opener {
         self.offer.versions.contains(reply.version) && self.offer.features.contains(reply.features)
     }
 
-    /// Verifies the responder's proof, then sends ours. In this order, a responder without the password
-    /// receives nothing against which to test a guess.
+    /// Verifies the responder's proof, then sends ours. This order ensures that a responder without the
+    /// password receives nothing that it could test a guess against.
     fn prove(&mut self, exchange: Exchange, reply: &HelloReply) {
         let ReplyCredential::Password { share, confirmation, former } = reply.credential else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);
@@ -289,7 +289,8 @@ impl Opener {
         }
     }
 
-    /// Verifies the responder's certificate, then sends ours. In this order, only members learn our name.
+    /// Verifies the responder's certificate, then sends ours. This order ensures that only members learn our
+    /// name.
     fn verify_certificate(&mut self, shown: &MemberCertificate, version: u32, features: Features) {
         let Some(certification) = &self.certification else {
             return self.outbox.refuse(AdmissionRefusal::Malformed, None);

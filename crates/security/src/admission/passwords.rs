@@ -1,5 +1,5 @@
-//! The secrets that a node proves in a password mesh: the current password, the previous one for some time
-//! after a change, and a ticket's secret until the first admission.
+//! The secrets that a node proves in a password mesh. These are the current password, the previous password
+//! (for some time after a change), and a ticket's secret (until the first admission).
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -18,7 +18,7 @@ pub(crate) struct Passwords(Arc<RwLock<Accepted>>);
 #[derive(Clone)]
 pub(super) struct Accepted {
     // Invariant: both are stretched for one mesh.
-    /// `None` only until this node was admitted by its ticket.
+    /// The current password. `None` only while this node holds a ticket and has not been admitted yet.
     pub(super) newest: Option<StretchedPassword>,
     pub(super) former: Option<StretchedPassword>,
     pub(super) ticket: Option<HeldTicket>,
@@ -59,14 +59,15 @@ impl Passwords {
         true
     }
 
-    /// Stores the password that a member sent after admitting this node by ticket, unless a password is
-    /// already known.
+    /// Stores the password that a member sent when it admitted this node by ticket. Does nothing if this node
+    /// already knows a password.
     pub(super) fn learn(&self, mesh: &MeshId, key: &PasswordKey) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         accepted.newest.get_or_insert_with(|| StretchedPassword::of_member(*mesh, key));
     }
 
-    /// Makes `proven` the primary spelling of the current password, used for proofs and grants.
+    /// If `proven` is the raw or Unicode-normalized spelling of the current password, uses that spelling for
+    /// proofs and grants from now on.
     pub(super) fn prefer(&self, proven: &StretchedPassword) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let other = accepted.newest.as_ref().and_then(StretchedPassword::other_spelling);

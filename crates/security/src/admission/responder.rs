@@ -34,8 +34,8 @@ pub struct Reception<'a> {
     pub gate: &'a mut Gate,
 }
 
-/// Time after which an incomplete hello counts as a stall. A stream becomes visible with its first byte and a
-/// hello fits in one packet, so a slower peer is only occupying a slot.
+/// Timeout for receiving the complete hello. A stream becomes visible with its first byte, and a hello fits
+/// in one packet. A peer that takes longer is therefore only occupying a slot.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state machine of one inbound admission to one of this node's meshes.
@@ -61,7 +61,8 @@ pub struct Responder {
 enum State {
     /// Waiting for the opener's first frame.
     AwaitHello,
-    /// Our share and confirmation are sent: the peer can check one guess with them.
+    /// Waiting for the opener's confirmation. Our share and confirmation were sent, which lets the opener
+    /// test one password guess.
     AwaitConfirm(Box<Exchange>),
     /// Our certificate was sent, after the password proof if the mesh has one.
     AwaitCertificate(Admitted),
@@ -355,9 +356,11 @@ impl Responder {
         self.outbox.admit(admitted);
     }
 
-    /// Consumes a use of the opener's grant, if any, and sends the password from which the ticket was
-    /// derived. A node that knows only the previous password can issue tickets for it, and must not learn the
-    /// new password that way.
+    /// Consumes a use of the opener's grant, if it has one, and sends the password from which the ticket was
+    /// derived.
+    ///
+    /// That may be the previous password. Sending the newest one instead would leak it to a node that knows
+    /// only the previous password, because such a node can still issue tickets.
     fn redeem_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
         let Some(terms) = self.grant else { return Ok(()) };
         // This node may have left the mesh during the handshake.
@@ -437,8 +440,8 @@ fn verify_certificate(
     )
 }
 
-/// Finds the mesh that matches `tag`. Each comparison takes constant time: a peer that tries many tags on one
-/// connection must not learn ours byte by byte and then guess the mesh name from it.
+/// Finds the mesh that matches `tag`. Each comparison takes constant time. Otherwise a peer could try many
+/// tags on one connection, learn our tag byte by byte, and then guess the mesh name from it.
 fn find<'a>(tag: &[u8; 32], exporter: &[u8; 32], meshes: &[&'a Admission]) -> Option<&'a Admission> {
     meshes.iter().copied().find(|admission| mesh_tag(admission.mesh(), exporter).ct_eq(tag).into())
 }

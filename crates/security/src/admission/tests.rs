@@ -129,7 +129,7 @@ impl Outcome {
     }
 }
 
-/// Runs an admission; `tamper` may replace each frame on its way.
+/// Runs an admission. `tamper` may replace each frame in transit.
 fn run_with(
     opener_side: &OpenerSide,
     admission: &Admission,

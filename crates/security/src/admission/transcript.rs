@@ -6,7 +6,7 @@ use crate::pake::Binding;
 
 const LABEL: &[u8] = b"peerchannel/1 admission transcript";
 
-/// What the responder chose, in modes with a password.
+/// The responder's contribution to the transcript of a password admission.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Choice {
     pub(crate) version: u32,
@@ -14,9 +14,9 @@ pub(crate) struct Choice {
     pub(crate) share: [u8; 32],
 }
 
-/// Builds the transcript to confirm. Every part has a fixed length, so no two admissions share a transcript.
-/// It is built from individual fields rather than the received bytes, because a later version may add unknown
-/// fields.
+/// Builds the transcript that the key confirmations cover. Every part has a fixed length, so no two
+/// admissions share a transcript. It is built from individual fields rather than the received bytes, because
+/// a later version may add unknown fields.
 pub(crate) fn transcript(
     binding: &Binding<'_>,
     hello: &Hello,

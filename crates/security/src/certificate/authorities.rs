@@ -82,8 +82,8 @@ impl Authorities {
         Ok(authorities)
     }
 
-    /// Adds CRLs that were [read](Revocations::read) before. While one of them is unverified, chains
-    /// with an issuer that has no verified CRL are refused. Default: none.
+    /// Adds CRLs that were already [parsed](Revocations::read). As long as one of them cannot be verified, a
+    /// chain is refused unless each of its issuers has a verified CRL. Default: none.
     #[must_use]
     pub fn revoke(mut self, lists: &Revocations) -> Self {
         self.revocations.crls.extend_from_slice(&lists.crls);
@@ -93,7 +93,7 @@ impl Authorities {
         self
     }
 
-    /// Adds CRLs, except those that are known to belong to other authorities only.
+    /// Adds the CRLs in `lists`. Skips a CRL if it is signed by a CA of `others` and by none of these CAs.
     pub(super) fn revoke_unless_of(self, lists: &Revocations, others: &Self) -> Self {
         let is_signed_by = |authorities: &Self, crl: &Crl| {
             let hierarchy = Hierarchy::new(authorities.anchors(), &lists.certificates, &[]);
@@ -233,7 +233,8 @@ impl Authorities {
         )
     }
 
-    /// Replaces the check of `webpki`, which consults only the first matching CRL and exempts anchors.
+    /// Checks a verified path against the CRLs. This replaces the revocation check of `webpki`, which
+    /// consults only the first matching CRL and exempts trust anchors.
     fn check_revocation(&self, path: &VerifiedPath<'_>) -> Result<(), webpki::Error> {
         if self.checker.crls.is_empty() {
             return Ok(());

@@ -10,10 +10,10 @@ use super::{CertificateError, X509File, subject};
 use crate::tls::provider;
 
 impl X509File {
-    /// Replaces the private key by that of another file.
+    /// Replaces the private key with the one in `file`.
     ///
     /// # Errors
-    /// [`CertificateError::Key`] if that file has a CRL, which would have no effect.
+    /// [`CertificateError::Key`] if `file` has a CRL, which would have no effect.
     pub fn with_key(self, file: Self) -> Result<Self, CertificateError> {
         if !file.crls.is_empty() {
             return Err(CertificateError::Key(CertificateError::CrlMisplaced.to_string()));
@@ -21,11 +21,12 @@ impl X509File {
         Ok(Self { key: file.key, ..self })
     }
 
-    /// Orders the certificates as TLS does: the private key's own, then its issuers from the bottom up, then
-    /// any others. Duplicates are dropped.
+    /// Orders the certificates as TLS does: the one that matches the private key, then its issuers up to the
+    /// root, then any others. Duplicates are dropped.
     ///
     /// # Errors
-    /// [`CertificateError`] if there is no usable key, no version 3 certificate for it, or a CRL.
+    /// [`CertificateError`] if the file has no usable key, has no version 3 certificate for the key, or
+    /// contains a CRL.
     pub fn into_chain(mut self) -> Result<Self, CertificateError> {
         if !self.crls.is_empty() {
             return Err(CertificateError::CrlMisplaced);
@@ -58,8 +59,8 @@ impl X509File {
         Ok(self)
     }
 
-    /// Checks that the first certificate has the usages that members require of each other and of a
-    /// directory. They would refuse it without saying which one is missing.
+    /// Checks that the first certificate has the key usages that members require of each other and of a
+    /// directory. A peer would refuse the certificate without reporting which usage is missing.
     ///
     /// # Errors
     /// [`CertificateError::MissingUsage`], or [`CertificateError::AuthorityAsMember`].

@@ -14,7 +14,7 @@ use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _, X5
 use super::hierarchy::{Certificate, Signed, point_names, serial};
 use super::{CertificateError, X509File};
 
-/// Parsed CRLs, with any certificates of their issuers that the same file holds.
+/// The CRLs parsed from a file, with any issuer certificates from that file.
 #[derive(Debug, Clone)]
 pub struct Revocations {
     pub(super) crls: Vec<Crl>,
@@ -44,15 +44,15 @@ impl Revocations {
     }
 }
 
-/// A complete, direct CRL. Clones share the entries.
+/// A parsed CRL. Delta and indirect CRLs are not supported. Clones share the entries.
 #[derive(Debug, Clone)]
 pub(super) struct Crl {
     pub(super) signed: Arc<Signed>,
-    /// The key of the configured CA that signed it, once verified.
+    /// The public key of the configured CA that signed this CRL. `None` until the signature is verified.
     pub(super) signer: Option<Vec<u8>>,
     /// The file to name in errors; empty if it is unknown.
     pub(super) path: PathBuf,
-    /// Limits the log to one warning about members that this CRL does not cover.
+    /// Ensures that the warning about members outside this CRL's scope is logged only once.
     pub(super) warned: Arc<Once>,
     authority_key_id: Option<Vec<u8>>,
     number: Option<BigUint>,
@@ -159,7 +159,8 @@ impl Crl {
         })
     }
 
-    /// Returns whether this CRL has the same issuer as `other`, and at least its scope.
+    /// Returns whether this CRL has the same issuer as `other`, and a scope that includes the scope of
+    /// `other`.
     pub(super) fn is_version_of(&self, other: &Self) -> bool {
         self.signed.issuer == other.signed.issuer
             && self.signer == other.signer

@@ -52,8 +52,8 @@ pub(super) fn pkcs8(
     Err(rejected(passphrase))
 }
 
-/// Returns whether a KDF would take more than a few seconds or, for scrypt, 1 GiB. `pkcs5` does not bound the
-/// cost, and a key may be appended to any file, such as a downloaded CRL.
+/// Returns whether a KDF would take more than a few seconds or, for scrypt, more than 1 GiB of memory.
+/// `pkcs5` does not bound the cost, and an attacker could append a key to any file, such as a downloaded CRL.
 fn is_too_costly(kdf: &pkcs5::pbes2::Kdf) -> bool {
     kdf.pbkdf2().is_some_and(|kdf| kdf.iteration_count > 10_000_000)
         || kdf.scrypt().is_some_and(|kdf| {
@@ -62,8 +62,11 @@ fn is_too_costly(kdf: &pkcs5::pbes2::Kdf) -> bool {
         })
 }
 
-/// Returns the passphrases to try: the file's first line as text; that line as `openssl -passout file:` reads
-/// it, with any byte order mark and CR; and the empty passphrase, since one file serves several inputs.
+/// Returns the passphrases to try, given the content of the passphrase file:
+///
+/// - the first line, decoded as text;
+/// - the first line as `openssl -passout file:` reads it, including any byte order mark and CR;
+/// - the empty passphrase, because one passphrase file serves several inputs.
 fn candidates(file: Option<&[u8]>) -> Vec<Zeroizing<Vec<u8>>> {
     let text = file.and_then(|file| Text::decode(file).ok());
     let line = text.as_ref().and_then(|text| text.as_str().lines().find(|line| !line.is_empty()));

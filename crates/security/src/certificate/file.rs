@@ -1,8 +1,8 @@
 //! The reader for files with certificates, CRLs and private keys, in PEM (RFC 7468), DER or PKCS#12.
 //!
-//! PEM libraries skip whatever they do not recognize as a block, and a skipped CRL admits revoked
-//! members. This module therefore accounts for every line, and leaves only the decoding of single
-//! blocks to `rustls-pki-types`.
+//! PEM libraries skip whatever they do not recognize as a block. If a CRL were skipped, revoked members would
+//! be admitted. This module therefore accounts for every line, and uses `rustls-pki-types` only to decode
+//! single blocks.
 
 use std::fmt;
 
@@ -23,7 +23,8 @@ const BASE64_LINE: usize = 64;
 /// The start of an X.500 object identifier, which every certificate and CRL in DER contains.
 const DER_X500_OID: &str = "\x06\x03\x55";
 
-/// A run of zero bytes longer than any Unicode encoding produces, which indicates a hole in the file.
+/// A run of zero bytes that indicates a hole in the file. No Unicode encoding of text produces a run this
+/// long.
 const HOLE: [u8; 8] = [0; 8];
 
 /// The certificates, CRLs and private key in a file.
@@ -31,14 +32,14 @@ const HOLE: [u8; 8] = [0; 8];
 pub struct X509File {
     pub(super) certificates: Vec<CertificateDer<'static>>,
     pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
-    /// An error if the key cannot be decrypted. The error is reported only when the key is needed.
+    /// The private key, or the error from decrypting it. The error is reported only when the key is needed.
     pub(super) key: Option<Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError>>,
 }
 
 impl X509File {
-    /// Parses concatenated DER objects, or concatenated PEM files in any mix of UTF-8 and UTF-16.
-    /// Byte order marks, indentation and explanatory text between blocks are allowed.
-    /// With the `key-formats` feature, so is a PKCS#12 file without a passphrase.
+    /// Parses concatenated DER objects, or concatenated PEM files in any mix of UTF-8 and UTF-16. Byte order
+    /// marks, indentation and explanatory text between blocks are allowed. With the `key-formats` feature, it
+    /// also parses a PKCS#12 file that has no passphrase.
     ///
     /// # Errors
     /// As [`decrypt`](Self::decrypt).
@@ -46,12 +47,12 @@ impl X509File {
         Self::decrypt(bytes, None)
     }
 
-    /// Like [`parse`](Self::parse), and decrypts PKCS#12 and PKCS#8 with the `key-formats` feature.
-    /// `passphrase` may be the content of a text file, whose first line is used.
+    /// Parses a file like [`parse`](Self::parse). With the `key-formats` feature, also decrypts PKCS#12 and
+    /// PKCS#8. `passphrase` may be the content of a text file, whose first line is used.
     ///
     /// # Errors
     /// [`CertificateError::Damaged`] for a truncated, malformed or unknown block. A key that cannot be
-    /// decrypted is an error here only if there is no readable certificate beside it.
+    /// decrypted makes this call fail only if the file has no readable certificate either.
     pub fn decrypt(bytes: &[u8], passphrase: Option<&[u8]>) -> Result<Self, CertificateError> {
         let file = if is_pkcs12(bytes) {
             encrypted::pkcs12(bytes, passphrase)?
@@ -91,7 +92,7 @@ impl X509File {
         key.as_deref().map_err(Clone::clone)
     }
 
-    /// Keeps the first usable key.
+    /// Stores `key`, unless a usable key is already stored.
     fn add_key(&mut self, key: Result<Zeroizing<PrivateKeyDer<'static>>, CertificateError>) {
         if !matches!(self.key, Some(Ok(_))) {
             self.key = Some(key);
@@ -206,7 +207,8 @@ pub(crate) const fn is_der(bytes: &[u8]) -> bool {
     matches!(bytes, [0x30, 0x80..=0x84, ..] | [0x30, _, 0x02, ..] | [0x30, _, 0x30, _, 0x06, ..])
 }
 
-/// Returns whether a file starts like PKCS#12: a SEQUENCE of version 3 and a SEQUENCE (RFC 7292 section 4).
+/// Returns whether a file starts like PKCS#12: an outer SEQUENCE that begins with version 3 and an inner
+/// SEQUENCE (RFC 7292 section 4).
 fn is_pkcs12(bytes: &[u8]) -> bool {
     let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else { return false };
     rest.get(usize::from(length - 0x80)..).is_some_and(|content| content.starts_with(&[0x02, 1, 3, 0x30]))
@@ -219,7 +221,7 @@ fn is_encrypted_key(der: &[u8]) -> bool {
     })
 }
 
-/// Reduces text to ASCII, which is all that PEM uses. Unlike a decoder, this also works where the
+/// Reduces text to ASCII, which is all that PEM uses. Unlike a Unicode decoder, this also works if the
 /// encoding changes in the middle of a concatenated file.
 fn ascii_text(mut bytes: &[u8]) -> Result<Zeroizing<String>, CertificateError> {
     if bytes.windows(HOLE.len()).any(|window| window == HOLE) {

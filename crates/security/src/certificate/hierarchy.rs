@@ -1,7 +1,7 @@
 //! The issuer relationships between locally configured certificates.
 //!
-//! Path validation ends at the first trust anchor. Revocation must not: an anchor may be an
-//! intermediate CA that its own issuer has revoked.
+//! Path validation ends at the first trust anchor, but revocation checking must continue above it. An anchor
+//! may be an intermediate CA that its own issuer has revoked.
 
 use x509_parser::extensions::{DistributionPointName, ParsedExtension};
 use x509_parser::prelude::{X509Name, X509Version};
@@ -9,7 +9,7 @@ use x509_parser::prelude::{X509Name, X509Version};
 use super::{CertificateFault, subject};
 use crate::tls::provider;
 
-/// The trust anchors, followed by the known certificates below and above them.
+/// The trust anchors, followed by their known descendants and ancestors.
 #[derive(Debug)]
 pub(super) struct Hierarchy {
     pub(super) certificates: Vec<Certificate>,
@@ -18,7 +18,8 @@ pub(super) struct Hierarchy {
 }
 
 impl Hierarchy {
-    /// Adds the `others` that are related to an anchor, and the `former` ones that are above one.
+    /// Builds the hierarchy around `anchors`. Adds descendants and ancestors from `others`, but only
+    /// ancestors from `former`, the certificates of an earlier load.
     pub(super) fn new(anchors: &[Certificate], others: &[Certificate], former: &[Certificate]) -> Self {
         let mut certificates = anchors.to_vec();
         let mut extend = |candidates: &[Certificate], related: fn(&Certificate, &Certificate) -> bool| {
@@ -59,7 +60,8 @@ pub(super) struct Certificate {
     pub(super) is_ca: bool,
     pub(super) issues_cas: bool,
     pub(super) signs_crls: bool,
-    /// The names of its distribution points that serve complete, direct CRLs.
+    /// The names of the certificate's CRL distribution points, limited to those that serve complete, direct
+    /// CRLs.
     pub(super) distribution_points: Vec<String>,
     pub(super) signed: Signed,
 }
@@ -135,7 +137,7 @@ impl PartialEq for Name {
     }
 }
 
-/// Returns a serial number without leading zeros, which some CAs apply inconsistently.
+/// Returns a serial number without leading zeros, because some CAs pad serial numbers inconsistently.
 pub(super) fn serial(raw: &[u8]) -> Vec<u8> {
     raw.iter().copied().skip_while(|byte| *byte == 0).collect()
 }

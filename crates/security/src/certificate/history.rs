@@ -1,4 +1,5 @@
-//! Trust for stored messages: certificates that no longer admit a node, but whose messages stay readable.
+//! Trust for stored messages. Some certificates no longer admit a node, but the messages published under them
+//! remain readable.
 
 use std::time::Duration;
 
@@ -6,7 +7,8 @@ use peerchannel_wire::{MemberRecord, MeshId};
 
 use super::{Authorities, CertificateError, CertificateFault, Certified, Revocations, X509File};
 
-/// Retired CAs, and member certificates whose revocation does not extend to their stored messages.
+/// Additional trust for stored messages only: retired CAs, and revoked member certificates whose stored
+/// messages remain valid.
 #[derive(Debug, Default)]
 pub struct HistoryTrust {
     retired: Vec<Authorities>,
@@ -14,8 +16,9 @@ pub struct HistoryTrust {
 }
 
 impl HistoryTrust {
-    /// Adds a file of retired CA certificates, to which its own CRLs and `revocations` apply. If the file has
-    /// member certificates, only those certificates are added, and their issuers do not become trusted.
+    /// Adds a file of retired CA certificates. The file's own CRLs and `revocations` apply to those CAs. If
+    /// the file has member certificates, only those certificates are added, and their issuers do not become
+    /// trusted.
     ///
     /// # Errors
     /// [`CertificateError`] if the file holds no certificate, or a damaged one.

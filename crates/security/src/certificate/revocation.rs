@@ -1,8 +1,8 @@
 //! The revocation status of certificate chains.
 //!
-//! A certificate is revoked if any CRL of its issuer lists it. Its status is unknown, and it is refused
-//! as well, if the issuer has CRLs and none covers it. An issuer without a CRL has revoked nothing,
-//! unless an unverified CRL is loaded: that one may have been meant for this issuer.
+//! A certificate is revoked if any CRL of its issuer lists it. If the issuer has CRLs but none covers the
+//! certificate, its status is unknown and it is refused too. An issuer without a CRL has revoked nothing. The
+//! exception is when an unverified CRL is loaded, because that CRL may have been meant for this issuer.
 
 use super::crl::{Crl, Entry};
 use super::hierarchy::{Certificate, Hierarchy};
@@ -13,7 +13,8 @@ use super::{CertificateError, CertificateFault};
 pub(super) struct RevocationChecker {
     pub(super) hierarchy: Hierarchy,
     pub(super) crls: Vec<Crl>,
-    /// For each certificate of the hierarchy, the worst status on its best path to a root.
+    /// The status of each certificate of the hierarchy, by index. A path to a root has the worst status of
+    /// its certificates, and a certificate with several paths takes the best path.
     statuses: Vec<Status>,
 }
 
@@ -21,7 +22,7 @@ pub(super) struct RevocationChecker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Status {
     Good,
-    /// The CRL with this index is out of scope or unverified, and no other applies.
+    /// No CRL covers the certificate. Holds the index of a CRL that is out of scope or unverified.
     Unknown(usize),
     Revoked,
 }
@@ -43,7 +44,8 @@ impl RevocationChecker {
         checker
     }
 
-    /// Checks a validated chain, end entity first, that leads to the anchor with this index.
+    /// Checks a validated chain for revoked certificates. The chain starts with the end entity, and leads to
+    /// the trust anchor with index `anchor`.
     pub(super) fn check(&self, chain: &[Certificate], anchor: usize) -> Result<(), CertificateFault> {
         let intermediates = chain.get(1..).unwrap_or_default();
         let issuers = intermediates.iter().chain(self.hierarchy.certificates.get(anchor));
@@ -75,8 +77,8 @@ impl RevocationChecker {
         }
     }
 
-    /// Checks that a known CA signed the CRL, or that its issuer could be an intermediate CA that only peers
-    /// present.
+    /// Checks that a known CA signed the CRL. Also accepts an unknown issuer if it could be an intermediate
+    /// CA whose certificate is not configured here, but presented by peers.
     pub(super) fn check_issuer(&self, crl: &Crl) -> Result<(), CertificateError> {
         let (cas, name) = (|| self.hierarchy.cas(), &crl.signed.issuer);
         if crl.signer.is_some() {
@@ -94,7 +96,8 @@ impl RevocationChecker {
         self.hierarchy.cas().all(|ca| !self.crls_of(ca).is_empty())
     }
 
-    /// Returns the configured certificates that no CRL of their issuer covers, each with one of those CRLs.
+    /// Returns each configured certificate that is outside the scope of all its issuer's CRLs, paired with
+    /// one of those CRLs.
     pub(super) fn out_of_scope(&self) -> impl Iterator<Item = (&Certificate, &Crl)> {
         let statuses = self.hierarchy.certificates.iter().zip(&self.statuses);
         statuses.filter_map(|(certificate, status)| match status {
@@ -121,7 +124,8 @@ impl RevocationChecker {
         (0..self.crls.len()).filter(|index| self.crls[*index].is_issued_by(issuer)).collect()
     }
 
-    /// Returns the status of a certificate according to its issuer's CRLs, whose indexes are `issued`.
+    /// Returns the status of a certificate according to its issuer's CRLs. `issued` holds the indexes of
+    /// those CRLs.
     fn status(&self, certificate: &Certificate, issued: &[usize]) -> Status {
         let crls = || issued.iter().map(|index| &self.crls[*index]);
         // Serial numbers are unique per issuer, so an entry counts whatever the scope.

@@ -1,7 +1,7 @@
-//! Trust material across reloads.
+//! Reloading of CAs and CRLs.
 //!
-//! One bad file never delays what the others revoke, and a CRL stays in force until a newer one of the
-//! same issuer supersedes it. The caller reads the files.
+//! An error in one file never delays the revocations in the other files. A CRL stays in force until a newer
+//! one of the same issuer supersedes it. The caller reads the files.
 
 use std::path::{Path, PathBuf};
 
@@ -26,32 +26,33 @@ pub struct TrustStore {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct TrustUpdate {
-    /// Everything that is usable, including earlier CRLs that were not superseded.
+    /// The usable CAs and CRLs, including earlier CRLs that were not superseded.
     pub authorities: Authorities,
     /// The files with CRLs that are unverifiable, out of scope, rolled back or missing.
     pub errors: Vec<(PathBuf, CertificateError)>,
-    /// The files with CRLs that can only be verified once a peer presents their issuer.
+    /// The files with CRLs that cannot be verified until a peer presents the issuer's certificate.
     pub deferred: Vec<PathBuf>,
 }
 
 impl TrustStore {
-    /// Starts with the content of the CA file at `path`.
+    /// Creates a store from `configured`, the content of the CA file at `path`.
     #[must_use]
     pub const fn new(path: PathBuf, configured: Authorities) -> Self {
         Self { path, configured, own_chain: Vec::new(), former: Vec::new(), in_force: Vec::new() }
     }
 
-    /// Replaces the content of the CA file, from the next update on.
+    /// Replaces the content of the CA file. Takes effect at the next update.
     pub fn set_authorities(&mut self, configured: Authorities) {
         self.configured = configured;
     }
 
-    /// Sets this node's chain. Its CAs verify CRLs, and the CRLs of its issuers must cover it.
+    /// Sets this node's own certificate chain. The store uses the chain's CAs to verify CRLs, and requires
+    /// their CRLs to cover the chain.
     pub fn set_holder(&mut self, holder: &CertificateHolder) {
         self.own_chain.clone_from(&holder.certificates);
     }
 
-    /// Applies the content of all CRL files that are readable now.
+    /// Applies `files`, the content of all CRL files that the caller could read.
     #[must_use]
     pub fn update(&mut self, files: &[(&Path, Revocations)]) -> TrustUpdate {
         let (mut others, mut crls) = (self.own_chain.clone(), Vec::new());

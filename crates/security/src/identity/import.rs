@@ -16,7 +16,7 @@ const OPENSSH: &str = "-----BEGIN OPENSSH PRIVATE KEY-----";
 /// Prefixes of an OpenSSH public key line and of an RFC 4716 file.
 const PUBLIC_SSH: [&str; 5] = ["ssh-", "ecdsa-sha2-", "sk-ssh-", "sk-ecdsa-", "---- BEGIN SSH2 PUBLIC KEY"];
 
-/// Why a key of another tool is not usable as an identity.
+/// The reason that an imported key cannot be used as an identity.
 #[derive(Debug)]
 pub(super) enum Unusable {
     Public,

@@ -135,7 +135,7 @@ fn numbered(issuer: &Issuer, name: &str, number: u64) -> CertificateHolder {
     issue(issuer, &[], &params)
 }
 
-/// Returns a CRL whose `nextUpdate` has long passed, which must still apply.
+/// Returns a CRL whose `nextUpdate` has long passed. Such a CRL must still apply.
 fn list(issuer: &Issuer, revoked: &[u64]) -> CertificateRevocationList {
     let revoked = revoked.iter().map(|number| RevokedCertParams {
         serial_number: SerialNumber::from(*number),

@@ -26,17 +26,17 @@ pub struct ArchiveDiagnostics {
     pub free_bytes: Option<u64>,
     /// Archived messages.
     pub messages: u64,
-    /// Latest values, including deletions.
+    /// Number of stored latest values, including deletions.
     pub values: u64,
     /// The failure that currently prevents writes to the store.
     pub failure: Option<ArchiveFailure>,
-    /// Number of times that damage was detected since the store was created.
+    /// Number of times that corruption was detected since the store was created.
     pub damage_count: u64,
-    /// Messages lost to damage and still missing.
+    /// Number of messages that were lost to corruption and are still missing.
     pub damaged_messages: u64,
-    /// Latest values lost to damage and still missing.
+    /// Number of latest values that were lost to corruption and are still missing.
     pub damaged_values: u64,
-    /// Whether damage has destroyed records that the archive cannot identify.
+    /// Whether corruption has destroyed records whose content the archive cannot determine.
     pub has_unidentified_loss: bool,
     /// Time for which the archive has been catching up with other archives.
     pub lag: Duration,

@@ -13,7 +13,7 @@ const AGE: std::time::Duration = std::time::Duration::from_secs(90);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reader {
     Control,
-    /// A data lane on which the entry `flood_first_use` has been read before.
+    /// The decoder of a data lane that has already decoded the entry `flood_first_use`.
     Lane,
     LaneHeader,
     Datagram,
@@ -549,7 +549,7 @@ pub(crate) fn entries() -> Vec<Entry> {
     entries
 }
 
-/// Returns the cached frame that defines index 0, which is decoded before every lane entry.
+/// Returns the cached frame that defines stream index 0. Tests decode it before each data lane entry.
 fn first_flood() -> Bytes {
     static FIRST: OnceLock<Bytes> = OnceLock::new();
     let find = || entries().into_iter().find(|entry| entry.name == "flood_first_use").unwrap();

@@ -6,7 +6,8 @@ use peerchannel_wire::{GrantId, PasswordKey};
 
 use super::*;
 
-/// Ticket expiry by the clock of [`OpenerSide`] and [`ResponderSide`], which is fixed at 1970.
+/// Expiry time of the test tickets, in ms since 1970. The clock of [`OpenerSide`] and [`ResponderSide`] is
+/// fixed at zero.
 const EXPIRES_MS: u64 = 1000;
 
 const WORDS: &str = "orbit velvet cactus thunder mango quill";
@@ -110,7 +111,8 @@ fn unusable_grant_is_not_issued() {
     fails(&password("m", WORDS), &terms(ANN, 1001), GrantError::Uses);
 }
 
-/// A node that a password change should exclude knows the previous password, and can issue tickets for it.
+/// A password change is meant to exclude some node. That node still knows the previous password, so it can
+/// issue tickets derived from it.
 #[test]
 fn old_password_ticket_does_not_leak_new_password() {
     let member = password("m", WORDS);
