@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn create_never_overwrites_and_leaves_nothing_behind() {
+    fn create_fails_cleanly_if_the_file_exists() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         create(&path, b"one").unwrap();

@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_directory_error_names_path() {
+    fn error_for_missing_directory_includes_the_path() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("nowhere").join("node.key");
         let error = Identity::generate().save_new(&path).unwrap_err();
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_key_file_error_names_cause() {
+    fn error_for_malformed_key_file_states_the_cause() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");
         let check = |text: &str, part: &str| {
@@ -388,7 +388,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn exposed_key_is_refused_with_chmod_hint() {
+    fn key_readable_by_others_is_refused_with_chmod_hint() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("node.key");

@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn state_file_is_replaced_and_read_with_limit() {
+    fn state_file_round_trips_within_its_size_limit() {
         let directory = tempfile::tempdir().unwrap();
         let file = IdentityFile::open(store(&directory)).unwrap();
         assert_eq!(file.read_beside("note", 10).unwrap(), None);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn exhausted_epochs_are_an_error() {
+    fn next_epoch_fails_after_the_maximum_epoch() {
         let directory = tempfile::tempdir().unwrap();
         let mut epochs = Epochs::default();
         epochs.set(MESH, Epoch::new(SEQUENCE_MAX).unwrap());
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_directory_error_names_path() {
+    fn error_for_missing_directory_includes_the_path() {
         let directory = tempfile::tempdir().unwrap();
         let error = IdentityFile::open(directory.path().join("nowhere").join("k")).unwrap_err();
         assert!(matches!(error, IdentityError::Unwritable { .. }));

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn network_without_shares_is_not_tracked() {
+    fn network_is_untracked_after_releasing_all_its_shares() {
         let shares = NetworkShares::default();
         for host in 0..100 {
             let _share = shares.take(IpAddr::from([10, 0, host, 1]), 2).unwrap();

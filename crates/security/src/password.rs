@@ -349,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_password_is_estimated_in_bounded_time() {
+    fn strength_of_long_password_is_estimated_in_bounded_time() {
         let start = std::time::Instant::now();
         assert!(password(&"añ€𝄞x".repeat(80)).strength_bits() > 0.0);
         assert!(start.elapsed() < std::time::Duration::from_secs(20));
     }
 
     #[test]
-    fn lengths_are_checked_and_nothing_is_trimmed() {
+    fn password_of_valid_length_is_accepted_untrimmed() {
         assert_eq!(Password::new("").unwrap_err(), PasswordError::Empty);
         assert!(Password::new(&"x".repeat(1024)).is_ok());
         let error = Password::new(&"x".repeat(1025)).unwrap_err();
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stretch_depends_on_password_and_mesh() {
+    fn stretched_key_depends_on_password_and_mesh() {
         let stretch = |word, mesh| StretchedPassword::danger_low_cost(&password(word), &name(mesh)).unwrap();
         assert_eq!(stretch("a", "m").key(), stretch("a", "M").key());
         assert_ne!(stretch("a", "m").key(), stretch("b", "m").key());

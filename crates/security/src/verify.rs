@@ -91,7 +91,7 @@ mod tests {
 
     #[cfg(feature = "aws-lc-rs")]
     #[test]
-    fn small_orders_and_non_canonical_encodings_are_edge_cases() {
+    fn small_order_and_non_canonical_points_are_detected() {
         let non_canonical =
             (0xed..=0xff).map(|low| std::array::from_fn(|at| if at == 0 { low } else { 0xff }));
         for mut point in EIGHT_TORSION.map(|point| point.compress().0).into_iter().chain(non_canonical) {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_order_key_verifies_nothing() {
+    fn verification_fails_for_small_order_key() {
         // The identity point as key with R = identity and s = 0 satisfies the equation of
         // lax verification for every message.
         let mut identity_point = [0; 32];
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_id_off_the_curve_verifies_nothing() {
+    fn verification_fails_for_node_id_off_the_curve() {
         let signature = Identity::from_seed(&[1; 32]).sign(b"x");
         let ids = (0..=255).map(|byte| [byte; 32]);
         let off_curve: Vec<_> = ids.filter(|id| VerifyingKey::from_bytes(id).is_err()).collect();

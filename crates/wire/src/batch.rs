@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_round_trips_and_keeps_its_transcript() {
+    fn batch_round_trips_with_unchanged_transcript() {
         let mesh = MeshId::from_bytes([1; 32]);
         let unsigned = batch(&["a", "", "ccc"]);
         let before = unsigned.transcript(&mesh, &stream());

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_round_trips_and_binds_node_and_mesh() {
+    fn delegation_transcript_depends_on_node_and_mesh() {
         let certificate = made(&[300, 20]).unwrap();
         assert_eq!(MemberCertificate::from_proto(certificate.to_proto()), Ok(certificate.clone()));
         let said = |mesh, node| {

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_is_limited_to_the_largest_message() {
+    fn chunk_set_beyond_the_largest_message_is_rejected() {
         assert_eq!(ChunkSet::from_bytes(&[0xff; CHUNKS_MAX / 8]), Ok(ChunkSet::first_of(CHUNKS_MAX)));
         assert!(ChunkSet::from_bytes(&[0; CHUNKS_MAX / 8 + 1]).is_err());
     }

@@ -152,7 +152,7 @@ mod tests {
     use crate::name::ChannelName;
 
     #[test]
-    fn coverage_survives_encoding_and_replaces_only_itself() {
+    fn archive_coverage_round_trips_without_changing_stream_positions() {
         let stream = ((NodeId::from_bytes([1; 32]), Epoch::new(5).unwrap()), Sequence::ZERO.next());
         let mut cursor =
             Cursor { channel: ChannelName::new("c").unwrap(), since_ms: 9, positions: [stream].into() };

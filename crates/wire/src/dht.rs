@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn slot_has_fixed_length_and_keeps_first_entries() {
+    fn fixed_length_slot_keeps_the_first_entries_that_fit() {
         let slot = DhtSlot { entries: (1..=40).map(entry).collect() };
         let bytes = slot.encode(900);
         assert_eq!(bytes.len(), 900);

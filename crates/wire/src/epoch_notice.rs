@@ -109,7 +109,7 @@ mod tests {
     use crate::{MemberFacts, MemberName, Signature};
 
     #[test]
-    fn a_notice_must_agree_with_its_record() {
+    fn notice_that_contradicts_its_record_is_rejected() {
         let facts =
             MemberFacts::new(NodeId::from_bytes([1; 32]), Epoch::new(5).unwrap(), 0, MemberName::default());
         let record = facts.unsigned_with_instance(NonZeroU32::new(9)).sign(Signature::from_bytes([0; 64]));

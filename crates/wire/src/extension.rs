@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_round_trips_and_fits_direct_frame() {
+    fn every_extension_round_trips_within_one_direct_frame() {
         let Position { stream, contiguous } = position("c", 7);
         let ranges = vec![StreamRange::new(stream.clone(), contiguous, contiguous).unwrap()];
         for extension in [
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_timelines_are_rejected_and_unknown_kinds_ignored() {
+    fn decoding_rejects_invalid_timelines_but_not_unknown_kinds() {
         for invalid in [timelines(65, 1, SEQUENCE_MAX), timelines(1, 17, SEQUENCE_MAX), timelines(1, 1, 5)] {
             assert!(Extension::decode(payload(&invalid)).is_err());
         }

@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_forwarded_facts_are_skipped_without_error() {
+    fn invalid_forwarded_member_record_is_skipped_without_error() {
         let metadata = Bytes::from(vec![1; MEMBER_METADATA_MAX + 1]);
         let too_much = proto::MemberFacts { metadata, ..Default::default() }.encode_to_vec();
         for facts in [facts_with_unknown(MEMBER_FACTS_MAX), too_much, vec![], vec![0xff; 9]] {

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_name_error_states_cause() {
+    fn error_for_invalid_name_states_the_cause() {
         let check = |name: &str, part: &str| {
             let text = MeshName::new(name).unwrap_err().to_string();
             assert!(text.contains(part), "{name:?}: {text}");
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_of_a_name_normalize_alike() {
+    fn equivalent_spellings_normalize_to_the_same_name() {
         let mesh = |name: &str| MeshName::new(name).unwrap().normalized().to_string();
         for name in ["K\u{fc}che", "Ku\u{308}che", "NET.P2P://ku\u{308}che/", "net.p2p://k\u{fc}che"] {
             assert_eq!(mesh(name), "k\u{fc}che");

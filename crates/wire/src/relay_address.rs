@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn relay_round_trips_through_unroutable_entry() {
+    fn relay_address_round_trips_as_unroutable_ipv6_address() {
         let check = |relay: &str, entry: &str| {
             assert_eq!(RelayAddress::new(at(relay)).map(RelayAddress::to_entry), Some(at(entry)));
             assert_eq!(RelayAddress::split(&[at(entry), at(relay)]), (vec![at(relay)], vec![at(relay)]));

@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_round_trip_and_their_encoding_is_pinned() {
+    fn replay_frames_round_trip_with_golden_bytes() {
         let mut all = blake3::Hasher::new();
         for request in requests() {
             all.update(&request.encode());
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_round_trips_and_degrades_to_list() {
+    fn older_release_decodes_scan_request_as_list_request() {
         let (query, watermark) = (ReplayQuery::new(Channels::All), Watermark::new(NonZeroU64::MAX, 2, 3));
         let scan =
             Scan { streams: vec![stream("a")], age_ms: Some(0), ..Scan::new(query.clone(), Some(watermark)) };
@@ -537,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_values_request_degrades_to_values() {
+    fn older_release_decodes_damage_request_as_values_request() {
         let query = ReplayQuery::new(Channels::All);
         let request = ReplayRequest::ValuesAndDamage(query.clone());
         let frame = body(&request.encode(), REPLAY_REQUEST_MAX);
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn values_can_be_resumed_after_a_key() {
+    fn values_request_can_resume_after_a_key() {
         let after = Some((stream("a").channel, "k".into()));
         let request =
             ReplayRequest::Values(Tier::Archive, ReplayQuery { after, ..ReplayQuery::new(Channels::All) });

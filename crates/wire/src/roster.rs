@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sum_is_incremental_and_depends_on_mark_fields() {
+    fn member_sum_tracks_added_removed_and_changed_members() {
         let mark = |n: u8, incarnation, status| MemberMark {
             node: NodeId::from_bytes([n; 32]),
             epoch: Epoch::new(7).unwrap(),

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn coarsening_fills_the_earliest_holes() {
+    fn coarsen_merges_the_lowest_ranges_first() {
         let mut set = SequenceSet::from_bounds(&[1, 1, 3, 4, 8, 8, 10, 10]).unwrap();
         assert_eq!(set.coarsen(2).to_bounds(), [2, 2, 5, 7]);
         assert_eq!(set.to_bounds(), [1, 8, 10, 10]);

@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn grant_round_trips_needs_expiry_and_hides_secret() {
+    fn ticket_with_grant_round_trips_only_with_an_expiry() {
         let facts = TicketFacts { grant: Some(grant(3)), ..facts() };
         let ticket = facts.clone().unsigned().unwrap().sign(Signature::from_bytes([7; 64]));
         let again: Ticket = ticket.to_string().parse().unwrap();

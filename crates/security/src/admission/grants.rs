@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn inviter_counts_each_node_once() {
+    fn readmitting_a_node_consumes_no_further_grant_use() {
         let (grants, node) = (Grants::default(), |byte| NodeId::from_bytes([byte; 32]));
         grants.issue(&terms(2), 1).unwrap();
         let redeem = |byte| grants.redeem(&terms(2), &ANN, &node(byte), 50);

@@ -194,7 +194,7 @@ fn wrong_password_is_refused_without_leaking_proof() {
 }
 
 #[test]
-fn both_passwords_are_accepted_during_change() {
+fn old_and_new_password_are_accepted_during_change() {
     let old = || password("m", "old");
     let changed = || {
         let changed = old();
@@ -249,7 +249,7 @@ fn banned_node_is_refused_despite_valid_password() {
 }
 
 #[test]
-fn same_name_with_other_credential_is_unknown_mesh() {
+fn other_credential_kind_is_refused_as_unknown_mesh() {
     let open_asks =
         run(&OpenerSide::default(), &open("m"), &mut ResponderSide::new(vec![password("m", "word")]));
     open_asks.refused(AdmissionRefusal::UnknownMesh);

@@ -21,7 +21,7 @@ mod tests {
     use crate::{Identity, durable};
 
     #[test]
-    fn formats_that_are_not_compiled_in_name_the_feature() {
+    fn error_for_disabled_format_names_the_cargo_feature() {
         let folder = tempfile::tempdir().unwrap();
         let pem =
             |label| format!("-----BEGIN {label} PRIVATE KEY-----\nAAAA\n-----END {label} PRIVATE KEY-----\n");

@@ -118,7 +118,7 @@ fn isk_from_secret_point_matches_draft_vector() {
 }
 
 #[test]
-fn invalid_shares_and_the_identity_are_refused() {
+fn invalid_or_identity_point_share_is_refused() {
     let side = Side::default();
     let invalid = unhex32("2b3c6b8c4f3800e7aef6864025b4ed79bd599117e427c41bd47d93d654b4a51c");
     for share in [invalid, [0; 32], [0xff; 32]] {

@@ -170,7 +170,7 @@ fn only_revoked_certificate_is_refused() {
 }
 
 #[test]
-fn truncated_or_non_ca_file_error_names_cause() {
+fn error_for_truncated_or_non_ca_file_states_the_cause() {
     let root = authority("plant authority");
     let ann = params("ann").signed_by(&KeyPair::generate().unwrap(), &root).unwrap().pem();
     let cut = &ann[..ann.len() / 2];
@@ -199,7 +199,7 @@ fn each_crl_applies_only_to_its_signer() {
 }
 
 #[test]
-fn unrelated_expired_certificate_is_ignored() {
+fn expired_certificate_outside_the_chain_is_ignored() {
     let (root, other) = (authority("plant authority"), authority("another authority"));
     let mut ended = authority_params("old authority");
     ended.not_after = (SystemTime::now() - DAY).into();
@@ -272,7 +272,7 @@ fn record_must_match_certificate_name_and_epoch() {
 }
 
 #[test]
-fn mismatched_files_have_distinct_errors() {
+fn missing_or_mismatched_key_files_have_distinct_errors() {
     let root = authority("plant authority");
     let (key, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let pem = params("ann").signed_by(&key, &root).unwrap().pem();
@@ -376,7 +376,7 @@ fn refusal_identifies_side_with_bad_certificate() {
 }
 
 #[test]
-fn a_password_and_a_certificate_are_both_needed() {
+fn combined_mode_requires_both_password_and_certificate() {
     let (root, foreign) = (authority("plant authority"), authority("foreign authority"));
     let holder = |issuer, name| issue(issuer, &[], &params(name));
     let bob = member(BOB, &holder(&root, "bob"), &root, Some("the right words"));

@@ -245,7 +245,7 @@ fn update(store: &mut TrustStore, pki: &Pki, crls: &str) -> TrustUpdate {
 }
 
 #[test]
-fn crl_that_does_not_cover_the_own_certificate_names_its_file() {
+fn error_names_the_crl_file_that_does_not_cover_own_certificate() {
     let pki = Pki::new();
     pki.crl("a", "mid", 2, "", &scope("a"));
     pki.crl("b", "mid", 3, "", &scope("b"));
@@ -267,7 +267,7 @@ fn removing_a_root_does_not_reinstate_the_ca_it_revoked() {
 }
 
 #[test]
-fn crl_of_a_ca_that_only_peers_present_is_not_rolled_back() {
+fn crl_of_unconfigured_intermediate_ca_is_not_rolled_back() {
     let pki = Pki::new();
     pki.crl("no-cy", "mid", 2, "cy", "");
     let mut store = new_store(&pki, "root");

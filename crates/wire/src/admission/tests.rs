@@ -133,7 +133,7 @@ proptest! {
 }
 
 #[test]
-fn a_share_in_open_mode_is_refused() {
+fn pake_share_is_rejected_for_an_open_mesh() {
     let hello = proto::Hello {
         version_min: 1,
         version_max: 1,
@@ -148,7 +148,7 @@ fn a_share_in_open_mode_is_refused() {
 }
 
 #[test]
-fn a_share_of_the_wrong_length_is_refused() {
+fn pake_share_of_the_wrong_length_is_rejected() {
     for length in [0, 31, 33, 64] {
         let hello = proto::Hello {
             version_min: 1,
@@ -185,7 +185,7 @@ fn admission_frames_match_golden_bytes() {
 }
 
 #[test]
-fn the_highest_common_version_wins() {
+fn negotiation_picks_the_highest_common_version() {
     let range = |min, max| VersionRange::new(min, max).unwrap();
     assert_eq!(range(1, 3).highest_common(range(2, 5)), Some(3));
     assert_eq!(range(2, 5).highest_common(range(1, 3)), Some(3));

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_values_are_tolerated_but_too_many_rules_are_not() {
+    fn unknown_values_are_tolerated_within_the_rule_limit() {
         let rule = proto::DiagnosticsRule { pattern: "p".repeat(200), ..Default::default() };
         let decode = |count| {
             let rules = vec![rule.clone(); count];

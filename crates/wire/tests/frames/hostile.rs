@@ -65,7 +65,7 @@ fn a_flipped_bit_is_an_error_or_another_valid_frame() {
 }
 
 #[test]
-fn a_length_beyond_the_frame_is_refused_at_every_depth() {
+fn field_longer_than_its_frame_is_rejected_at_any_depth() {
     // Field 1 or 15, then a length of 256 MiB, then nothing.
     let lie = [0xff, 0xff, 0xff, 0x7f];
     for key in [0x0a, 0x12, 0x1a, 0x7a] {
@@ -142,7 +142,7 @@ fn put_varint(buffer: &mut Vec<u8>, mut value: usize) {
 }
 
 #[test]
-fn a_lane_index_out_of_order_is_refused() {
+fn undefined_or_out_of_order_stream_index_is_rejected() {
     let entry = |name| body(entries().iter().find(|entry| entry.name == name).unwrap());
     let mut fresh = LaneDecoder::new();
     assert_eq!(fresh.decode(entry("flood_index_reuse")), Err(DecodeError::UndefinedStream(0)));

@@ -48,7 +48,7 @@ fn gate_with_backoff(from: &str) -> Gate {
 }
 
 #[test]
-fn delays_double_up_to_a_minute() {
+fn backoff_delay_doubles_up_to_a_minute() {
     let table =
         [(0, 0), (1, 0), (16, 0), (17, 1), (18, 2), (19, 4), (22, 32), (23, 60), (1000, 60), (u32::MAX, 60)];
     for (count, seconds) in table {
@@ -57,7 +57,7 @@ fn delays_double_up_to_a_minute() {
 }
 
 #[test]
-fn prefix_backs_off_after_free_failures() {
+fn prefix_backs_off_after_too_many_failures() {
     let mut gate = gate_with_backoff("192.0.2.1");
     let mut now = Duration::ZERO;
     for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
@@ -86,7 +86,7 @@ fn backoff_applies_per_prefix() {
 }
 
 #[test]
-fn recently_admitted_node_is_exempt_in_its_mesh() {
+fn recently_admitted_node_is_exempt_from_backoff_in_its_mesh() {
     let day = Duration::from_secs(24 * 60 * 60);
     let mut gate = gate_with_backoff("192.0.2.1");
     gate.admitted(Duration::ZERO, node(1), MESH);
@@ -103,7 +103,7 @@ fn recently_admitted_node_is_exempt_in_its_mesh() {
 }
 
 #[test]
-fn failure_revokes_exemption() {
+fn failed_attempt_ends_exemption_from_backoff() {
     let mut gate = gate_with_backoff("192.0.2.1");
     gate.admitted(Duration::ZERO, node(1), MESH);
     assert!(attempt(&mut gate, Duration::ZERO, node(1), "192.0.2.1", AttemptOutcome::Failed).is_ok());
@@ -111,7 +111,7 @@ fn failure_revokes_exemption() {
 }
 
 #[test]
-fn success_forgives_only_own_failures() {
+fn successful_proof_forgives_only_that_nodes_failures() {
     let try_it =
         |gate: &mut Gate, peer, ending| attempt(gate, Duration::ZERO, node(peer), "192.0.2.1", ending);
     let mut gate = Gate::new();
@@ -187,7 +187,7 @@ fn parallel_guesses_cannot_bypass_backoff() {
 }
 
 #[test]
-fn half_of_slots_are_reserved_for_clean_prefixes() {
+fn half_of_slots_are_reserved_for_prefixes_without_failures() {
     let mut gate = Gate::new();
     let suspects: Vec<String> = (0..UNAUTHENTICATED_MAX).map(|net| format!("10.0.{net}.1")).collect();
     for from in &suspects {
@@ -225,7 +225,7 @@ fn each_prefix_gets_half_of_remaining_slots() {
 }
 
 #[test]
-fn protocol_violation_revokes_exemption() {
+fn protocol_violation_ends_exemption_from_backoff() {
     let mut gate = gate_with_backoff("192.0.2.1");
     gate.admitted(Duration::ZERO, node(1), MESH);
     assert!(gate.knows(Duration::ZERO, node(1)));
@@ -273,7 +273,7 @@ fn gate_state_is_bounded() {
 
 proptest! {
     #[test]
-    fn no_order_of_calls_exceeds_the_budget_or_panics(
+    fn pending_admissions_stay_bounded_for_any_call_order(
         steps in proptest::collection::vec((0u8..4, 0u8..6, 0u32..8, 0u64..120_000), 1..300),
     ) {
         let mut gate = Gate::new();

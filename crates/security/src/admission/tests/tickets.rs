@@ -102,7 +102,7 @@ fn impostor_learns_nothing_from_ticket_holder() {
 }
 
 #[test]
-fn unusable_grant_is_not_issued() {
+fn grant_is_not_issued_for_invalid_terms_or_credential() {
     let fails = |by: &Admission, terms: &GrantTerms, error| assert_eq!(by.make_grant(terms, 0), Err(error));
     fails(&open("m"), &terms(ANN, 0), GrantError::NoPassword);
     fails(&password("m", "weak"), &terms(ANN, 0), GrantError::WeakPassword);
@@ -114,7 +114,7 @@ fn unusable_grant_is_not_issued() {
 /// A password change is meant to exclude some node. That node still knows the previous password, so it can
 /// issue tickets derived from it.
 #[test]
-fn old_password_ticket_does_not_leak_new_password() {
+fn ticket_for_old_password_does_not_leak_new_password() {
     let member = password("m", WORDS);
     let ticket = guest(&password("m", WORDS), terms(MALLORY, 0));
     let new = StretchedPassword::danger_low_cost(&Password::new("new").unwrap(), &name("m")).unwrap();
