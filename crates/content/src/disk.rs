@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime};
 use crate::info::{Info, Kind};
 use crate::names::numbered;
 
-/// Maximum number of numbered variants of a name to try before an offer is refused (a guess).
+/// Maximum number of numbered names (`a (2).txt`, `a (3).txt`, …) to try for a received file. If all are
+/// taken, the offer is refused (a guess).
 const NAMES_MAX: usize = 10_000;
 
 /// The metadata that is sent with a file or folder.
@@ -35,7 +36,8 @@ impl Attributes {
         Self { modified: metadata.modified().ok().and_then(nanos), executable }
     }
 
-    /// Applies the attributes and syncs the file or folder to disk. It must not be written afterwards.
+    /// Applies the attributes to a file or folder and syncs it to disk. The caller must not write to it
+    /// afterwards.
     pub(crate) fn seal(self, path: &Path, kind: Kind) -> io::Result<()> {
         match kind {
             Kind::File => {
@@ -82,7 +84,8 @@ pub(crate) fn paths(folder: &Path, name: &str) -> impl Iterator<Item = PathBuf> 
     (1..=NAMES_MAX).map(move |number| folder.join(numbered(name, number)))
 }
 
-/// Creates an empty file or folder at the first of `paths` that does not exist, even as a symbolic link.
+/// Creates an empty file or folder at the first unused path in `paths`. A symbolic link counts as a used
+/// path.
 pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> io::Result<PathBuf> {
     for path in paths {
         let created = match kind {
@@ -100,7 +103,8 @@ pub(crate) fn create_first(paths: impl Iterator<Item = PathBuf>, kind: Kind) -> 
     Err(io::Error::new(io::ErrorKind::AlreadyExists, "too many files with this name"))
 }
 
-/// Moves a closed file or folder to the first free variant of its offered name.
+/// Moves a closed file or folder into `folder`, under its offered name. If that name is taken, uses the first
+/// free numbered variant, such as `a (2).txt`.
 pub(crate) fn move_into(folder: &Path, from: &Path, info: &Info) -> io::Result<PathBuf> {
     // Reserve the name by creating it, since a mere check would race with other programs.
     let path = create_first(paths(folder, &info.name), info.kind)?;

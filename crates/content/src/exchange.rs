@@ -30,8 +30,8 @@ use crate::serve::serve;
 use crate::shares::{Role, Shares};
 use crate::stall::Expected;
 
-/// Maximum number of members to which one object is served concurrently. They relay it, so serving more would
-/// only divide this node's bandwidth without adding to the mesh's (a guess).
+/// Maximum number of members to which this node serves one object concurrently (a guess). Those members pass
+/// the pieces on, so serving more would split this node's bandwidth without speeding up the distribution.
 const SERVED_MAX: usize = 4;
 
 /// Maximum number of inbound streams awaiting their first frame, in total and per member.
@@ -41,23 +41,24 @@ const ACCEPTING_PER_MEMBER_MAX: usize = 8;
 /// Timeout for reading the first frame of an inbound stream, and for replying `Busy` to it.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval for reporting progress and repeating due offers. Every tenth tick also saves the resume state of
-/// downloads and relays other members' offers.
+/// Interval of the timer that reports progress and republishes this node's offers when they are due. Every
+/// tenth tick also saves the resume state of downloads and republishes offers of received files.
 const TICK: Duration = Duration::from_millis(500);
 const OFFERED_EVERY: u64 = 10;
 
-/// Maximum number of offers repeated in one round (a guess). The others follow in later rounds.
+/// Maximum number of offers republished at once (a guess). The others follow on later ticks.
 const REPEATED_MAX: usize = 64;
 
-/// Number of pending publishes at which offers stop being repeated. A later tick repeats them.
+/// Number of pending publishes at which this node stops republishing its offers. It tries again on a later
+/// tick.
 const PUBLISHING_MAX: usize = 64;
 
-/// Maximum number of events queued for the application. At the limit, new offers are ignored until they are
-/// repeated, and events about other members' downloads are dropped.
+/// Maximum number of events queued for the application. At the limit, this node ignores new offers, which
+/// their senders repeat later, and drops events about other members' downloads.
 const UNREAD_MAX: usize = 1024;
 
-/// Number of ticks that a download waits for another receiver's lock in the same folder: ten minutes. The
-/// next repeat of the offer starts a new wait.
+/// Number of ticks (ten minutes) that a download waits while another receiver has locked the same content in
+/// the same folder. When the sender repeats the offer, a new wait starts.
 const LOCKED_TICKS_MAX: usize = 1200;
 
 /// A command from the `Contents` handle.
@@ -71,16 +72,16 @@ enum Done {
     FirstFrame(Box<MemberStream>, Option<FrameBody>),
     /// A download was prepared, or could not be started.
     Prepared { key: Key, object: io::Result<Arc<Object>> },
-    /// A download was stored, or failed.
+    /// A download has finished: the object was stored, or an error occurred.
     Fetched { key: Key, stored: io::Result<(PathBuf, Sources)> },
-    /// A member closed the stream on which it was fetching.
+    /// A member closed the stream on which it was fetching an object from this node.
     Served { key: Key, member: NodeId, receipt: Option<Receipt> },
-    /// A member confirmed a direct offer.
+    /// A member confirmed that it has stored an object that this node offered to it alone.
     Given { key: Key, member: NodeId, receipt: Receipt },
-    /// A notice was published. The attached event is reported only now, because the application may leave the
-    /// mesh as soon as it sees the event.
+    /// A notice was published in the channel. The attached event was delayed until now, because the
+    /// application may leave the mesh as soon as it sees the event.
     Published(Option<ContentEvent>),
-    /// The task needs no follow-up.
+    /// The subtask finished and needs no follow-up.
     Nothing,
 }
 
@@ -121,7 +122,7 @@ impl Exchange {
         }
     }
 
-    /// Runs until its handle is dropped or the mesh was left.
+    /// Runs until the `Contents` handle is dropped or this node leaves the mesh.
     pub(crate) async fn run(
         mut self,
         mut commands: mpsc::Receiver<Command>,
@@ -404,13 +405,13 @@ impl Exchange {
         self.tasks.spawn(async move { Done::Fetched { key, stored: stored.await } });
     }
 
-    /// Returns whether to report `object` to the application. An intact file that is sent again is confirmed,
-    /// but not reported twice.
+    /// Returns whether to report `object` to the application. If a member offers a file again and the local
+    /// copy is intact, the sender gets a receipt but the application gets no second report.
     fn should_report(&mut self, object: &Object) -> bool {
         !(object.was_found() && self.inbox.was_stored(&object.info))
     }
 
-    /// Sends the receipts for a file that has its final name.
+    /// Handles a download that has been moved to its final path, and confirms it to the senders.
     fn stored(&mut self, key: Key, path: PathBuf, sources: Sources) {
         let Some(download) = self.inbox.remove(&key) else { return };
         let (published, pieces) = (download.published(), download.info.pieces());
@@ -512,7 +513,7 @@ impl Exchange {
         }
     }
 
-    /// Repeats offers for members that joined later, skipping files that no longer exist.
+    /// Republishes offers so that members that joined later see them. Skips files that no longer exist.
     fn repeat_offers(&mut self, due: Vec<(OfferId, Arc<Object>)>) {
         let channel = self.channel.clone();
         self.publishing += 1;
@@ -534,7 +535,8 @@ impl Exchange {
     }
 }
 
-/// Checks an offer against the limits, then finds its copy in the folder or begins its download.
+/// Checks an offer against the limits in `options`. Then returns an existing copy from `folder`, or starts a
+/// download.
 async fn prepare(offer: Offer, folder: PathBuf, options: ContentOptions) -> io::Result<Object> {
     if offer.info.kind == Kind::Folder && !options.accept_folders {
         let why = "it is a folder, and this member accepts only files";

@@ -20,21 +20,23 @@ use crate::stall::no_answer;
 /// Maximum number of members from which one object is fetched concurrently.
 const SOURCES_MAX: usize = 4;
 
-/// Bounds on the piece requests in flight to one member: at least 1 MiB, and on a high-latency path two round
-/// trips' worth, up to 8 MiB.
+/// Minimum and maximum number of piece requests in flight to one member: 1 MiB and 8 MiB. Between these
+/// bounds, the number covers two round trips.
 const AHEAD_MIN: usize = 4;
 const AHEAD_MAX: usize = 32;
 
 /// Timeout for a source to send a requested piece (a guess: 256 KiB at 10 KiB/s).
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time after which a source with no needed pieces is dropped, to make way for others.
+/// Time after which this node disconnects from a source that has none of the missing pieces, to make room for
+/// other sources.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Time without any new piece after which a download fails, since no member may have the object.
+/// Time without a new piece after which a download fails. By then, it is possible that no member has the
+/// object.
 const STALLED: Duration = Duration::from_secs(600);
 
-/// Timeout for sending the final receipt to all sources.
+/// Timeout for confirming a completed download to all of its sources.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Initial backoff before retrying a busy or unreachable source. It doubles up to the maximum below.
@@ -86,17 +88,19 @@ struct Retry {
     backoff: Duration,
 }
 
-/// The open streams to the sources of a complete object. Dropping them confirms nothing.
+/// The streams to the sources of a completed download, which are still open for the receipt. Dropping this
+/// sends no receipt.
 pub(crate) struct Sources {
     tasks: JoinSet<(NodeId, Ended)>,
     stored: watch::Sender<Option<Receipt>>,
 }
 
-/// Holds the receipt once the file has its final name.
+/// Receives the download's receipt once the file has been moved to its final path.
 type Stored = watch::Receiver<Option<Receipt>>;
 
 impl Sources {
-    /// Sends the receipt to each source, and on the streams of further offers of the same file.
+    /// Sends the receipt to each source. Also sends it on `others`, the streams of additional direct offers
+    /// of the same file.
     pub(crate) async fn confirm(mut self, receipt: Receipt, pieces: u64, others: Vec<MemberStream>) {
         for stream in others {
             let (member, confirmed) = (stream.member(), confirm(stream, pieces, receipt.clone()));
@@ -112,7 +116,8 @@ impl Sources {
     }
 }
 
-/// Confirms a direct offer of a file that is already stored. If this fails, the sender repeats the offer.
+/// Sends a receipt for a direct offer whose file is already stored. If sending fails, the sender repeats the
+/// offer.
 pub(crate) async fn confirm(stream: MemberStream, pieces: u64, receipt: Receipt) {
     answer(stream, FrameBody::Pieces(Bits::all(pieces).to_bytes()), receipt).await;
 }
@@ -131,8 +136,8 @@ async fn answer(mut stream: MemberStream, content: FrameBody, receipt: Receipt) 
     let _ = timeout(IDLE, exchange).await;
 }
 
-/// Fetches pieces until the object is complete. `holders` may grow meanwhile. `first` is the stream of a
-/// direct offer, opened by its sender.
+/// Fetches pieces until the object is complete. `holders` lists the members to fetch from, and may grow
+/// meanwhile. For a direct offer, `first` is the stream that the sender opened.
 ///
 /// # Errors
 /// Returns local disk errors, and `TimedOut` if no piece arrives for ten minutes. Failing sources only delay
@@ -223,8 +228,8 @@ async fn dial(object: Arc<Object>, dialer: Dialer, holder: NodeId, stored: Store
     from(object, stream, stored).await
 }
 
-/// Fetches pieces from one source until it has no more that are needed, then releases the unanswered
-/// requests.
+/// Fetches pieces from one source until it has none of the missing ones. Then releases any unanswered
+/// requests, so that other sources can be asked.
 async fn from(object: Arc<Object>, stream: MemberStream, stored: Stored) -> (NodeId, Ended) {
     let holder = stream.member();
     let mut asked = Vec::new();

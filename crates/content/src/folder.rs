@@ -20,7 +20,7 @@ use crate::info::Kind;
 /// Maximum number of entries in a folder object: five times the Linux source tree.
 pub(crate) const ENTRIES_MAX: usize = 500_000;
 
-/// Maximum size of an index in bytes: 45 bytes of name for each of `ENTRIES_MAX` entries.
+/// Maximum size of a folder's index in bytes. It allows `ENTRIES_MAX` entries with names of 45 bytes.
 pub(crate) const INDEX_MAX: usize = 32 << 20;
 
 /// Maximum nesting depth. Deeper paths exceed what most systems can open.
@@ -33,7 +33,7 @@ pub(crate) const PREFIX: usize = size_of::<u32>();
 #[derive(Debug)]
 pub(crate) struct Folder {
     root: PathBuf,
-    /// The start of the object: the prefix and the index.
+    /// The first bytes of the object: the length prefix and the index.
     head: Vec<u8>,
     // Invariant: parents come first, and each entry ends `size` bytes after the one before.
     entries: Vec<Entry>,
@@ -41,7 +41,7 @@ pub(crate) struct Folder {
 
 #[derive(Debug)]
 struct Entry {
-    /// 0 for the root, otherwise the position of the parent counted from 1.
+    /// The parent folder: 0 for the root, otherwise the parent's 1-based position among the entries.
     parent: usize,
     /// The local name, which may differ from the one in the index.
     name: OsString,
@@ -58,7 +58,7 @@ pub(crate) struct Listing {
 }
 
 impl Folder {
-    /// Creates a folder whose entries are still to be [pushed](Self::push).
+    /// Creates a folder without entries. Add them with [`push`](Self::push).
     pub(crate) const fn new(root: PathBuf, head: Vec<u8>) -> Self {
         Self { root, head, entries: Vec::new() }
     }

@@ -28,7 +28,7 @@ pub(crate) struct InfoFrame {
     pub(crate) size: u64,
     #[prost(string, tag = "3")]
     pub(crate) name: String,
-    /// The offer id. Absent in version 0.1.0.
+    /// The id that distinguishes this offer from others of the same content. Version 0.1.0 does not send it.
     #[prost(fixed64, optional, tag = "4")]
     pub(crate) offer: Option<OfferId>,
     /// Modification time in nanoseconds since the Unix epoch.
@@ -41,7 +41,8 @@ pub(crate) struct InfoFrame {
 /// A file or folder in the index of a folder object.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EntryFrame {
-    /// 0 for the offered folder, otherwise the position of an earlier entry, counted from 1.
+    /// The parent folder: 0 for the offered folder itself, otherwise the 1-based position of an earlier
+    /// entry.
     #[prost(uint32, tag = "1")]
     pub(crate) parent: u32,
     /// One path component.
@@ -63,7 +64,7 @@ pub(crate) struct EntryFrame {
 pub(crate) struct Notice {
     #[prost(oneof = "News", tags = "1, 2, 3, 5, 6")]
     pub(crate) news: Option<News>,
-    /// With `Fetching`, `Has` and `Declines`: the offers that the notice answers.
+    /// The ids of the offers that a `Fetching`, `Has` or `Declines` notice answers.
     #[prost(fixed64, repeated, tag = "4")]
     pub(crate) offers: Vec<OfferId>,
 }
@@ -100,7 +101,7 @@ pub(crate) struct DeclinesFrame {
 struct Frame {
     #[prost(oneof = "FrameBody", tags = "1, 2, 3, 4, 5, 6, 7, 9, 10")]
     content: Option<FrameBody>,
-    /// With the final `Pieces` of a receiver: the offers that it has stored.
+    /// The ids of the offers that a receiver has stored. Only set in its final `Pieces` frame.
     #[prost(fixed64, repeated, tag = "8")]
     offers: Vec<OfferId>,
 }
@@ -114,7 +115,8 @@ pub(crate) enum FrameBody {
     /// Opens a stream: offers a file to the recipient.
     #[prost(message, tag = "2")]
     Offer(InfoFrame),
-    /// A bitmap of the pieces that the sender has. From the fetching side, a full bitmap confirms completion.
+    /// A bitmap of the pieces that the frame's sender has. The downloading side sends a full bitmap to
+    /// confirm completion.
     #[prost(bytes = "bytes", tag = "3")]
     Pieces(Bytes),
     /// Announces a newly available piece.
@@ -173,8 +175,8 @@ impl From<&Offer> for InfoFrame {
 }
 
 impl InfoFrame {
-    /// Validates the frame and converts it to an offer, or returns `None` if it is invalid. `legacy` assigns
-    /// an id to an offer that has none.
+    /// Validates the frame and converts it to an offer, or returns `None` if it is invalid. If the frame has
+    /// no offer id, as in version 0.1.0, calls `legacy` to build the offer.
     pub(crate) fn check(&self, kind: Kind, legacy: impl FnOnce(Info) -> Offer) -> Option<Offer> {
         let info = Info::new(ObjectId::from_slice(&self.id)?, self.size, &self.name, kind)?;
         let attributes = Attributes { modified: self.modified, executable: self.executable };
@@ -237,7 +239,7 @@ pub(crate) async fn read_with_receipt(
 mod tests {
     use super::*;
 
-    /// The only field of a notice in which version 0.1.0 finds an offer.
+    /// A notice as version 0.1.0 decodes it, reduced to the field that carries an offer.
     #[derive(Clone, PartialEq, Message)]
     struct LegacyNotice {
         #[prost(message, optional, tag = "1")]

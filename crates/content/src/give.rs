@@ -1,4 +1,4 @@
-//! Delivery of an offer to one member: repeated on a new stream until that member confirms it.
+//! Delivers an offer to a single member, retrying on a new stream until that member confirms it.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -17,8 +17,8 @@ use crate::offer::{Offer, Receipt};
 use crate::serve::serve;
 use crate::stall::{STALLED_AFTER, no_answer};
 
-/// Maximum number of concurrent offers to one member. It is below a receiver's limit of 8 downloads, beyond
-/// which offers are dropped.
+/// Maximum number of concurrent offers to one member. This stays below 8, because a receiver runs at most 8
+/// downloads and drops further offers.
 const CONCURRENT_MAX: usize = 6;
 
 /// Timeout for sending the offer frame.
@@ -28,10 +28,11 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// Period during which failures are not reported, because the receiver may still be starting.
+/// Initial period in which failed attempts are not reported, because the receiver may still be starting.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Queues direct offers, so that a receiver gets no more concurrent offers than it accepts.
+/// Semaphores that limit concurrent direct offers to what a receiver accepts. The key `(member, None)` limits
+/// all offers to a member, and `(member, Some(key))` limits those of one content.
 #[derive(Default)]
 pub(crate) struct Queues(BTreeMap<(NodeId, Option<Key>), Weak<Semaphore>>);
 

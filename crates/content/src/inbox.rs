@@ -1,7 +1,8 @@
 //! Tracks the offers of other members: new, downloading, waiting, stored or refused.
 //!
-//! A new offer is always checked against the folder. A repeated one never is, so a file that the application
-//! has moved away is not downloaded again until a member makes a new offer.
+//! For a new offer, this node always checks whether the download folder has the file. For a repeated offer it
+//! does not. So a file that the application has moved away is not downloaded again until a member makes a new
+//! offer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,14 +22,14 @@ use crate::stall::Stall;
 /// Maximum number of concurrent downloads (a guess).
 const DOWNLOADS_MAX: usize = 8;
 
-/// Maximum number of offers that one download answers. Each may hold a stream; further ones wait.
+/// Maximum number of offers that can share one download. Each may hold a stream open. Further offers wait.
 const REQUESTS_MAX: usize = 8;
 
 /// Maximum number of offers waiting for a download slot. Further ones are ignored until their sender repeats
 /// them.
 const WAITING_MAX: usize = 256;
 
-/// A waiting offer is dropped after two missed repeats: its sender is probably gone.
+/// Time after which a waiting offer is dropped. Its sender has then missed two repeats, and is probably gone.
 const WAITING_TIME: Duration = Duration::from_secs(12);
 
 /// Maximum number of known sources per download.
@@ -46,7 +47,7 @@ pub(crate) struct Inbox {
     legacy_relays: Recent<(Author, Key)>,
 }
 
-/// A received offer, with its sender and route.
+/// A received offer, with its sender and how it arrived.
 pub(crate) struct Request {
     pub(crate) offer: Offer,
     pub(crate) by: NodeId,
@@ -54,9 +55,9 @@ pub(crate) struct Request {
 }
 
 pub(crate) enum Route {
-    /// Published to all members.
+    /// The offer was published to all members.
     Channel,
-    /// Sent only to this node. Holds the stream until the download takes it.
+    /// The offer was sent only to this node. Holds the sender's stream until the download takes it.
     Direct(Option<Box<MemberStream>>),
 }
 
@@ -66,7 +67,7 @@ pub(crate) enum Action {
     Start(Offer),
     /// The offer was added to a running download: announce that download again.
     Announce(Key),
-    /// The offer was already stored: confirm it.
+    /// The offered file was already stored: send a receipt.
     Confirm(Request),
     /// The offer was already refused: decline it on the sender's stream.
     Decline(Box<MemberStream>, Refusal),
@@ -137,14 +138,16 @@ impl Inbox {
         Action::Ignore
     }
 
-    /// Accepts the waiting offers again, after a download has ended.
+    /// Retries the offers that wait for a download slot, and drops expired ones. Called after a download has
+    /// ended.
     pub(crate) fn retry(&mut self, now: Instant) -> Vec<Action> {
         let current =
             std::mem::take(&mut self.waiting).into_iter().filter(|(at, _)| now < *at + WAITING_TIME);
         current.map(|(received, request)| self.accept(request, received)).collect()
     }
 
-    /// Assigns an id to a published offer that has none. A relay's offer of a known file counts as a repeat.
+    /// Builds the offer for a version 0.1.0 notice, which has no offer id. If the author only relays a file
+    /// that this node has stored, marks the offer as stored too.
     pub(crate) fn legacy_published(&mut self, info: Info, author: Author) -> Offer {
         let offer = Offer::legacy(info, author);
         if self.legacy_relays.touch(&(author, offer.info.key())) && self.was_stored(&offer.info) {
@@ -153,8 +156,8 @@ impl Inbox {
         offer
     }
 
-    /// Assigns an id to a direct offer that has none. Its sender stops after a receipt, so a later offer
-    /// counts as new.
+    /// Builds the offer for a version 0.1.0 direct offer, which has no offer id. The sender stops repeating
+    /// once it has a receipt, so an offer of an already confirmed file gets a new id.
     pub(crate) fn legacy_direct(&mut self, info: Info, member: NodeId) -> Offer {
         let offer = Offer::legacy(info, (member, 0));
         if self.stored.touch(&offer.id) { Offer::new(offer.info, offer.attributes) } else { offer }
@@ -202,8 +205,8 @@ impl Inbox {
 }
 
 impl Download {
-    /// Returns the ids of the download's published offers, or `None` if all are direct. Such a download is
-    /// not announced to other members.
+    /// Returns the ids of the published offers that this download answers. Returns `None` if it answers only
+    /// direct offers, in which case it is not announced to other members.
     pub(crate) fn published(&self) -> Option<Receipt> {
         let published = self.requests.iter().filter(|request| matches!(request.route, Route::Channel));
         Some(Receipt(published.map(|request| request.offer.id).collect())).filter(|ids| !ids.0.is_empty())

@@ -14,13 +14,14 @@ use crate::recent::Recent;
 /// Maximum number of members tracked per content.
 const MEMBERS_MAX: usize = 256;
 
-/// For each content that this node offers: the members that confirmed it, and the name counted as delivered.
+/// Maps the key of content that this node offers to the members that confirmed it, each with the file name
+/// that counted as delivered.
 #[derive(Default)]
 pub(crate) struct LegacyReceipts(Recent<Key, BTreeMap<NodeId, String>>);
 
 impl LegacyReceipts {
-    /// Returns a `Delivered` or `Declined` event for each file that one receipt covers. The files have equal
-    /// contents.
+    /// Returns an event for each of `files`, which have equal content and share one receipt from `member`.
+    /// The first name that the member confirmed is `Delivered`, and any other name is `Declined`.
     pub(crate) fn confirm(&mut self, files: Vec<Info>, member: NodeId) -> Vec<ContentEvent> {
         let Some(first) = files.first() else { return Vec::new() };
         let members = self.0.entry(first.key());
@@ -38,8 +39,8 @@ impl LegacyReceipts {
         files.into_iter().map(outcome).collect()
     }
 
-    /// Returns a `Declined` event for each member that has this content under another name, and so may never
-    /// answer the new offer.
+    /// Returns a `Declined` event for each member that already has this content under another name. Such a
+    /// member may never answer the new offer.
     pub(crate) fn declines(&mut self, info: &Info) -> Vec<ContentEvent> {
         let others = self.0.get(&info.key()).into_iter().flatten().filter(|(_, name)| **name != info.name);
         others.map(|(member, _)| declined(info.clone(), *member)).collect()

@@ -105,10 +105,13 @@ const EVENTS_MAX: usize = 256;
 pub struct ContentOptions {
     /// The folder for received files. The default is `None`, which fetches nothing.
     pub folder: Option<PathBuf>,
-    /// Maximum size in bytes of a file or folder to fetch. The default is 16 GiB; any member can make offers
-    /// that fill the disk. Beyond 1024 entries, a folder may have one entry per 4 KiB of this limit.
+    /// Maximum size in bytes of a file or folder to fetch. The default is 16 GiB. Without a limit, any member
+    /// could fill the disk with its offers.
+    ///
+    /// This also limits a folder's entries, to one per 4 KiB of this size. At least 1024 entries are always
+    /// allowed.
     pub size_max: u64,
-    /// Whether folders are fetched too, so that a received path may be a folder. Default `false`.
+    /// Whether to fetch offered folders as well as files. Default `false`.
     pub accept_folders: bool,
 }
 

@@ -13,7 +13,8 @@ const NAME_MAX: usize = 255;
 /// Maximum length of an extension in bytes, including its dot (a guess).
 const EXTENSION_MAX: usize = 32;
 
-/// Maximum length of an inner extension, such as `.tar`, that is preserved along with the last one.
+/// Maximum length in bytes of an inner extension, such as `.tar` in `a.tar.gz`. A longer one counts as part
+/// of the stem.
 const INNER_EXTENSION_MAX: usize = 5;
 
 /// The naming rules of a file system.
@@ -27,8 +28,8 @@ impl Rules {
     pub(crate) const NATIVE: Self = if cfg!(unix) { Self::Unix } else { Self::Windows };
 }
 
-/// Returns the last component of `path`, sanitized to be valid on every system and neither hidden nor
-/// mistaken for an option.
+/// Returns the last component of `path` as a safe file name. The name is valid on every system, is not
+/// hidden, and does not look like a command-line option.
 pub(crate) fn offer_name(path: &str) -> String {
     let last = path.rsplit(['/', '\\']).next().unwrap_or_default();
     let plain = replace_characters(last, Rules::Windows);

@@ -27,8 +27,8 @@ use crate::unpack::unpack;
 const PIECE_CHUNKS: u64 = PIECE / 1024;
 const BLOCK: BlockSize = BlockSize::from_chunk_log(PIECE_CHUNKS.ilog2() as u8);
 
-/// The next request is chosen at random from this many of the first missing pieces, so that concurrent
-/// receivers have pieces to exchange (a guess).
+/// Number of missing pieces, counted from the first, from which the next request is chosen at random (a
+/// guess). Concurrent receivers then fetch different pieces, which they can exchange.
 const WINDOW: usize = 32;
 
 /// Number of consecutive read errors after which a file is considered unreadable (a guess).
@@ -59,9 +59,11 @@ pub(crate) struct Object {
 
 #[derive(Debug)]
 enum Storage {
-    /// A download in progress, or a file that the application offers and may then rename or unlink.
+    /// A file with an open handle: a download in progress, or a file that the application offers. The
+    /// application may rename or unlink an offered file while it is open.
     Open(RandomAccessFile),
-    /// A file that is reopened for each piece, because peers control the number of received files.
+    /// A file that is reopened for each piece. Received files are kept closed, because peers could otherwise
+    /// exhaust the file descriptors.
     Closed { path: PathBuf, modified: Option<SystemTime> },
     /// An offered or unpacked folder.
     Folder(Folder),
@@ -118,10 +120,11 @@ impl Object {
         })
     }
 
-    /// Returns an intact copy from `folder` if there is one, or else a download into it.
+    /// Returns an intact copy of the offered object if `folder` has one. Otherwise starts a download into
+    /// `folder`.
     ///
     /// # Errors
-    /// `WouldBlock` while another receiver is downloading the same content there.
+    /// `WouldBlock` while another receiver is downloading the same content into that folder.
     pub(crate) fn prepare(offer: Offer, folder: &Path) -> io::Result<Self> {
         match Partial::claim(folder, &offer.info) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
@@ -130,8 +133,9 @@ impl Object {
         }
     }
 
-    /// Finds an intact copy in `folder`, under the offered name or a numbered variant before the first free
-    /// one. A symbolic link never counts as a copy.
+    /// Searches `folder` for an intact copy of the offered object. Tries the offered name and then its
+    /// numbered variants, stopping at the first name that does not exist. A symbolic link never counts as a
+    /// copy.
     fn find(Offer { info, attributes, .. }: &Offer, folder: &Path) -> Option<Self> {
         let fits = |metadata: &fs::Metadata| match info.kind {
             Kind::File => {
@@ -245,7 +249,7 @@ impl Object {
         self.faults.load(Ordering::Relaxed) >= FAULTS_MAX
     }
 
-    /// Returns the number of bytes read for other members.
+    /// Returns the number of bytes that this node has read from the object to serve other members.
     pub(crate) fn uploaded(&self) -> u64 {
         self.uploaded.load(Ordering::Relaxed)
     }
@@ -255,8 +259,8 @@ impl Object {
         self.index_memory.load(Ordering::Relaxed)
     }
 
-    /// Checks that the object is still in place. Marks it as invalid if it was moved, or if a closed file was
-    /// modified.
+    /// Checks that the object still exists at its path and, for a closed file, is unmodified. If not, marks
+    /// the object as invalid.
     pub(crate) fn check_present(&self) -> io::Result<()> {
         let is_present = match &*self.storage() {
             Storage::Open(_) => true,
@@ -312,7 +316,8 @@ impl Object {
         }
     }
 
-    /// Releases a failed download for the next attempt, or removes it if no piece was received.
+    /// Unlocks the temporary files of a failed download, so that a later attempt can resume. Deletes them if
+    /// no piece was received.
     pub(crate) fn discard(&self) {
         let Some(partial) = &self.partial else { return };
         if self.here.borrow().count() == 0 {
@@ -329,10 +334,12 @@ impl Object {
         }
     }
 
-    /// Moves a complete object to its offered name or a free numbered variant, and closes it.
+    /// Closes a complete object and moves it to its offered name, or to a numbered variant if that name is
+    /// taken.
     ///
     /// # Errors
-    /// A folder that is malformed or exceeds the limit is removed. Any other download can be resumed.
+    /// If a folder is malformed or exceeds `size_max`, its download is deleted. After any other error, the
+    /// download can be resumed.
     pub(crate) fn finish(&self, size_max: u64) -> io::Result<PathBuf> {
         let Some(partial) = &self.partial else {
             self.close();
@@ -355,8 +362,8 @@ impl Object {
         Ok(path)
     }
 
-    /// Unpacks a folder under a temporary name and moves it into place. Other members are served from the
-    /// download meanwhile.
+    /// Unpacks a folder under a temporary name and moves it into place. Meanwhile, this node keeps serving
+    /// pieces from the downloaded file.
     fn finish_folder(&self, partial: &Partial, size_max: u64) -> io::Result<PathBuf> {
         let staging = partial.file.with_extension("tree");
         // After an interruption from here on, the next run only has to unpack again.

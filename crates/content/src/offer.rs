@@ -29,7 +29,8 @@ impl Offer {
         Self { id: rand::random(), info, attributes }
     }
 
-    /// Creates an offer from version 0.1.0, which sends no id. All receivers derive the same id.
+    /// Creates an offer that was received from version 0.1.0, which sends no offer id. The id is derived, so
+    /// that all receivers get the same one.
     pub(crate) fn legacy(info: Info, (member, epoch): Author) -> Self {
         let mut hasher = Hasher::new();
         hasher.update(member.as_bytes()).update(&epoch.to_be_bytes());
@@ -39,13 +40,13 @@ impl Offer {
     }
 }
 
-/// The offers that a receiver is fetching or has stored.
+/// The ids of the offers that a receiver reports as being fetched or stored.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Receipt(pub(crate) Vec<OfferId>);
 
 impl Receipt {
-    /// Returns whether the receipt applies to the offer `id`. Version 0.1.0 lists no offers, which means all
-    /// offers of that content.
+    /// Returns whether the receipt applies to the offer `id`. An empty receipt, as version 0.1.0 sends it,
+    /// applies to all offers of the content.
     pub(crate) fn covers(&self, id: OfferId) -> bool {
         self.0.is_empty() || self.0.contains(&id)
     }

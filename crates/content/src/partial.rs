@@ -37,7 +37,8 @@ impl Partial {
         drop(self.take_lock());
     }
 
-    /// Removes the closed files and releases them, unless they were released before.
+    /// Deletes the temporary files, which must be closed, and releases the lock. Does nothing if the lock was
+    /// already released.
     pub(crate) fn remove(&self) {
         if let Some(_lock) = self.take_lock() {
             disk::remove(&self.file);

@@ -14,7 +14,8 @@ use crate::object::Object;
 use crate::offer::Receipt;
 use crate::refusal::Refusal;
 
-/// Timeout for a peer that requests or reads nothing, since it occupies a slot that other members wait for.
+/// Timeout for a peer that neither requests nor reads pieces. Such a peer occupies an upload slot that other
+/// members wait for.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The receiver's answer: a receipt if it stored the file, or its refusal.

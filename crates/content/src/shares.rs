@@ -12,7 +12,8 @@ use crate::info::{Info, Key};
 use crate::object::Object;
 use crate::offer::{OfferId, Receipt};
 
-/// Number of shares at which adding another evicts the oldest relayed one.
+/// Maximum number of served objects. At the limit, adding one evicts the oldest object that this node only
+/// relays.
 const SHARES_MAX: usize = 1024;
 
 /// Memory limit in bytes for the indexes of relayed folders, enough for the largest index. The oldest are
@@ -22,10 +23,12 @@ const INDEXES_MAX: usize = 128 << 20;
 /// Interval at which this node repeats its own offers.
 const REPEATED_AFTER: Duration = Duration::from_secs(5);
 
-/// Maximum number of members tracked per share, to suppress duplicate events and receipts.
+/// Maximum number of members that are remembered per served object in order to suppress duplicate events and
+/// receipts.
 const MEMBERS_MAX: usize = 256;
 
-/// A received file is offered again if no member has offered it for one to three times this long.
+/// Base delay before this node offers a received file itself. It does so when no member has offered the file
+/// for a random time of one to three times this delay.
 const RELAYED_AFTER: Duration = Duration::from_secs(8);
 
 /// The objects that this node serves, oldest first.
@@ -37,7 +40,7 @@ pub(crate) enum Role {
     Published,
     /// Offered by this node to one member. Dropping the sender stops the task that delivers it.
     Direct { member: NodeId, _delivering: oneshot::Sender<()> },
-    /// Received from a published offer.
+    /// Received through another member's published offer, and now served to others.
     Relayed,
 }
 
@@ -46,14 +49,16 @@ struct Share {
     object: Arc<Object>,
     role: Role,
     fetching: BTreeSet<NodeId>,
-    /// The members that sent a receipt or, for a relayed share, were sent one.
+    /// The members that have sent a receipt for this object. For a relayed object, the members to which this
+    /// node has repeated its own receipt.
     confirmed: BTreeSet<NodeId>,
     offered: Instant,
     reported_bytes: u64,
 }
 
 impl Shares {
-    /// Adds a share. A published or relayed share replaces an earlier one of the same file and role.
+    /// Adds an object to serve. Unless the offer is direct, it replaces an earlier entry for the same file
+    /// and role.
     pub(crate) fn insert(&mut self, id: OfferId, object: Arc<Object>, role: Role, now: Instant) {
         self.0.retain(|old| {
             old.object.info != object.info
@@ -93,7 +98,8 @@ impl Shares {
             .cloned()
     }
 
-    /// Returns the published offers that a member has started to fetch.
+    /// Records that `member` is fetching the published offers that `receipt` names. Returns the offers for
+    /// which this was not yet known.
     pub(crate) fn fetched_by(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
         let new =
             |share: &mut Share| remember(&mut share.fetching, member).then(|| share.object.info.clone());
@@ -124,8 +130,8 @@ impl Shares {
         self.0.extract_if(.., confirmed).map(|share| share.object.info.clone()).collect()
     }
 
-    /// Records that `member` repeated the offer of a received file. Returns whether to repeat the receipt,
-    /// which that member may have missed.
+    /// Records that `member` repeated its offer of a file that this node has received. Returns whether to
+    /// send the receipt again, since that member may have missed it.
     pub(crate) fn repeated_by(&mut self, member: NodeId, info: &Info, now: Instant) -> bool {
         self.0.iter_mut().find(|share| share.is_relayed() && share.object.info == *info).is_some_and(
             |share| {
@@ -142,8 +148,8 @@ impl Shares {
         })
     }
 
-    /// Returns up to `limit` received objects that no other member has offered recently, for this node to
-    /// offer.
+    /// Returns up to `limit` received objects that this node should now offer itself, because no other member
+    /// has offered them recently.
     pub(crate) fn take_due_relayed(&mut self, limit: usize, now: Instant) -> Vec<(OfferId, Arc<Object>)> {
         self.take(limit, now, |share| {
             share.is_relayed() && now > share.offered + RELAYED_AFTER.mul_f64(rand::random_range(1.0..3.0))
@@ -195,7 +201,7 @@ impl Share {
     }
 }
 
-/// Inserts `member` unless the set is full, and returns whether it was inserted.
+/// Adds `member` to the set unless the set is full. Returns whether it was newly added.
 fn remember(members: &mut BTreeSet<NodeId>, member: NodeId) -> bool {
     members.len() < MEMBERS_MAX && members.insert(member)
 }

@@ -10,9 +10,10 @@ use crate::folder::Listing;
 use crate::info::Info;
 use crate::object::Object;
 
-/// A file or folder that is ready for [`Contents::offer_source`](crate::Contents::offer_source).
+/// A hashed file or folder that is ready for [`Contents::offer_source`](crate::Contents::offer_source).
 ///
-/// Reading one does not borrow the [`Contents`](crate::Contents), so events can be handled meanwhile.
+/// Creating a `Source` does not borrow the [`Contents`](crate::Contents), so the application can handle
+/// events during hashing.
 #[derive(Debug)]
 pub struct Source {
     pub(crate) object: Arc<Object>,
@@ -36,8 +37,10 @@ impl Source {
         Ok(Self { object: Arc::new(object), listing })
     }
 
-    /// Closes the file's descriptor, for programs that offer many files. The file must then stay at its path,
-    /// as the files of a folder always must. While it is open, an offered file may be renamed or removed.
+    /// Closes the file's descriptor, which helps programs that offer many files.
+    ///
+    /// While the descriptor is open, an offered file may be renamed or removed. After this call the file must
+    /// stay at its path. The files in an offered folder must always stay at their paths.
     pub fn close(&self) {
         self.object.close();
     }

@@ -9,13 +9,14 @@ use tokio::time::Instant;
 
 use crate::info::{Info, Key};
 
-/// Time without progress after which a transfer is stalled. A piece takes less than this at 0.3 Mbit/s.
+/// Time without progress after which a transfer counts as stalled. Even at 0.3 Mbit/s, a piece arrives
+/// sooner.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(8);
 
 /// Maximum number of announced fetches that are monitored (a guess). Further ones are ignored.
 const EXPECTED_MAX: usize = 256;
 
-/// Returns the cause of a stall for a dial that is still pending.
+/// Returns the message that explains a stall while the dial to `member` is still pending.
 pub(crate) fn no_answer(member: NodeId) -> String {
     format!("no answer from {}, directly or through a relay", member.short())
 }
@@ -43,7 +44,7 @@ impl Stall {
         self.cause.send_replace(None);
     }
 
-    /// Returns the cause if the transfer has stalled, once per stall.
+    /// Returns the cause if the transfer has stalled. Each stall is reported only once.
     pub(crate) fn check(&mut self, now: Instant) -> Option<String> {
         let is_news = now - self.moved >= STALLED_AFTER && !std::mem::replace(&mut self.is_reported, true);
         let silence = || "the members that have it are busy, very slow or gone".to_owned();
@@ -51,7 +52,8 @@ impl Stall {
     }
 }
 
-/// The members that have announced that they are fetching an offer of this node.
+/// The downloads of this node's offers that other members have announced, by content key and member. Each has
+/// a stall detector.
 #[derive(Default)]
 pub(crate) struct Expected(BTreeMap<(Key, NodeId), (Info, Stall)>);
 
@@ -66,8 +68,8 @@ impl Expected {
         self.0.remove(&(key, member));
     }
 
-    /// Removes and returns the fetches that have stalled. An object that this node is serving never counts as
-    /// stalled, since other members may be fetching from its receivers.
+    /// Removes and returns the announced downloads that have stalled. While this node serves an object to any
+    /// member, no download of it counts as stalled, because the others may be fetching from that member.
     pub(crate) fn take_stalled(
         &mut self,
         now: Instant,

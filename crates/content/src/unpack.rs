@@ -16,10 +16,10 @@ use crate::frames::EntryFrame;
 use crate::info::Kind;
 use crate::names::{Rules, entry_name, is_component, numbered};
 
-/// Minimum disk space assumed per entry: one block.
+/// Disk space in bytes that each folder entry is assumed to take at least: one block.
 const ENTRY_BYTES: u64 = 4096;
 
-/// Number of entries allowed under any size limit, so that a small limit still admits a small folder.
+/// Number of entries that a folder may always have, however small the size limit is.
 const ENTRIES_MIN: usize = 1024;
 
 /// Number of files synced concurrently. The file system commits concurrent syncs together.

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use crate::lock;
 use crate::punch::QUIC_DATAGRAM;
 
-/// Number of attempts per echo request, and the timeout of each. At 10 % loss each way, one request in 800
-/// fails.
+/// Number of attempts per echo request, and the timeout of each attempt. With 10 % packet loss in each
+/// direction, one request in 800 fails.
 const ATTEMPTS: usize = 4;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -33,7 +33,7 @@ pub struct EchoService {
 /// The result of a UDP reachability test between this endpoint and another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UdpReach {
-    /// Datagrams of QUIC's size pass both ways.
+    /// Datagrams large enough for QUIC pass in both directions.
     Open {
         /// This endpoint's address as the other sees it.
         observed: SocketAddr,
@@ -43,7 +43,7 @@ pub enum UdpReach {
         /// This endpoint's address as the other sees it.
         observed: SocketAddr,
     },
-    /// No answer: UDP is blocked, or the other end is down or of an older release.
+    /// No answer: UDP is blocked, or the other endpoint is down or runs an older release.
     Silent,
 }
 

@@ -8,8 +8,9 @@ use tokio::time::timeout;
 /// Delay before a UDP dial also tries a WebSocket. Longer than a round trip around the world.
 const UDP_HEAD_START: Duration = Duration::from_millis(500);
 
-/// Dials over UDP, and also over a WebSocket if UDP takes more than 500 ms or fails with an error for which
-/// `is_silence` holds. The first success wins. Dropping the future cancels both dials.
+/// Dials over UDP, with a WebSocket as the fallback. The WebSocket dial starts after 500 ms, or as soon as
+/// the UDP dial fails with an error for which `is_silence` returns `true`. The first success wins. Dropping
+/// the future cancels both dials.
 ///
 /// # Errors
 /// The error of the UDP dial.

@@ -17,13 +17,14 @@ use std::net::SocketAddr;
 
 use peerchannel_wire::PathProbe;
 
-/// QUIC's smallest maximum datagram (RFC 9000 section 14).
+/// Smallest datagram size in bytes that a path must carry to support QUIC (RFC 9000 section 14).
 pub(crate) const QUIC_DATAGRAM: usize = 1200;
 
-/// A MAC key that authenticates probes sent to the node that generated it.
+/// The MAC key for probes. Each node generates its own, and the peer uses it to authenticate the probes that
+/// it sends to that node.
 pub(crate) type ProbeKey = [u8; 32];
 
-/// One side of the exchange with one peer.
+/// This node's state in the hole-punching probe exchange with one peer.
 pub(crate) struct Punch {
     key: ProbeKey,
     /// Key from which challenges are derived. Never leaves this node.
@@ -49,7 +50,7 @@ impl Punch {
         self.key
     }
 
-    /// Returns the route id that probes addressed to this side carry.
+    /// Returns the route id that the peer puts into its probes to this node.
     pub(crate) fn route(&self) -> u64 {
         route(&self.key)
     }
@@ -63,8 +64,8 @@ impl Punch {
         self.seal(self.challenge(to), 0, false)
     }
 
-    /// Handles a probe. Once `from` is validated, `accept` is called and returns whether the connection
-    /// accepts packets from that address.
+    /// Handles a probe from the address `from`. If the probe validates that address, calls `accept`, which
+    /// must return whether the connection accepts packets from it.
     pub(crate) fn handle(
         &self,
         from: SocketAddr,
@@ -128,7 +129,8 @@ mod tests {
         pair
     }
 
-    /// Runs an exchange that side 0 starts. Returns which sides send directly, and the datagrams' lengths.
+    /// Runs a probe exchange that side 0 starts. Returns whether each side switched to the direct path, and
+    /// the lengths of the datagrams.
     fn exchange(accepts: [bool; 2], mtu: usize) -> ([bool; 2], Vec<usize>) {
         let pair = pair();
         let (mut usable, mut lengths) = ([false; 2], Vec::new());

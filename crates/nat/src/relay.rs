@@ -33,7 +33,7 @@ const SESSIONS_PER_NODE_MAX: usize = 4;
 const OFFERS_MAX: u32 = 256;
 const OFFERS_WINDOW: Duration = Duration::from_secs(4);
 
-/// Burst allowance of the byte rate limit, as time at the full rate.
+/// Burst size of the bandwidth limit, expressed as sending time at the full rate.
 const BURST: Duration = Duration::from_millis(100);
 
 /// Minimum bytes charged per frame, so that tiny frames are rate-limited too.
@@ -46,8 +46,8 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayLimits {
-    /// Maximum concurrent sessions. One subnet may use half of the slots not used by other subnets. Default:
-    /// 10,000.
+    /// Maximum number of concurrent sessions. One subnet may use at most half of the slots that other subnets
+    /// leave free. Default: 10,000.
     pub clients_max: usize,
     /// Maximum bytes per second that one client may send; a faster client is throttled. Default: 12.5 MB,
     /// which is 100 Mbit/s.
@@ -68,7 +68,7 @@ impl Default for RelayLimits {
 pub struct RelayMetrics {
     /// Currently open sessions.
     pub clients: u64,
-    /// Sessions refused: too many, or for a mesh that is not served.
+    /// Sessions refused because a limit was reached or the relay does not serve the mesh.
     pub clients_refused: u64,
     /// Offers and answers forwarded.
     pub offers: u64,
@@ -82,7 +82,7 @@ pub struct RelayMetrics {
     pub throttled: u64,
 }
 
-/// Forwards between clients that cannot reach each other. Cheap to clone.
+/// A relay server, which forwards datagrams between clients that cannot reach each other. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Relay {
     shared: Arc<Shared>,
@@ -141,14 +141,15 @@ impl Relay {
         Self { shared: Arc::new(Shared { limits, ..Shared::default() }) }
     }
 
-    /// Sets whether the relay reports itself as publicly reachable. Clients advertise it only if it is.
+    /// Sets whether the relay reports itself as publicly reachable. Clients advertise only reachable relays.
     /// Default: `true`.
     pub fn set_reachable(&self, reachable: bool) {
         self.shared.unreachable.store(!reachable, Ordering::Relaxed);
     }
 
-    /// Serves one client until it leaves, then closes its connection, which must carry nothing else. `allows`
-    /// decides whether the requested mesh is served. Dropping the future ends the session.
+    /// Serves one client until it leaves, then closes its connection. The connection must not be used for
+    /// anything else. `allows` decides whether to serve the mesh that the client requests. Dropping the
+    /// future ends the session.
     pub async fn serve(&self, stream: ControlStream, allows: impl FnOnce(&MeshKey) -> bool) {
         let connection = stream.connection().clone();
         let reason = self.run(&connection, stream, allows).await;
@@ -261,7 +262,8 @@ impl<'a> Client<'a> {
         (self.connection.remote_address(), !self.relay.unreachable.load(Ordering::Relaxed))
     }
 
-    /// Queues a welcome and returns its contents, or `None` if the queue is full.
+    /// Queues a `Welcome` frame. Returns the observed address and the reachability flag in it, or `None` if
+    /// the queue is full.
     fn welcome(&self) -> Option<(SocketAddr, bool)> {
         let (observed, reachable) = self.welcome_contents();
         let queued = self.queue.try_send(RelayFrame::Welcome { observed, reachable }.encode());

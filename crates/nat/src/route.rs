@@ -15,28 +15,28 @@ use crate::lock;
 use crate::punch::Punch;
 use crate::session::RelaySession;
 
-/// Delay after each round of probes that follows an offer. The first round usually reaches the peer's NAT
-/// before the hole is open.
+/// Delays between the rounds of probes that follow a path offer. Several rounds are needed, because the first
+/// usually reaches the peer's NAT before the peer has opened it.
 const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(1000)];
 
 /// Initial and maximum exponential backoff before a relayed route retries hole punching.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
-/// Idle timeout of a route. Any connection on it has timed out by then.
+/// Idle timeout of a route. It is longer than the idle timeout of any QUIC connection that uses the route.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
 /// Maximum number of a peer's addresses to probe. One offer causes at most 48 small datagrams.
 const CANDIDATES_MAX: usize = 8;
 
-/// Maximum candidates per IP address: a mapped port and an observed one.
+/// Maximum number of candidate ports per IP address: one from port mapping and one that a relay observed.
 const CANDIDATES_PER_HOST_MAX: usize = 2;
 
 /// Per-route rate limit for incoming probes: burst size and refill window.
 const PROBES_MAX: u32 = 128;
 const PROBES_WINDOW: Duration = Duration::from_secs(4);
 
-/// Maximum relay sessions through which a peer may send at once (a guess: enough for all relays of both
-/// sides).
+/// Maximum number of relay sessions through which one peer may send at once (a guess: enough for all relays
+/// of both sides).
 const LEGS_MAX: usize = 6;
 
 const fn ms(count: u64) -> Duration {
@@ -53,7 +53,7 @@ pub(crate) struct Leg {
     pub(crate) observed: SocketAddr,
 }
 
-/// Identifies a leg by this node's session and the peer's.
+/// Identifies a relay path by this node's session id and the peer's session id at that relay.
 pub(crate) type LegId = (u64, SessionId);
 
 impl Leg {
@@ -66,7 +66,7 @@ pub(crate) struct Route {
     peer: NodeId,
     tunnel: Tunnel,
     state: Mutex<State>,
-    /// Signals each offer or answer of the peer.
+    /// Signals that a path offer or answer has arrived from the peer.
     offer_signal: watch::Sender<()>,
     opened: Instant,
 }
@@ -79,7 +79,8 @@ struct State {
     asked: Vec<u64>,
     candidates: Vec<SocketAddr>,
     probes: TokenBucket,
-    /// Time of the peer's last offer or answer, or of this node's last offer for a dial.
+    /// Start of the idle timer: when the peer last sent an offer or answer, or this node last sent an offer
+    /// in order to dial.
     touched: Instant,
 }
 
@@ -145,7 +146,8 @@ impl Route {
         self.idle_for() >= IDLE_MAX
     }
 
-    /// Builds an offer to the peer, or an answer if `answering` names the peer's offering session.
+    /// Builds a path offer for the peer. To answer the peer's offer instead, pass the session that it came
+    /// from as `answering`.
     pub(crate) fn offer(&self, answering: Option<SessionId>, candidates: Vec<SocketAddr>) -> RelayFrame {
         RelayFrame::Offer(PathOffer {
             node: self.peer,
@@ -157,7 +159,8 @@ impl Route {
         })
     }
 
-    /// Handles the peer's offer or answer. Returns the evicted leg, if any.
+    /// Handles the peer's path offer or answer, which arrived through `leg`. Returns the relay path that was
+    /// evicted to make room, if any.
     pub(crate) fn handle_offer(&self, leg: Leg, offer: &PathOffer) -> Option<LegId> {
         let mut state = lock(&self.state);
         state.punch.set_peer_key(offer.probe_key);
@@ -188,7 +191,7 @@ impl Route {
         evicted
     }
 
-    /// Handles a relayed datagram. Replies use the same leg.
+    /// Handles a datagram that arrived through a relay. Replies go through the same relay.
     pub(crate) async fn handle_packet(&self, leg: LegId, datagram: Bytes) {
         self.prefer(leg);
         self.tunnel.receive(datagram).await;
@@ -204,7 +207,7 @@ impl Route {
         }
     }
 
-    /// Removes a leg whose remote session has ended.
+    /// Removes a relay path after the peer's session at that relay has ended.
     pub(crate) fn remove_leg(&self, leg: LegId) {
         let legs = &mut lock(&self.state).legs;
         legs.retain(|other| other.id() != leg);
@@ -246,7 +249,8 @@ impl Route {
         }
     }
 
-    /// Sends probes after each offer, and calls `offer` when a new one is due. Returns when the route is idle.
+    /// Runs hole punching for this route: sends probes after each path offer, and calls `offer` when it is
+    /// time to send a new one. Returns when the route is idle.
     pub(crate) async fn maintain(
         &self,
         offer_signal: &mut watch::Receiver<()>,

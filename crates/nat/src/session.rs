@@ -21,7 +21,8 @@ const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A session with a relay, made by [`Traversal::open_session`](crate::Traversal::open_session).
 ///
-/// Cheap to clone. It ends with its last handle, and every path that uses it holds one.
+/// Cheap to clone. The session ends when its last handle is dropped. Every path through the relay holds a
+/// handle.
 #[derive(Debug, Clone)]
 pub struct RelaySession {
     inner: Arc<Inner>,
@@ -147,7 +148,8 @@ impl RelaySession {
         self.inner.connection.close(CloseReason::Unused);
     }
 
-    /// Completes when the relay reports a change after this call, or the session is over.
+    /// Returns a future that completes when the session ends, or when the relay next reports a change of this
+    /// node's address or of its own reachability.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut welcome, connection) = (self.inner.welcome.subscribe(), self.inner.connection.clone());
         async move {
@@ -207,7 +209,8 @@ impl Drop for Inner {
 }
 
 impl SessionIo {
-    /// Serves the stream until the session ends. `deliver` gets offers, packets and notices.
+    /// Reads and writes the stream until the session ends. Passes every received frame except `Welcome` to
+    /// `deliver`.
     pub(crate) async fn run<F: Future<Output = ()>>(
         self,
         session: WeakRelaySession,

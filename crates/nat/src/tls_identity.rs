@@ -7,7 +7,8 @@ use peerchannel_security::X509File;
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
 
-/// The certificate and key of a [`WebSocketListener`](crate::WebSocketListener). Clients accept any, but a proxy may not.
+/// The TLS certificate and key of a [`WebSocketListener`](crate::WebSocketListener). Clients accept any
+/// certificate, but a proxy may verify it.
 #[derive(Clone)]
 pub struct TlsIdentity(pub(crate) Arc<ServerConfig>);
 

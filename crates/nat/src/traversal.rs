@@ -23,8 +23,8 @@ use crate::route::{Leg, LegId, Route};
 use crate::session::{RelaySession, SessionError, WeakRelaySession};
 use crate::websocket::WebSocketLink;
 
-/// Maximum number of routes opened by peers, equal to a node's connection limit. One subnet may use half of
-/// the slots not used by other subnets.
+/// Maximum number of routes opened by peers, equal to a node's connection limit. One subnet may use at most
+/// half of the slots that other subnets leave free.
 const ROUTES_MAX: usize = 1024;
 
 /// Per-subnet rate limit for answering offers: burst size and refill window.
@@ -36,7 +36,8 @@ const OFFERS_WINDOW: Duration = Duration::from_secs(8);
 const PROBES_MAX: u32 = 256;
 const PROBES_WINDOW: Duration = Duration::from_secs(16);
 
-/// Delays between the offers of one dial, in ms. The peer may be about to connect to the relay.
+/// Delays in ms between the repeated path offers of one dial. Offers are repeated because the peer may not
+/// have connected to the relay yet.
 const OFFER_DELAYS_MS: [u64; 10] = [250, 250, 250, 250, 500, 500, 500, 500, 1000, 1000];
 
 /// Reaches peers through relays and moves the connections to direct paths.
@@ -47,7 +48,7 @@ pub struct Traversal {
     shared: Arc<Shared>,
 }
 
-/// A peer that answered through a relay.
+/// A relayed path to a peer that has answered a path offer and can now be dialed.
 pub struct PeerPath {
     route: Arc<Route>,
     endpoint: Endpoint,
@@ -108,8 +109,8 @@ impl Traversal {
         Self { shared }
     }
 
-    /// Sets the addresses that peers should probe, best first. Relays add the one that they observe.
-    /// A change makes every route look for a path again.
+    /// Sets the addresses that peers should probe, best first. Each relay adds the address at which it
+    /// observes this node. A change restarts the search for a direct path on every route.
     pub fn set_candidates(&self, candidates: &[SocketAddr]) {
         let candidates = &candidates[..candidates.len().min(NODE_ADDRESSES_MAX)];
         let mut table = lock(&self.shared.table);
@@ -125,8 +126,9 @@ impl Traversal {
         }
     }
 
-    /// Opens a session on a stream to a relay. The stream's connection must belong to this endpoint and carry
-    /// nothing else. `websocket` stays open as long as the session. Dropping the future opens nothing.
+    /// Opens a session on a stream to a relay. The stream's connection must belong to this endpoint and must
+    /// not be used for anything else. The session keeps `websocket` open until it ends. Dropping the future
+    /// opens nothing.
     ///
     /// # Errors
     /// [`SessionError`].
@@ -259,7 +261,8 @@ impl Shared {
         is_expired
     }
 
-    /// Repeats a route's offer through the relays that it used, and through this node's own.
+    /// Resends a route's path offer through the relays that the route uses, and through those at which this
+    /// node accepts offers.
     fn offer_again(&self, route: &Route) {
         let own: Vec<_> = lock(&self.table).sessions.iter().filter_map(WeakRelaySession::upgrade).collect();
         let mut sessions: Vec<_> = route.legs().into_iter().map(|leg| leg.session).collect();

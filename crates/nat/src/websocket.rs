@@ -27,11 +27,12 @@ use crate::framed::QUEUED_MAX;
 /// The path of the upgrade request, for reverse proxies to route by.
 const PATH: &str = "/peerchannel";
 
-/// Idle timeout of a socket. Any QUIC connection on it has timed out by then.
+/// Idle timeout of a WebSocket. It is longer than the idle timeout of any QUIC connection inside it.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
-/// Pings after which a socket is closed. The library queues a pong for each, whether or not the peer reads.
-/// A proxy that pings every 30 s causes a reconnect after eight hours.
+/// Maximum number of pings before a socket is closed. This bounds memory, because the WebSocket library
+/// queues a pong for each ping even if the peer never reads. A proxy that pings every 30 s causes a reconnect
+/// after eight hours.
 const PINGS_MAX: usize = 1024;
 
 fn limits() -> Limits {
@@ -46,7 +47,7 @@ fn tune(socket: &TcpStream) {
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(32 * 1024);
 }
 
-/// Routes a tunnel to a queue, which [`pump`] drains.
+/// Redirects a tunnel's outgoing datagrams into a queue, and returns the queue's receiver for [`pump`].
 fn attach(tunnel: &Tunnel, peer: SocketAddr) -> mpsc::Receiver<Bytes> {
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
     tunnel.use_relay(peer, peer, move |datagram| drop(queue.try_send(Bytes::copy_from_slice(datagram))));

@@ -35,7 +35,7 @@ pub(crate) enum Directory {
 pub(crate) enum Workers {
     /// The thread that owns the store.
     Thread(std::thread::JoinHandle<()>),
-    /// The tasks of the connections to the database.
+    /// The tasks that drive the database connections.
     #[cfg(feature = "postgres")]
     Tasks(task::JoinSet<()>),
 }

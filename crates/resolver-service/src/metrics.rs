@@ -31,7 +31,7 @@ pub struct Metrics {
     pub resolves: u64,
     /// Requests for the settings.
     pub settings: u64,
-    /// Requests refused by a quota on registrations, or since the mesh is not served.
+    /// Requests refused because a registration quota was reached or the directory does not serve the mesh.
     pub quota_refusals: u64,
     /// Requests refused by the per-client rate limit.
     pub throttled: u64,

@@ -54,7 +54,7 @@ pub(crate) use database::Database;
 #[derive(Clone)]
 pub struct PostgresStore {
     options: Options,
-    /// Replaces `sslrootcert`, and makes TLS mandatory.
+    /// The trusted CAs, if configured separately. They replace `sslrootcert` and make TLS mandatory.
     authority: Option<Arc<Roots>>,
     /// The database name and hosts, for display. Contains no secrets.
     place: String,
@@ -85,9 +85,11 @@ impl PostgresStore {
         self
     }
 
-    /// Requires TLS, with a server certificate that matches the host name and is either in `file` (PEM or
-    /// DER) or issued by a CA in it. Overrides `sslrootcert` and any `sslmode` except `verify-ca`, which
-    /// skips the name check.
+    /// Requires TLS and sets the trusted certificates from `file` (PEM or DER). The server's certificate must
+    /// be in the file or be issued by a CA in it, and must match the host name.
+    ///
+    /// Overrides `sslrootcert` and `sslmode`. The exception is `sslmode=verify-ca`, which still skips the
+    /// host name check.
     ///
     /// # Errors
     /// [`StoreError::Io`] and [`StoreError::Authority`] name the file.

@@ -36,8 +36,8 @@ pub struct RegistryConfig {
     /// Lifetime of a registration without a refresh; clients refresh halfway through. Clamped to between 1 s
     /// and 24 h. Default: 10 min (Peer Channel's value).
     pub lifetime: Duration,
-    /// Maximum registrations per client, which has one per mesh. Default: 64 (a guess: ten times a heavy
-    /// user's).
+    /// Maximum number of registrations per client. A client needs one for each mesh. Default: 64 (a guess:
+    /// ten times what a heavy user needs).
     pub client_registrations_max: usize,
     /// Maximum registrations per mesh. Default: 100 000, ten times the size of a node's member table and
     /// enough to join any mesh.
@@ -111,9 +111,10 @@ pub struct Registry {
     config: RegistryConfig,
     // Clients choose the mesh keys, so the maps need a randomly seeded hasher.
     meshes: HashMap<MeshKey, Mesh>,
-    /// Registrations per client. Invariant: no zeros; sums up to `count`.
+    /// Number of registrations of each client. Invariant: no value is zero, and the values add up to `count`.
     clients: HashMap<NodeId, usize>,
-    /// Invariant: exactly one entry per registration, with its `expires`.
+    /// The registrations ordered by expiry. Invariant: exactly one entry per registration, with its
+    /// `expires`.
     expiries: BTreeSet<(Instant, MeshKey, NodeId)>,
     count: usize,
 }

@@ -18,7 +18,8 @@ const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Relaying {
     relay: Relay,
     meshes: Option<Arc<BTreeSet<MeshKey>>>,
-    /// Twice the relay's client limit, to allow for clients that have not opened their stream yet.
+    /// Maximum number of relay connections. It is twice the relay's client limit, to allow for clients that
+    /// have not opened their stream yet.
     connections_max: usize,
     sessions: JoinSet<()>,
     _echo: EchoService,

@@ -210,7 +210,8 @@ impl Server {
     }
 
     /// Listens for TLS WebSockets on a TCP address, for clients whose network blocks UDP. Returns the bound
-    /// address. Clients try port 443 and the number of the UDP port. Cancel safe.
+    /// address. Clients try TCP port 443 and the TCP port with the same number as the server's UDP port.
+    /// Cancel safe.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.

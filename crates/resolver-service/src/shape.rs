@@ -63,7 +63,7 @@ impl MeshShaper for RandomShape {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NearFirstShape;
 
-/// Number of members sampled to find nearby peers. The nearest in a sample of this size are within the
+/// Number of members sampled to find nearby peers. With this sample size, the chosen peers are among the
 /// nearest 5 % of the mesh.
 const SAMPLE_SIZE: usize = 160;
 

@@ -13,20 +13,20 @@ use crate::composite::late::Late;
 use crate::ended::without_result;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 
-/// Timeout for one inner resolver. Longer than the directory client's 5 s timeout, so that its error is
-/// reported, and short enough for an interactive join.
+/// Timeout for one inner resolver. It exceeds the directory client's 5 s timeout, so that the client can
+/// report its own error, and is short enough for an interactive join.
 const PART_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How long to wait for the remaining resolvers after one has found a node. Covers both a LAN and a directory
 /// on another continent.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// Initial delay before retrying a resolver that found no nodes while others are still pending. Doubles each
-/// time. Nodes that start together become visible a moment later.
+/// Initial delay before retrying a resolver that found no nodes while other resolvers are still pending. It
+/// doubles with each retry. Retrying helps when nodes start together and have not yet registered.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Lease reported when only some resolvers could register. The refresh at half the lease retries the others
-/// after 30 s, the retry interval of an isolated node.
+/// Lease to report when registration failed with some of the resolvers. The caller refreshes after half of
+/// the lease, so the failed ones are retried after 30 s. That matches the retry interval of an isolated node.
 const RETRY_LEASE: Duration = Duration::from_secs(60);
 
 /// Queries several resolvers concurrently and merges their results.
@@ -67,7 +67,7 @@ impl CompositeResolver {
         Self { parts: parts.into_iter().collect(), late: Arc::default() }
     }
 
-    /// Returns the inner resolvers, for `doctor`.
+    /// Returns the inner resolvers, for diagnostics such as the `doctor` command.
     #[must_use]
     pub fn parts(&self) -> &[Arc<dyn Resolver>] {
         &self.parts
@@ -237,7 +237,7 @@ impl Resolver for CompositeResolver {
     }
 }
 
-/// Logs the errors of inner resolvers and retains the one with the lowest index.
+/// Collects the errors of inner resolvers. Logs each one, and keeps that of the first resolver in the list.
 #[derive(Default)]
 struct Failures {
     first: Option<(usize, ResolverError)>,
@@ -252,7 +252,7 @@ impl Failures {
         }
     }
 
-    /// Records a local error with the lowest priority, so that any resolver's error is reported instead.
+    /// Records an error of the composite itself. It is reported only if no inner resolver has an error.
     fn add_last(&mut self, error: ResolverError) {
         self.first.get_or_insert((usize::MAX, error));
     }

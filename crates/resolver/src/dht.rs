@@ -38,10 +38,11 @@ const SEARCH_TIME: Duration = Duration::from_secs(5);
 /// from all over the world.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// Timeout for reading a slot's versions before writing it.
+/// Timeout for reading a slot (a mutable DHT item that lists nodes) before writing to it.
 const READ_TIME: Duration = Duration::from_secs(4);
 
-/// Maximum number of versions read per slot. Each of its twenty replicas returns one.
+/// Maximum number of versions to read of one slot (a mutable DHT item). Each of the slot's twenty replicas
+/// returns one version.
 const VERSIONS_MAX: usize = 32;
 
 /// Maximum write attempts per call when other nodes write the same slot concurrently.
@@ -50,22 +51,22 @@ const ATTEMPTS_MAX: u8 = 4;
 /// Range of the random delay between attempts, in ms, so that conflicting writers do not collide again.
 const RETRY_DELAY_MS: std::ops::Range<u64> = 50..500;
 
-/// Maximum addresses per node in a slot. More would leave space for fewer nodes.
+/// Maximum number of addresses in a node's DHT entry. With more, fewer nodes would fit into one DHT item.
 const ADDRESSES_MAX: usize = 4;
 
 /// Number of DHT nodes asked for the public address: enough to detect one wrong answer.
 const OBSERVERS_MAX: usize = 3;
 
-/// Lease after a write. The refresh half a minute later checks whether a concurrent write dropped this node's
-/// entry.
+/// Lease to report after writing this node's DHT entry. It is short, so that the refresh half a minute later
+/// detects whether a concurrent write dropped the entry.
 const YOUNG_LEASE: Duration = Duration::from_secs(60);
 
-/// Lease once the entry is confirmed in its slot. Half of it bounds how long newcomers can displace a
-/// long-lived node.
+/// Lease to report once this node's DHT entry is confirmed. The node refreshes after half of the lease, so an
+/// entry that newer nodes have displaced is restored within that time.
 const SETTLED_LEASE: Duration = Duration::from_secs(6 * 60);
 
-/// Number of slots that a leaving node clears: the current one, and the one used before midnight or a
-/// password change.
+/// Number of slots (mutable DHT items) from which a leaving node removes its entry: the current slot and the
+/// previous one. A node's slot changes at midnight and when the password changes.
 const PLACEMENTS_MAX: usize = 2;
 
 /// Finds and announces nodes through the BitTorrent DHT.
@@ -99,7 +100,7 @@ pub struct DhtResolver {
     secret: Option<watch::Receiver<ResolverSecret>>,
     /// This process's own registrations, which are excluded from search results.
     registered: Mutex<BTreeMap<(MeshKey, NodeId), Registered>>,
-    /// The nodes that answered [`observe`](Self::observe) last.
+    /// The DHT nodes that answered the last call of [`observe`](Self::observe).
     observers: Mutex<Vec<SocketAddr>>,
 }
 
@@ -107,7 +108,7 @@ pub struct DhtResolver {
 struct Registered {
     /// Slots that may hold the node's entry, most recent first.
     placements: Vec<Placement>,
-    /// Number of consecutive registrations that found the entry missing.
+    /// Number of consecutive register or refresh calls that did not find this node's entry in the DHT.
     missing: u32,
 }
 
@@ -425,9 +426,9 @@ impl Registered {
         self.placements.truncate(PLACEMENTS_MAX);
     }
 
-    /// Returns the lease after a registration that found the entry in state `presence`. The lease doubles
-    /// while the entry keeps going missing, because nodes displace each other in a mesh that is larger than
-    /// its slots.
+    /// Returns the lease to report, given the state in which the node's entry was found. The lease doubles
+    /// each time that the entry is missing again. This limits rewrites in a large mesh, whose nodes do not
+    /// all fit into the DHT items and keep displacing each other.
     fn lease_after(&mut self, presence: Presence) -> Lease {
         let missing = std::mem::take(&mut self.missing);
         Lease::of(match presence {

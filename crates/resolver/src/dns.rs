@@ -30,7 +30,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// does not hold up the others.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Maximum queries that may outlive their callers. More than a node's lookups ever overlap.
+/// Maximum number of queries that keep running after their callers have stopped waiting. A node never has
+/// this many concurrent lookups.
 const DETACHED_MAX: usize = 8;
 
 /// Finds the nodes listed under a DNS name, regardless of the mesh. Announces nothing.
@@ -62,7 +63,7 @@ const DETACHED_MAX: usize = 8;
 #[derive(Debug)]
 pub struct DnsResolver {
     name: DnsName,
-    /// Created by the first call, since `new` is `const`.
+    /// The resolver's state. The first call creates it, because `new` is `const` and cannot.
     state: Mutex<Option<State>>,
 }
 
@@ -125,7 +126,8 @@ impl Resolver for DnsResolver {
     }
 }
 
-/// Waits for an answer that is within its TTL, or that came too late for its caller and is unused.
+/// Waits for a usable cached answer. An answer is usable within its TTL. One that arrived after its caller
+/// stopped waiting is also usable once, regardless of its TTL.
 async fn cached_answer(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
     let mut changes = latest.subscribe();
     loop {

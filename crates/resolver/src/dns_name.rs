@@ -42,8 +42,8 @@ impl DnsName {
         &self.name
     }
 
-    /// Returns the port shared by all nodes, in which case the name's own addresses are used. Without a port,
-    /// hosts and ports come from the [service](Self::service) records.
+    /// Returns the port of all nodes, if one was given. With a port, each A or AAAA record of the name is a
+    /// node. Without one, hosts and ports come from the [service](Self::service) records.
     #[must_use]
     pub const fn port(&self) -> Option<u16> {
         self.port

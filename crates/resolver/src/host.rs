@@ -17,14 +17,14 @@ const HOST_NAME_MAX: usize = 253;
 /// cluster behind one name; more would be dialed sequentially anyway.
 pub(crate) const HOST_ADDRESSES_MAX: usize = 16;
 
-/// Timeout for one lookup. Allows one try of a stub resolver with its usual 5 s; two would be too slow for a
-/// join.
+/// Timeout for one host name lookup. It allows for one attempt of the system resolver, which usually takes up
+/// to 5 s. Waiting for a second attempt would delay a join too much.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An IP address or host name, with a port.
 ///
-/// A name is resolved on every use, since its addresses may change. Only an answer that arrived too late for
-/// its caller is cached, for a minute.
+/// A name is resolved on every use, since its addresses may change. As an exception, an answer that arrives
+/// after its caller has stopped waiting is cached for a minute.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort(Host);
 

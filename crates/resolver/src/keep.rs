@@ -10,13 +10,14 @@ use tokio::time::{sleep_until, timeout};
 use crate::registrar::{Registrar, RegistrarStep};
 use crate::resolver::{BoxFuture, Lease, Registration, Resolver, ResolverError};
 
-/// Timeout for one resolver call. Above the composite resolver's 6 s, so that its errors are reported.
+/// Timeout for one resolver call. It exceeds the composite resolver's 6 s timeout, so that the composite can
+/// report its own error.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for unregistering, so that a node can leave within 2 s.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The node state that its registrations track.
+/// The state of a node that its registrations must reflect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Announcement {
     /// The node's current dialable addresses.
@@ -29,9 +30,9 @@ pub struct Announcement {
 /// Keeps a node registered until the sender of `announced` is dropped, then unregisters it (within 1.5 s) and
 /// returns.
 ///
-/// The addresses in `registration` apply initially, and each change is sent to the resolver. A change of
-/// `wakes` runs the scheduled step immediately. `report` is called with the outcome of every step, for events
-/// and logs.
+/// The node is first registered with the addresses in `registration`, and again whenever the addresses in
+/// `announced` change. When `wakes` changes, the next scheduled resolver call is made immediately. `report`
+/// receives the outcome of every call, for events and logs.
 ///
 /// # Cancellation
 /// Dropping the future stops immediately; the registration then expires with its lease.

@@ -35,15 +35,15 @@ const SERVICE_TYPE: &str = "_peerchannel._udp.local.";
 /// itself (measured over a veth pair: 0.9 s).
 const FIRST_ANSWER: Duration = Duration::from_millis(1500);
 
-/// How long after the last query to wait for more answers once a node is found: twice the random response
-/// delay (RFC 6762 section 6).
+/// How long to wait for more answers once a node is found, measured from the last query. This is twice the
+/// random delay of an mDNS response (RFC 6762 section 6).
 const MORE_ANSWERS: Duration = Duration::from_millis(250);
 
 /// Timeout for sending the mDNS goodbye, a single packet sent by the daemon's thread.
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum registrations per resolver: the meshes of one process, times a few identities. Each needs an mDNS
-/// name that is defended on the network.
+/// Maximum number of registrations per resolver: enough for all meshes of a process with a few identities.
+/// Each registration has an mDNS name that the responder must defend on the network.
 const REGISTRATIONS_MAX: usize = 256;
 
 /// Options for mDNS discovery.
@@ -56,9 +56,9 @@ pub struct LanOptions {
     pub interfaces: Vec<String>,
     /// The UDP port. Default: 5353 (RFC 6762), shared with other responders of the machine.
     pub port: u16,
-    /// The address on which registered nodes listen. If set, each interface announces its own addresses with
-    /// that port, regardless of the registration. Default: `None`, which announces only the registration's
-    /// addresses.
+    /// The address on which registered nodes listen. If set, each interface announces its own IP addresses
+    /// with this port, instead of the registration's addresses. Default: `None`, which announces only the
+    /// registration's addresses.
     pub listening: Option<SocketAddr>,
 }
 
@@ -108,7 +108,7 @@ impl LanResolver {
         Self { options, daemon: Mutex::new(None) }
     }
 
-    /// Runs `act` with the daemon, which is started if there is none. Never awaits inside.
+    /// Runs `act` synchronously with the mDNS daemon, starting the daemon if needed.
     fn with_daemon<T>(
         &self,
         act: impl FnOnce(&Daemon) -> Result<T, ResolverError>,

@@ -25,8 +25,8 @@ use crate::resolver::{Lease, Registration, ResolverError};
 /// Initial backoff after a failure. Doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum backoff: half of the shortest typical lease (a guess), and long enough not to overload a
-/// recovering directory.
+/// Maximum backoff after failures. It is half of the shortest typical lease (a guess), and long enough not to
+/// overload a recovering directory.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Shortest time between two refreshes, whatever lease a directory grants.
@@ -88,7 +88,7 @@ pub struct Registrar {
 enum State {
     Due(RegistrarStep, Instant),
     Running(RegistrarStep),
-    /// Nothing to do until the addresses change: a permanent lease, or no address at all.
+    /// No call is due until the addresses change, because the lease is permanent or the node has no address.
     Idle,
 }
 

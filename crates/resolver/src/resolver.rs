@@ -126,9 +126,9 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
         true
     }
 
-    /// Returns whether a first answer is often incomplete, for example because each node responds for itself.
-    /// Nodes that join simultaneously then resolve again before assuming that they are the whole mesh.
-    /// Default: `false`.
+    /// Returns whether this resolver's first answer is often incomplete, for example because each node
+    /// responds for itself. If so, nodes that join simultaneously resolve again before they conclude that
+    /// they have found the whole mesh. Default: `false`.
     fn answers_in_parts(&self) -> bool {
         false
     }

@@ -106,8 +106,9 @@ impl ServiceResolver {
         self
     }
 
-    /// Returns a receiver for the node key of the directory that last proved its
-    /// [name](crate::DirectoryProof::Name). The key can authenticate other connections to the service.
+    /// Returns a receiver for the node key of the directory that was last authenticated by the
+    /// [name](crate::DirectoryProof::Name) in its certificate. Callers can use the key to authenticate other
+    /// connections to that directory.
     #[must_use]
     pub fn proven_key(&self) -> watch::Receiver<Option<NodeId>> {
         self.setup.proven_key.subscribe()

@@ -16,7 +16,8 @@ const ADDRESSES_MAX: usize = 64;
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
                      dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none";
 
-/// Minimum length of text that counts as a mistyped node key rather than a certificate name.
+/// Minimum length at which mostly hexadecimal text is reported as a mistyped node key instead of being parsed
+/// as a certificate name.
 const KEY_DIGITS_MIN: usize = 32;
 
 /// Maximum non-hex characters in text that still counts as a mistyped node key.

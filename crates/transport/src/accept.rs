@@ -14,13 +14,14 @@ use crate::connection::Connection;
 use crate::endpoint::EndpointShared;
 use crate::quic;
 
-/// Per-network handshake rate limit: burst size and rate per second. The rate costs about an eighth of a core
-/// (measured: 0.4 ms each). A guess: a building whose machines start together connects in a moment.
+/// Rate limit for incoming handshakes from one subnet: burst size and rate per second. At this rate,
+/// handshakes use about an eighth of a core (measured: 0.4 ms each). The burst size is a guess, meant to let
+/// all machines in a building connect promptly when they start together.
 const BURST: u32 = 512;
 const PER_SECOND: u32 = 256;
 
-/// Accepts connections until the endpoint closes. At most `handshakes_max` are handshaking or waiting to be
-/// accepted.
+/// Accepts connections until the endpoint closes. At most `handshakes_max` connections are in their handshake
+/// or waiting for the application to accept them.
 pub(crate) async fn run(endpoint: Arc<EndpointShared>, ready: mpsc::Sender<Connection>) {
     let mut handshakes = JoinSet::new();
     let handshakes_max = endpoint.config.handshakes_max;

@@ -1,4 +1,4 @@
-//! A control stream that carries an application's bytes instead of a link.
+//! An application byte stream, carried by a control stream that is not used as a link.
 
 use std::io;
 use std::pin::Pin;

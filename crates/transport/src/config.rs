@@ -30,8 +30,8 @@ pub struct EndpointConfig {
     pub other_protocols: Vec<Vec<u8>>,
     /// The congestion control algorithm. Default: [`CongestionControl::LossTolerant`].
     pub congestion_control: CongestionControl,
-    /// Keep-alive interval of an idle connection. The dialer's is a tenth shorter, so that the other side
-    /// only needs to acknowledge. Default 3 s (docs/protocol.md section 1).
+    /// Keep-alive interval of an idle connection. The dialing side uses an interval that is 10 % shorter, so
+    /// that the accepting side only needs to send acknowledgements. Default 3 s (docs/protocol.md section 1).
     pub keep_alive: Duration,
     /// Time without a response after which a connection is lost. Default 6.3 s (docs/protocol.md section 1).
     ///
@@ -51,13 +51,15 @@ pub struct EndpointConfig {
     pub handshakes_max: usize,
     /// Receive window of one stream, in bytes. Default 1 MiB: 80 Mbit/s at 100 ms.
     pub stream_window: u32,
-    /// Replaces `stream_window`, if it is larger, on connections to public addresses. Default 4 MiB:
-    /// twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
+    /// Receive window of one stream on connections to public addresses, in bytes. It applies only if it is
+    /// larger than `stream_window`. Default 4 MiB: twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
     pub wan_stream_window: u32,
-    /// Total bytes available for `wan_stream_window` windows. A connection reserves three, enough for one
-    /// link; each further link or byte stream on it adds its own. Once the budget is exhausted, new
-    /// connections get `stream_window`. Default 256 MiB: 21 connections. Memory is only used while a reader
-    /// is behind.
+    /// Total bytes that the endpoint may grant as `wan_stream_window` receive windows. Each connection
+    /// reserves three windows, enough for one link. Further links and byte streams on that connection add
+    /// their own windows.
+    ///
+    /// Once the budget is exhausted, new connections get `stream_window`. Default 256 MiB, which is enough
+    /// for 21 connections. Memory is only used while a reader is behind.
     pub wan_window_budget: usize,
     /// Receive window of a connection without links, in bytes. Bounds the memory that any peer can occupy
     /// before a link is up. Each established link adds three stream windows, so that an unread lane cannot
@@ -67,11 +69,11 @@ pub struct EndpointConfig {
     /// applies. Default two stream windows plus 256 KiB, which leaves capacity for control when both data
     /// lanes are full.
     pub send_window: u64,
-    /// Most control streams a peer may hold open at a time on one connection, which is the
-    /// number of meshes shared with it. Default 32 (docs/protocol.md section 1: few streams).
+    /// Maximum number of control streams that a peer may have open on one connection. Each mesh shared with
+    /// the peer uses one. Default 32 (docs/protocol.md section 1: few streams).
     pub control_streams_max: u32,
-    /// Most data lanes a peer may hold open at a time on one connection; two per link.
-    /// Default 64, twice the control streams.
+    /// Maximum number of data lanes that a peer may have open on one connection. Each link uses two. Default
+    /// 64, twice the number of control streams.
     pub data_lanes_max: u32,
     /// Size of the datagram buffer in each direction, in bytes. Default 64 KiB, since stale volatile messages
     /// are worthless (docs/protocol.md section 1).
@@ -82,8 +84,8 @@ pub struct EndpointConfig {
     /// Capacity of a link's outgoing queues, in bytes. The interactive queue grows on fast links. Default:
     /// [`LaneLimits::QUEUES`].
     pub queues: LaneLimits,
-    /// Bytes of received frames per lane that the driver may hold through
-    /// [`InFlight`](crate::InFlight) before the link stops reading that lane. Default:
+    /// Per-lane limit on the bytes of received frames that the caller has not yet released by dropping their
+    /// [`InFlight`](crate::InFlight) permits. At the limit, the link stops reading that lane. Default:
     /// [`LaneLimits::IN_FLIGHT`].
     pub in_flight: LaneLimits,
     /// Timeout for [`Link::finish`](crate::Link::finish), and the longest time that a link's final frame

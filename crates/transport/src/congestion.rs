@@ -12,10 +12,12 @@ use std::time::Instant;
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// A smoothed RTT that exceeds the minimum by this fraction of it means that a queue has built up.
+/// Threshold for detecting queueing delay. A queue has built up if the smoothed RTT exceeds
+/// `min_rtt + min_rtt / QUEUE_DIVISOR`.
 const QUEUE_DIVISOR: u32 = 4;
 
-/// A loss rate above this is congestion even without delay, as at a policer or a shallow buffer.
+/// Loss rate above which loss counts as congestion even without queueing delay. Traffic policers and shallow
+/// buffers cause such loss.
 const LOSS_RATE_MAX: f64 = 0.05;
 
 /// The loss rate is a moving average over about this many bytes: 200 packets.
@@ -113,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether a loss shrinks the window.
+    /// Returns whether a loss under these conditions shrinks the congestion window.
     fn backs_off(is_queueing: bool, is_persistent: bool, lost_bytes: u64) -> bool {
         let start = Instant::now();
         let cubic = Arc::new(CubicConfig::default()).build(start, 1200);

@@ -137,16 +137,20 @@ impl Connection {
         self.inner.quic.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
     }
 
-    /// Limits written but unacknowledged bytes to twice the present congestion window. For a connection
-    /// without links that carries other connections' packets, which should be dropped rather than queued.
+    /// Limits the bytes that are written but not yet acknowledged to twice the current congestion window.
     /// Call it before each write.
+    ///
+    /// This is meant for a connection that has no links and carries other connections' packets, which should
+    /// be dropped rather than queued.
     pub fn limit_backlog(&self) {
         let quic = &self.inner.quic;
         quic.set_send_window(quic.stats().path.cwnd.saturating_mul(2).max(BACKLOG_MIN));
     }
 
-    /// Returns the local IP address of an accepted connection, which breaks if that address disappears.
-    /// Returns `None` for a dialed connection: the system picks the source address per packet, so it survives
+    /// Returns the local IP address of an accepted connection. Such a connection breaks if the host loses
+    /// that address.
+    ///
+    /// Returns `None` for a dialed connection. The system picks its source address per packet, so it survives
     /// address changes (QUIC migration).
     #[must_use]
     pub fn local_ip(&self) -> Option<IpAddr> {

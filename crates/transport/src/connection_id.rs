@@ -5,12 +5,13 @@
 
 use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
 
-/// Length of the random part, in bytes. Gives 16 million ids, of which each of at most 1024 connections uses
-/// four or five. A colliding id is generated again.
+/// Length of a connection id's random part, in bytes. This gives 16 million ids for at most 1024 connections,
+/// which use four or five ids each. After a collision, a new id is generated.
 const NUMBER: usize = 3;
 
-/// Length of the keyed checksum, in bytes. One foreign packet in 65,536 passes it, is mistaken for one from
-/// before a restart, and gets a stateless reset.
+/// Length of a connection id's keyed checksum, in bytes. One unrelated packet in 65,536 passes the check by
+/// chance. The endpoint takes it for a packet of a connection from before a restart, and answers with a
+/// stateless reset.
 const CHECK: usize = 2;
 
 /// Generates connection ids that the same identity can validate after a restart.

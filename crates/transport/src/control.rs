@@ -1,4 +1,5 @@
-//! A control stream before it is a link: admission and the first frames, one at a time.
+//! A control stream before it becomes a link. It carries the admission handshake and the first frames, one at
+//! a time.
 
 use bytes::Bytes;
 use peerchannel_wire::limits::ADMISSION_FRAME_MAX;

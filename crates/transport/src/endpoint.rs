@@ -1,4 +1,5 @@
-//! One UDP port: dials and accepts connections, many meshes over each.
+//! The QUIC endpoint, which dials and accepts connections on one UDP port. Several meshes can share a
+//! connection.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

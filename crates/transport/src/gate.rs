@@ -25,16 +25,18 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::time::Instant;
 
-/// Maximum time since the last socket poll for which connections may still run. A backlog this short is
-/// harmless, since keep-alives come every 3 s and the idle timeout is twice that. A longer stall closes the
-/// gate.
+/// How recently the socket must have been polled for connection tasks to run. After a longer gap, they are
+/// paused until the socket is drained. A shorter gap cannot cause an idle timeout, since keep-alives come
+/// every 3 s and the timeout is twice that.
 const RECENT: Duration = Duration::from_millis(500);
 
-/// Maximum time that the gate stays closed, for example when datagrams arrive faster than they are read (a
-/// guess: draining a 2 MiB socket buffer takes about 10 ms).
+/// Maximum time for which connection tasks are paused while the socket is drained. The limit matters when
+/// datagrams arrive faster than the endpoint reads them (a guess: draining a 2 MiB socket buffer takes about
+/// 10 ms).
 const CLOSED_MAX: Duration = Duration::from_millis(250);
 
-/// Controls whether connection tasks may run.
+/// Pauses connection tasks after the process resumes, until the socket has been drained. Tasks run only while
+/// the gate is open.
 #[derive(Debug)]
 pub(crate) struct Gate {
     state: Mutex<State>,
@@ -68,7 +70,8 @@ impl Gate {
         Arc::new(Self { state: Mutex::new(state) })
     }
 
-    /// Opens the gate permanently and drops the probe socket, once the socket is no longer read.
+    /// Lets connection tasks run from now on, and drops the duplicate socket handle. Called when the endpoint
+    /// stops reading the socket.
     pub(crate) fn end(&self) {
         let mut state = self.state();
         state.ended = true;
@@ -103,7 +106,7 @@ impl Gate {
         false
     }
 
-    /// Records that the socket is about to be read. Returns whether the gate is closed.
+    /// Records that the endpoint is about to read the socket. Returns whether connection tasks are paused.
     fn reads(&self, now: Instant, reader: &Waker) -> bool {
         let mut state = self.state();
         if state.ended {
@@ -124,8 +127,9 @@ impl Gate {
         state.closed_since.is_some()
     }
 
-    /// Opens the gate after the socket returned `Pending`, unless datagrams are still queued. An OS socket
-    /// can return `Pending` before tokio has processed its readiness events, and then wakes the reader later.
+    /// Resumes connection tasks after the socket returned `Pending`, unless datagrams are still queued. An OS
+    /// socket can return `Pending` with datagrams queued if tokio has not yet processed its readiness events.
+    /// tokio then wakes the reading task later.
     fn read_all(&self) {
         let state = self.state();
         if state.holds_datagrams() != Some(true) {
@@ -159,7 +163,7 @@ impl State {
     }
 }
 
-/// A quinn runtime that runs on tokio and gates every connection task.
+/// A quinn runtime on tokio that wraps every connection task, so that the `Gate` can pause it.
 #[derive(Debug)]
 pub(crate) struct GatedRuntime {
     gate: Arc<Gate>,
@@ -207,7 +211,7 @@ impl Drop for EndsGate {
     }
 }
 
-/// The task of a connection, which runs while the gate is open.
+/// A connection's task, which is polled only while the `Gate` is open.
 struct GatedConnection {
     connection: u64,
     gate: Arc<Gate>,

@@ -17,14 +17,15 @@ use crate::reason::CloseReason;
 /// Maximum chunks per read from QUIC. Each is about a packet, so this is some 90 KB.
 const READ_CHUNKS: usize = 64;
 
-/// Maximum chunks per read on a quiet lane, since initializing unused chunk slots costs time.
+/// Maximum number of chunks per read on a lane with little traffic. It is small, because initializing a large
+/// chunk array costs time.
 const READ_CHUNKS_QUIET: usize = 4;
 
 /// Overhead in bytes charged per frame, so that many tiny frames are bounded too.
 const FRAME_COST: usize = 64;
 
-/// A permit for received frames that the driver still holds. A lane stops reading while too many bytes are
-/// outstanding; dropping the permit releases them.
+/// A backpressure permit for received frames that the caller is still processing. A lane stops reading while
+/// its permits cover too many bytes. Dropping the permit releases its bytes.
 #[derive(Debug)]
 pub struct InFlight {
     _permit: Option<OwnedSemaphorePermit>,
@@ -94,7 +95,7 @@ impl InLane {
         self.over
     }
 
-    /// Stops the peer's sending.
+    /// Asks the peer to stop sending on this lane.
     pub(crate) fn stop(&mut self, reason: CloseReason) {
         let _ = self.stream.stop(reason.varint());
     }
@@ -169,7 +170,8 @@ impl InLane {
         }
     }
 
-    /// Returns as many ready frames as the budget allows, waiting until at least one fits.
+    /// Returns as many decoded frames as fit within the lane's limit on unprocessed bytes. Waits until at
+    /// least one fits.
     async fn take_ready_frames(&mut self) -> Step {
         let first = self.ready.front().map_or(0, |frame| self.cost(frame));
         // The semaphore is never closed.

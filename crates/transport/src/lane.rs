@@ -8,9 +8,9 @@ use peerchannel_wire::limits::{BULK_FRAME_MAX, CONTROL_FRAME_MAX, INTERACTIVE_FR
 pub enum Lane {
     /// Protocol messages between the two neighbors, on the bidirectional stream.
     Control,
-    /// Messages of ordinary size: a stream each way.
+    /// Messages of ordinary size, on one unidirectional stream in each direction.
     Interactive,
-    /// Large messages, which must not delay the others: a stream each way.
+    /// Large messages, which must not delay the others, on one unidirectional stream in each direction.
     Bulk,
 }
 
@@ -37,8 +37,8 @@ impl Lane {
         }
     }
 
-    /// Returns the factor by which the lane's queue may grow on a fast link. This is cheap for interactive
-    /// messages, which the mesh retains anyway for repair.
+    /// Returns the factor by which the lane's queue may grow on a fast link. Growth is cheap for the
+    /// interactive lane, because the mesh keeps those messages in memory anyway for retransmission.
     pub(crate) const fn queue_growth(self) -> usize {
         match self {
             Self::Interactive => 4,

@@ -63,7 +63,7 @@ pub enum EstablishError {
     /// The link is already established.
     #[error("link is already established")]
     Established,
-    /// Another link of this connection has the number: the peer chose it twice.
+    /// Another link on this connection already uses the link number, so the peer has assigned it twice.
     #[error("link number {} is in use on this connection", .0.0)]
     NumberInUse(LinkNumber),
     /// The link is closed or finishing.
@@ -93,7 +93,8 @@ pub enum DatagramError {
 }
 
 impl Link {
-    /// Returns the number of the link's control stream, which the Welcome should assign.
+    /// Returns the link number derived from the control stream. The accepting side should send this number in
+    /// its `Welcome` frame.
     #[must_use]
     pub fn number(&self) -> LinkNumber {
         self.inner.number
@@ -120,8 +121,10 @@ impl Link {
     }
 
     /// Opens this side's data lanes, and routes the peer's lanes and datagrams for `number` to this link.
-    /// Call it before sending a Welcome, or after receiving one, in which case the [reader](LinkReader::recv)
-    /// waits for the call. Never blocks.
+    /// Never blocks.
+    ///
+    /// The accepting side calls this before sending its `Welcome` frame, and the dialing side after receiving
+    /// it. On the dialing side, the [reader](LinkReader::recv) waits for this call.
     ///
     /// If the peer has already disconnected, the data that it sent is still delivered, for up to
     /// [`finish_timeout`](crate::EndpointConfig::finish_timeout).
@@ -409,7 +412,7 @@ impl LinkShared {
         drop(registration);
     }
 
-    /// Retains a dropped reader's streams until the graceful close completes.
+    /// Keeps the incoming streams of a dropped `LinkReader` open until the graceful close completes.
     pub(crate) fn keep(&self, unread: Unread) {
         *self.unread.lock().unwrap_or_else(PoisonError::into_inner) = Some(unread);
         if self.is_over() {

@@ -19,16 +19,17 @@ use crate::lane::Lane;
 /// Maximum bytes per write to QUIC (docs/protocol.md section 1: a guess).
 const WRITE_BYTES_MAX: usize = 64 * 1024;
 
-/// Pieces up to this size are copied into one buffer: cheaper than a reference-counted slice
-/// of their own in QUIC's send buffer (a guess).
+/// Maximum size in bytes of a chunk that is copied into a shared write buffer (a guess). For small chunks,
+/// copying is cheaper than a separate reference-counted slice in QUIC's send buffer.
 const COPY_BYTES_MAX: usize = 256;
 
 /// Overhead in bytes charged per queued frame, so that many tiny frames are bounded too. Covers two `Bytes`
 /// and their allocations.
 const FRAME_COST: usize = 64;
 
-/// A fast lane's queue may grow to hold this much time's worth of throughput. Bursts then need no repair, and
-/// queueing delay stays within this bound (a guess).
+/// Interval over which a lane's throughput is measured (a guess). On a fast link, the queue may grow to hold
+/// the bytes written in one interval. It then absorbs bursts without retransmissions, and adds at most this
+/// much delay.
 const THROUGHPUT_WINDOW: Duration = Duration::from_millis(100);
 
 /// How full a lane's queue is after a push.
@@ -36,7 +37,7 @@ const THROUGHPUT_WINDOW: Duration = Duration::from_millis(100);
 pub enum QueueLevel {
     /// At most half full.
     Low,
-    /// Above half: the driver should push less. A
+    /// More than half full, so the caller should slow down. A
     /// [`LinkEvent::Drained`](crate::LinkEvent::Drained) follows.
     High,
 }
@@ -216,7 +217,7 @@ impl LaneQueue {
         }
     }
 
-    /// Records that a batch was written. Returns whether the drain notification is due.
+    /// Records that a batch was written. Returns whether to notify the sender that the queue has drained.
     pub(crate) fn written(&self, batch: &Batch) -> bool {
         let mut state = self.lock();
         let cost = batch.bytes + batch.frames * FRAME_COST;
@@ -249,8 +250,9 @@ impl LaneQueue {
 }
 
 impl Throughput {
-    /// Records written bytes and returns the sustained throughput per [`THROUGHPUT_WINDOW`], as the minimum of the last
-    /// two windows. One window is not enough, since QUIC's send buffer absorbs a burst even on a slow link.
+    /// Records written bytes and returns the sustained throughput in bytes per [`THROUGHPUT_WINDOW`]. The
+    /// result is the minimum of the last two intervals. One interval is not enough, since QUIC's send buffer
+    /// absorbs a burst even on a slow link.
     fn note(&mut self, bytes: usize, now: Instant) -> usize {
         let counted = now.saturating_duration_since(self.since);
         if counted >= THROUGHPUT_WINDOW {

@@ -32,8 +32,8 @@ const INCOMING_BYTES_EACH: u64 = 16 * 1024;
 /// is alive, for round trips up to 275 ms.
 const DIALER_KEEP_ALIVE_FACTOR: f64 = 0.9;
 
-/// Minimum MTU increase worth a probe. One more than half the range between QUIC's minimum, 1200, and the
-/// largest size tried, 1452, so that the largest is probed first.
+/// Minimum MTU increase in bytes that is worth a probe. The search ranges from QUIC's minimum of 1200 to
+/// 1452. A step just above half of that range makes quinn probe 1452 first.
 const MTU_STEP: u16 = 127;
 
 /// Key derivation context for stateless resets (RFC 9000 section 10.3.2).
@@ -126,9 +126,10 @@ fn transport_config(
     transport
 }
 
-/// Configures coarse MTU discovery: 1452 bytes, which takes one probe on Ethernet, then 1325, and no finer. A
-/// mesh tries many neighbors and retains few, and by default QUIC sends four probes from each end of every
-/// connection (measured: 11 KB of the 20 KB that a new connection costs).
+/// Configures MTU discovery to probe only two sizes: 1452 bytes, which succeeds on Ethernet, and then 1325.
+///
+/// By default, QUIC sends four probes from each end of every connection (measured: 11 KB of the 20 KB that a
+/// new connection costs). That is wasteful in a mesh, which tries many neighbors and keeps few.
 fn mtu_discovery() -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     discovery.minimum_change(MTU_STEP);

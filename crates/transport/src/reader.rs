@@ -32,14 +32,15 @@ pub enum LinkEvent {
         lane: Lane,
         /// The frame bodies, without length prefixes. They share the buffer of one read.
         frames: Vec<Bytes>,
-        /// The backpressure permit. Hold it for as long as the frames.
+        /// The backpressure permit. Drop it when the frames have been processed.
         permit: InFlight,
     },
     /// A datagram arrived. Its link number has been removed.
     Datagram(Bytes),
     /// The peer ended this data lane; all its frames were delivered.
     LaneFinished(Lane),
-    /// A lane that was above half or refused a push is now below a quarter.
+    /// A lane's send queue has drained to below a quarter of its capacity, after it was more than half full
+    /// or rejected a push.
     Drained(Lane),
     /// The link has closed. This is the final event; later calls return it again.
     Closed(LinkLost),
@@ -244,7 +245,8 @@ impl LinkReader {
         None
     }
 
-    /// Delivers frames, but holds a Disconnect until the data streams' FIN (docs/protocol.md section 1).
+    /// Returns the event that delivers `frames`. A `Disconnect` frame is delayed until the peer has finished
+    /// its data streams (docs/protocol.md section 1).
     fn hold_or_deliver(&mut self, lane: Lane, mut frames: Vec<Bytes>, permit: InFlight) -> Option<LinkEvent> {
         self.welcomed |= lane == Lane::Control && frames.iter().any(|frame| ControlFrame::is_welcome(frame));
         let goodbye = frames.iter().position(|frame| ControlFrame::is_disconnect(frame));
@@ -270,7 +272,8 @@ impl LinkReader {
         }
     }
 
-    /// Whether no more data frames can come: both lanes ended, or none was ever to be open.
+    /// Returns whether no more data frames can arrive, because both data lanes have ended or the link was
+    /// never going to be established.
     fn data_is_over(&self) -> bool {
         let over = |lane: &Option<InLane>| lane.as_ref().is_some_and(InLane::is_over);
         if self.shared.established.load(Ordering::Acquire) {
@@ -289,8 +292,8 @@ impl LinkReader {
             && !self.shared.is_finishing()
     }
 
-    /// Returns whether the connection was lost before both lanes arrived. The accept task may still be
-    /// routing one that arrived just before.
+    /// Returns whether the connection was lost before both data lanes reached this reader. The accept task
+    /// may still be routing a lane that arrived just before the loss.
     fn lanes_may_come(&self) -> bool {
         self.lanes_by.is_none_or(|by| Instant::now() < by)
             && (self.interactive.is_none() || self.bulk.is_none())
@@ -354,15 +357,15 @@ impl Drop for LinkReader {
     }
 }
 
-/// The incoming streams of a dropped reader. Dropping this stops them.
+/// The incoming streams of a dropped `LinkReader`. Dropping this value asks the peer to stop sending on them.
 #[derive(Debug)]
 pub(crate) struct Unread {
     _lanes: [Option<InLane>; Lane::ALL.len()],
     _incoming: mpsc::Receiver<Box<IncomingLane>>,
 }
 
-/// Returns whether `lost` closes the reader without delivering pending data, because this side ended the link
-/// or the data is worthless.
+/// Returns whether the reader should close immediately for this reason, discarding undelivered data. That is
+/// the case if this side ended the link or the data is no longer useful.
 pub(crate) fn ends_at_once(lost: &LinkLost) -> bool {
     !matches!(lost, LinkLost::ClosedByPeer(_) | LinkLost::Connection(_))
 }

@@ -27,7 +27,7 @@ pub enum CloseReason {
     UnknownLink,
     /// 6: not admitted, or refused as a neighbor. A preceding frame gives the reason.
     Refused,
-    /// 7: another link or connection between the two nodes is kept.
+    /// 7: the two nodes have another link or connection, and keep that one instead.
     Duplicate,
     /// 8: the other side reads too slowly.
     TooSlow,
@@ -154,7 +154,7 @@ pub enum Violation {
     /// A stream ended inside a frame.
     #[error("{0:?} lane ended inside a frame")]
     Truncated(Lane),
-    /// A second stream for a lane that has one.
+    /// The peer opened a second stream for the same lane.
     #[error("second stream for the {0:?} lane")]
     SecondLane(Lane),
 }
@@ -176,7 +176,7 @@ pub enum LinkLost {
     /// after reading the final frame.
     #[error("finished by this node")]
     Finished,
-    /// The peer finished: everything it sent was delivered before this.
+    /// The peer closed the link gracefully. Everything that it sent has been delivered.
     #[error("finished by the peer")]
     FinishedByPeer,
     /// The graceful close timed out, and unsent data was discarded.

@@ -22,10 +22,12 @@ use crate::reason::{CloseReason, LinkLost, Violation};
 use crate::stats::Meter;
 use crate::windows::Windows;
 
-/// Most lanes of one connection that wait for their link: both lanes of two links.
+/// Maximum number of incoming data lanes per connection that may wait for their link to be established.
+/// Allows for both lanes of two links.
 pub(crate) const PARKED_MAX: u32 = 4;
 
-/// How long a lane waits for its link: as long as admission may take (docs/protocol.md section 2).
+/// How long an incoming data lane may wait for its link to be established. Equal to the admission timeout
+/// (docs/protocol.md section 2).
 const PARKED_FOR: Duration = Duration::from_secs(10);
 
 /// Timeout for a new stream's lane header.
@@ -34,7 +36,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum bytes per read while waiting for a lane header. Data after the header is retained.
 const HEADER_READ_MAX: usize = 2 * 1024;
 
-/// A data lane of the peer whose header was read.
+/// An incoming data lane whose header has been read.
 #[derive(Debug)]
 pub(crate) struct IncomingLane {
     pub(crate) header: LaneHeader,
@@ -90,14 +92,15 @@ impl Registry {
         Self { quic, config, windows, meter, links: Mutex::default(), changed: watch::Sender::new(0) }
     }
 
-    /// Counts a control stream that may become a link, until the guard is dropped.
+    /// Records that a control stream may still become a link, so that incoming lanes can wait for it.
+    /// Dropping the guard undoes this.
     pub(crate) fn pending(self: &Arc<Self>) -> Pending {
         self.lock().pending += 1;
         Pending(self.clone())
     }
 
-    /// Routes a link's lanes until the guard is dropped. Returns the route as the error if the number is in
-    /// use on this connection.
+    /// Routes the incoming lanes for a link number to `route` until the guard is dropped. If the number is
+    /// already in use on this connection, returns `route` as the error.
     pub(crate) fn register(
         self: &Arc<Self>,
         number: LinkNumber,
@@ -122,9 +125,9 @@ impl Registry {
         ByteWindow(self.clone())
     }
 
-    /// Recomputes the connection's windows and stream limit. Each link adds its streams and their windows, so
-    /// that an unread lane starves neither its control lane nor another link (docs/protocol.md section 1).
-    /// Each byte stream adds a window too, since applications may read at any pace.
+    /// Recomputes the connection's flow control windows and stream limit. They grow with each link, so that
+    /// an unread data lane cannot starve the control lane or another link (docs/protocol.md section 1). Each
+    /// byte stream adds a window too, since applications may read at any pace.
     fn grow_windows(&self, links: &Links) {
         let lanes_max = u64::from(self.config.data_lanes_max);
         let bytes = links.bytes as u64 * u64::from(self.windows.stream);
@@ -137,7 +140,8 @@ impl Registry {
         self.quic.set_max_concurrent_uni_streams(VarInt::from_u64(lanes).unwrap_or(VarInt::MAX));
     }
 
-    /// Reads a new stream's lane header, then hands the lane to its link, parks it or refuses it.
+    /// Reads a new stream's lane header and hands the lane to its link. If the link is not established yet,
+    /// waits for it or refuses the lane.
     pub(crate) async fn route_lane(self: Arc<Self>, stream: RecvStream) {
         let Some(lane) = self.read_header(stream).await else {
             return self.meter.count(|c| c.lanes_refused.add(1));
@@ -246,7 +250,7 @@ impl Registry {
     }
 }
 
-/// A control stream that may still become a link.
+/// A guard that counts a control stream as one that may still become a link.
 #[derive(Debug)]
 pub(crate) struct Pending(Arc<Registry>);
 
@@ -259,7 +263,7 @@ impl Drop for Pending {
     }
 }
 
-/// A control stream that carries bytes of an application.
+/// A guard that enlarges the connection's flow control windows for one application byte stream.
 #[derive(Debug)]
 pub(crate) struct ByteWindow(Arc<Registry>);
 
@@ -295,9 +299,9 @@ impl Drop for Registration {
     }
 }
 
-/// Accepts the peer's data lanes and datagrams of one connection until it is over.
+/// Accepts the peer's data lanes and datagrams until the connection closes.
 ///
-/// At most as many headers are read at a time as the peer may open data lanes.
+/// The peer's limit on open data lanes also bounds the number of lane headers that are read concurrently.
 pub(crate) async fn serve(registry: Arc<Registry>) {
     let mut placing = tokio::task::JoinSet::new();
     let quic = registry.quic.clone();

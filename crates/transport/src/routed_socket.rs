@@ -26,7 +26,8 @@ pub(crate) struct RoutedSocket {
 #[derive(Debug)]
 struct Injected {
     datagrams: mpsc::Receiver<Received>,
-    /// Relays and the socket take turns, so that neither starves the other.
+    /// Whether relayed datagrams are polled before the socket. It alternates, so that neither source starves
+    /// the other.
     has_turn: bool,
 }
 

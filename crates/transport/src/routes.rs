@@ -29,10 +29,12 @@ const INTERCEPTED_MAX: usize = 256;
 /// Longest datagram that is intercepted: Ethernet's MTU.
 const INTERCEPTED_BYTES_MAX: usize = 1500;
 
-/// Maximum real addresses per tunnel: LAN, NAT, and two for IPv6. The oldest is evicted.
+/// Maximum number of real addresses that map to one tunnel: a LAN address, a NAT address and two IPv6
+/// addresses. The oldest is evicted.
 const ALIASES_MAX: usize = 4;
 
-/// Hosts that are remembered as contacted (a guess: several times the connections of a node).
+/// Maximum number of recently contacted hosts to remember (a guess: several times a node's number of
+/// connections).
 const CONTACTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
 /// How long a NAT or firewall may admit a host after the last packet to it (RFC 4787 section 4.3).
@@ -41,8 +43,8 @@ const CONTACTED_FOR: Duration = Duration::from_secs(300);
 /// A datagram and its source.
 pub(crate) type Received = (SocketAddr, Bytes);
 
-/// Whether an address is in 0.0.0.0/8, which is never a destination (RFC 1122 section 3.2.1.3) and names
-/// tunnels here.
+/// Returns whether `address` is a tunnel's virtual address. Tunnels use 0.0.0.0/8, which is never a real
+/// destination (RFC 1122 section 3.2.1.3).
 pub(crate) fn is_virtual(address: SocketAddr) -> bool {
     matches!(address.ip().to_canonical(), IpAddr::V4(ip) if ip.octets()[0] == 0)
 }
@@ -75,7 +77,7 @@ pub(crate) struct Table {
 #[derive(Debug)]
 struct Entry {
     state: Arc<TunnelState>,
-    /// Oldest first.
+    /// The real addresses that map to this tunnel, oldest first.
     aliases: Vec<SocketAddr>,
 }
 
@@ -117,7 +119,8 @@ impl Routes {
         }
     }
 
-    /// Makes a real address an alias of a tunnel, taking it from any other. Fails if it is pinned.
+    /// Attributes datagrams from the real address `alias` to `tunnel`, replacing any other tunnel. Returns
+    /// `false` if a direct connection or dial is using the address.
     pub(crate) fn add_alias(&self, alias: SocketAddr, tunnel: &Arc<TunnelState>) -> bool {
         let (table, alias) = (&mut *self.lock(), canonical(alias));
         if table.pinned.contains_key(&alias) {
@@ -137,7 +140,9 @@ impl Routes {
         true
     }
 
-    /// Returns the address that QUIC must dial to reach `address`, which stays pinned while the guard lives.
+    /// Returns the address that QUIC must dial to reach `address`. If `address` belongs to a tunnel, that is
+    /// the tunnel's virtual address. Otherwise it is `address` itself, with a guard that keeps tunnels from
+    /// claiming it.
     pub(crate) fn begin_dial(self: &Arc<Self>, address: SocketAddr) -> (SocketAddr, Option<Pinned>) {
         let mut table = self.lock();
         table.note_contacted(address);
@@ -147,7 +152,7 @@ impl Routes {
         }
     }
 
-    /// Keeps a real address from becoming an alias while the guard lives.
+    /// Marks a real address as in direct use. No tunnel can claim the address until the guard is dropped.
     pub(crate) fn pin(self: &Arc<Self>, address: SocketAddr) -> Pinned {
         self.pin_in(&mut self.lock(), address)
     }

@@ -25,12 +25,13 @@ use tokio::time::Instant;
 use crate::path::Path;
 use crate::routes::Routes;
 
-/// A tunnel is stalled when QUIC still sends this long after its first unanswered packet. That exceeds
-/// terrestrial round trips, and leaves most of the idle timeout for switching paths.
+/// Time without a reply after which a tunnel counts as stalled, if QUIC is still sending. It is measured from
+/// the first unanswered packet. It exceeds any terrestrial round trip, and leaves most of the idle timeout
+/// for switching paths.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// Packets sent within this time after a receive may be pure acknowledgements, which need no answer. QUIC
-/// delays an acknowledgement by at most 25 ms.
+/// Time after receiving a packet during which outgoing packets do not start the stall timer. They may be pure
+/// acknowledgements, which get no reply. QUIC delays an acknowledgement by at most 25 ms.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(100);
 
 /// Hands a datagram to a relay without waiting, or drops it.
@@ -76,8 +77,8 @@ impl Tunnel {
         self.routes.add_alias(address, &self.state)
     }
 
-    /// Switches to sending only to `address`, unless another confirmed direct address is in use. The peer
-    /// must have accepted this side's address.
+    /// Sends datagrams only to `address` from now on. Does nothing if the tunnel already has a working direct
+    /// address. The peer must already accept datagrams from this node's address.
     pub fn use_direct(&self, address: SocketAddr) {
         let mut route = self.state.lock();
         if route.direct.is_none() || route.in_doubt {
@@ -85,14 +86,14 @@ impl Tunnel {
         }
     }
 
-    /// Marks the direct address as in doubt: datagrams also go through the relay until it is confirmed or
-    /// abandoned.
+    /// Marks the direct path as possibly broken. Datagrams then go over both the direct path and the relay,
+    /// until the caller confirms or abandons the direct path.
     pub fn doubt_direct(&self) {
         self.state.lock().in_doubt = true;
     }
 
-    /// Stops using a direct address that is in doubt. Datagrams from it are no longer attributed to this
-    /// tunnel, since another process may have taken the address over.
+    /// Stops using the direct path if it is marked as possibly broken. Datagrams from its address are no
+    /// longer attributed to this tunnel, since another process may have taken the address over.
     pub fn abandon_direct(&self) {
         let mut route = self.state.lock();
         let is_abandoned = route.in_doubt && route.direct.take().is_some();
@@ -102,7 +103,7 @@ impl Tunnel {
         }
     }
 
-    /// Whether datagrams go to a direct address that is not in doubt.
+    /// Returns whether the tunnel has a direct path that is not marked as possibly broken.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         let route = self.state.lock();
@@ -115,8 +116,8 @@ impl Tunnel {
         self.state.lock().received_at.elapsed()
     }
 
-    /// Waits until QUIC has sent for a second without an answer. The direct address is in doubt by then.
-    /// For one waiter at a time. Cancel safe.
+    /// Waits until QUIC has been sending for a second without a reply. The direct path is then marked as
+    /// possibly broken. Only one task may wait at a time. Cancel safe.
     pub async fn stalled(&self) {
         self.state.stalled.notified().await;
     }
@@ -152,7 +153,7 @@ struct Route {
     direct: Option<SocketAddr>,
     in_doubt: bool,
     received_at: Instant,
-    /// When the first packet that needs an answer was sent since the last receive.
+    /// When the first packet that expects a reply was sent. Cleared whenever a packet arrives.
     unanswered_since: Option<Instant>,
 }
 

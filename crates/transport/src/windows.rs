@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::config::EndpointConfig;
 use crate::lane::Lane;
 
-/// The WAN windows that an endpoint may still grant.
+/// The memory that an endpoint may still grant as large receive windows for connections to public addresses.
 #[derive(Debug)]
 pub(crate) struct WindowBudget(Arc<Semaphore>);
 
@@ -21,7 +21,7 @@ pub(crate) struct WindowBudget(Arc<Semaphore>);
 pub(crate) struct Windows {
     /// Receive window of each stream.
     pub(crate) stream: u32,
-    /// Unacknowledged bytes of each link.
+    /// Send window of each link: the maximum number of unacknowledged bytes.
     pub(crate) link_send: u64,
     _grant: Option<OwnedSemaphorePermit>,
 }

@@ -16,7 +16,7 @@ use crate::lane::Lane;
 use crate::link::LinkShared;
 use crate::reason::{CloseReason, LinkLost};
 
-/// Data lanes of a link.
+/// Number of data lanes per link.
 const DATA_LANES: usize = 2;
 
 /// Writes the control lane, including the final frame of a graceful close, until the link closes.
@@ -54,8 +54,9 @@ async fn control(mut out: OutStream) -> Result<(), LinkLost> {
     Ok(())
 }
 
-/// Completes when the connection is lost or the peer stops reading, which an idle writer would otherwise
-/// miss. During a graceful close, a stop is expected and `control` handles it.
+/// Completes when the connection is lost or the peer stops reading the stream. An idle writer would not
+/// notice either. During a graceful close the peer is expected to stop reading, and `control` handles that
+/// case.
 async fn unexpected_close(
     link: &LinkShared,
     stopped: impl Future<Output = Result<Option<VarInt>, StoppedError>>,
@@ -110,11 +111,11 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
     pending().await
 }
 
-/// Waits until QUIC has taken the link's first control frame, if one is queued.
+/// Waits until QUIC has accepted the link's first control frame for sending, if one is queued.
 ///
-/// That frame is the acceptor's Welcome. The dialer reads no data lane until it has it, so data that
-/// used up the connection's flow control credit first would block the Welcome for good. Stream
-/// priorities do not prevent this: credit is spent when a write is accepted, not when it is sent.
+/// That frame is the accepting side's `Welcome`. The dialer reads no data lane until it has received it. If
+/// data frames used up the connection's flow control credit first, the link would deadlock. Stream priorities
+/// do not prevent this, because credit is spent when a write is accepted, not when it is sent.
 async fn first_control_write(link: &LinkShared) {
     if link.queue(Lane::Control).queued_bytes() > 0 {
         let _ = link.control_started.subscribe().wait_for(|started| *started).await;

@@ -19,7 +19,8 @@ use crate::ledger::{Action, Ledger, TASKS_MAX, Time};
 use crate::task::{Task, TaskId};
 use crate::{Outcome, WorkError, Worker};
 
-/// Timeout for publishing the final `Rest` notice on shutdown.
+/// Timeout for publishing the `Rest` notice on shutdown, which tells other members that this worker has
+/// stopped.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of notices queued for publishing. At the limit the driver stops reading its subscription,
@@ -35,7 +36,8 @@ pub(crate) enum Command {
 /// The result of one of the driver's subtasks.
 enum Done {
     Ended(TaskId, Outcome),
-    /// A batch of notices was published, except for the listed ones. Local tasks among those fail.
+    /// A batch of notices was published. Lists those that failed, with their errors. If one of them submitted
+    /// a task, that submission fails.
     Published(Vec<(News, PublishError)>),
     Renewed,
 }
@@ -249,7 +251,8 @@ async fn publish(channel: Channel, news: Vec<News>) -> Done {
     Done::Published(failed)
 }
 
-/// Publishes a lease renewal as a volatile message, since it is useful only now and is repeated soon.
+/// Publishes a lease renewal as a volatile message. Reliable delivery is unnecessary, because the next
+/// renewal follows soon.
 async fn renew(channel: Channel, ids: Bytes) -> Done {
     let key = ids.slice(..ids.len().min(TaskId::LENGTH));
     let payload = Notice { news: Some(News::Renew(ids)) }.encode_to_vec();

@@ -40,8 +40,8 @@ pub(crate) struct TaskFrame {
     pub(crate) id: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) payload: Bytes,
-    /// Whether the submitter never got the outcome, so that workers must rerun the task even if they remember
-    /// it as finished.
+    /// Whether the submitter is republishing a task whose outcome it never received. Workers must then rerun
+    /// the task, even if they remember it as finished.
     #[prost(bool, tag = "3")]
     pub(crate) again: bool,
 }

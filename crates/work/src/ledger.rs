@@ -26,15 +26,15 @@ use crate::workers::{Workers, weight};
 /// Time since the queue was opened.
 pub(crate) type Time = Duration;
 
-/// Extra delay per rank before a worker claims a task. It usually exceeds the time for a message to reach all
-/// members (a guess).
+/// Delay between the turns of successive workers to claim a task (a guess). A worker of rank n waits n times
+/// this delay. It usually exceeds the time for a claim to reach all members.
 pub(crate) const STEP: Duration = Duration::from_millis(250);
 
-/// Lifetime of a claim that is not renewed: a few times the delay of a renewal, and about the time to detect
-/// a crash.
+/// Time after which a claim expires unless it is renewed. It spans a few renewal intervals, and is about the
+/// time needed to detect a crash.
 pub(crate) const LEASE: Duration = Duration::from_secs(15);
 
-/// Interval between lease renewals, which tolerates two lost renewals.
+/// Interval between lease renewals. It is short enough for a lease to survive two lost renewals.
 const RENEWED_EVERY: Duration = Duration::from_secs(5);
 
 /// Time that a task may stay unclaimed while there are workers, before its submitter republishes it. It
@@ -42,12 +42,12 @@ const RENEWED_EVERY: Duration = Duration::from_secs(5);
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
 const REPEATED_AFTER_MAX: Duration = Duration::from_secs(600);
 
-/// Maximum number of tasks republished for new workers: more than they can start at once. The remaining ones
-/// are republished later, like any unclaimed task.
+/// Maximum number of unclaimed tasks that a submitter republishes when a new worker appears. This is more
+/// than a worker can start at once. The remaining tasks are republished later, like any unclaimed task.
 const REPEATED_AT_ONCE: usize = 32;
 
-/// Minimum interval between republishing for new workers, so that one member's notice cannot trigger many
-/// messages from others.
+/// Minimum interval between republishing tasks for new workers. It keeps one member's repeated `Ready`
+/// notices from triggering a flood of messages.
 const NEWCOMERS_EVERY: Duration = Duration::from_secs(1);
 
 /// Maximum number of open tasks from all submitters, and of their total payload bytes. Further tasks from
@@ -225,7 +225,8 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// Frees the claims of a worker that is gone, or that rejoined with the epoch `joined`.
+    /// Frees the claims of a worker that is gone. If the worker has rejoined, `joined` is its new epoch, and
+    /// its claims are kept if it has already been seen in that epoch.
     pub(crate) fn gone(&mut self, now: Time, node: NodeId, joined: Option<Epoch>) {
         if node == self.me || joined.is_some_and(|joined| self.workers.is_known_since(node, joined)) {
             return;
@@ -329,8 +330,9 @@ impl Ledger {
         }
     }
 
-    /// Handles another worker's claim. The higher attempt wins. Equal attempts occur only if two workers
-    /// missed each other's claims, and then the worker that ranks first wins.
+    /// Handles another worker's claim on a task. If claims conflict, the higher attempt number wins. The
+    /// numbers are equal only if two workers missed each other's claims, and then the worker that ranks first
+    /// wins.
     fn claimed(&mut self, now: Time, by: NodeId, id: TaskId, attempt: u32) {
         if self.finished.contains(&id) || (!self.tasks.contains_key(&id) && !self.has_capacity(0)) {
             return;
@@ -349,7 +351,7 @@ impl Ledger {
         }
     }
 
-    /// Records a worker and returns whether it, or its epoch, is new.
+    /// Records a worker. Returns `true` if the worker was unknown or has a new epoch.
     fn add_worker(&mut self, node: NodeId, epoch: Epoch) -> bool {
         let new = self.workers.add_worker(node, epoch);
         if new {
@@ -395,8 +397,8 @@ impl Ledger {
 
     // ---- republishing unclaimed local tasks ----------------------------------
 
-    /// Returns when to republish a local task that is unclaimed although it was claimed before or workers
-    /// exist. A slow member can lose notices.
+    /// Returns when to republish a task that this member submitted, in case slow workers missed it. Returns
+    /// `None` if the task is claimed, or if it was never claimed and no other worker is known.
     fn repeat_at(&self, entry: &Entry) -> Option<Time> {
         let own = entry.task.as_ref().is_some_and(|(from, _)| *from == self.me);
         let missed = entry.attempt > 0 || self.workers.has_others();

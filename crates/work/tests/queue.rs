@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long one task takes.
 const TASK: Duration = Duration::from_secs(10);
 
-/// A log of the worker, payload and attempt number of each task.
+/// A log of task runs: the worker's name, the payload and the attempt number.
 type Notes = Arc<Mutex<Vec<(&'static str, String, u32)>>>;
 
 struct World {

@@ -40,8 +40,9 @@ pub struct WebSocketLink {
 }
 
 impl WebSocketLink {
-    /// Connects to TCP port 443 of `host` and to `port`, and keeps the first that answers. `host` is a name
-    /// or an IP address. Honors `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`. Takes at most 5 s. Cancel safe.
+    /// Connects to `host` on both TCP port 443 and `port`, and keeps the connection that succeeds first.
+    /// `host` is a name or an IP address. Honors `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`. Takes at most 5
+    /// s. Cancel safe.
     ///
     /// # Errors
     /// [`WebSocketError`].

@@ -1,4 +1,4 @@
-//! The server's end of WebSockets: each becomes a tunnel of its endpoint.
+//! The WebSocket server, which attaches each accepted socket to the endpoint as a tunnel.
 
 use std::io;
 use std::net::SocketAddr;
@@ -37,8 +37,8 @@ pub struct WebSocketListener {
 }
 
 impl WebSocketListener {
-    /// Listens on a TCP address for at most `clients_max` concurrent sockets. One subnet may use half of the
-    /// slots not used by other subnets. Cancel safe.
+    /// Listens on a TCP address for at most `clients_max` concurrent sockets. One subnet may use at most half
+    /// of the slots that other subnets leave free. Cancel safe.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.

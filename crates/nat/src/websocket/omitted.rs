@@ -16,7 +16,7 @@ const REASON: &str = "this program was built with `--cfg peerchannel_omit=\"webs
 pub struct WebSocketLink(Infallible);
 
 impl WebSocketLink {
-    /// Fails at once, whatever the port. Cancel safe.
+    /// Always fails, because this build has no WebSocket support. Cancel safe.
     pub async fn connect(_: &Endpoint, host: &str, _: u16) -> Result<Self, WebSocketError> {
         Err(WebSocketError::new(host, REASON.to_owned()))
     }
@@ -30,7 +30,7 @@ impl WebSocketLink {
 pub struct WebSocketListener(Infallible);
 
 impl WebSocketListener {
-    /// Fails at once, whatever the number of clients. Cancel safe.
+    /// Always fails, because this build has no WebSocket support. Cancel safe.
     pub async fn bind(_: SocketAddr, _: TlsIdentity, _: &Endpoint, _: usize) -> io::Result<Self> {
         Err(io::Error::new(io::ErrorKind::Unsupported, REASON))
     }

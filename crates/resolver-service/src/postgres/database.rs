@@ -30,7 +30,8 @@ const LOOK_UP_CONNECTIONS: usize = 2;
 /// Capacity of each connection's request queue; further clients wait for a slot.
 const WAITING_MAX: usize = 4096;
 
-/// Maximum changes per batch. Other instances wait for the lock meanwhile, for tens of milliseconds.
+/// Maximum number of changes per batch. A batch holds the database lock for tens of milliseconds, during
+/// which other instances wait.
 const CHANGES_MAX: usize = 1024;
 
 /// Maximum lookups per batch. At 32 nodes each, the result is a few hundred kilobytes.
@@ -46,7 +47,7 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 /// Timeout for closing a database connection gracefully.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A shared directory, as one of its instances sees it.
+/// One server instance's client for the shared PostgreSQL database.
 #[derive(Debug)]
 pub(crate) struct Database {
     config: RegistryConfig,
@@ -165,9 +166,9 @@ async fn ask<T>(queue: Option<&mpsc::Sender<Request<T>>>, client: NodeId, payloa
 /// The current session of a reconnecting connection, or `None` while disconnected.
 type Link = watch::Receiver<Option<Arc<Session>>>;
 
-/// Returns a batch's result, or `None` on failure. The caller then drops the requests, which notifies their
-/// clients. Any error abandons the session, because the connection may be broken or the database may have
-/// failed over.
+/// Returns a batch's result, or `None` on failure. After a failure, the caller drops the batch's requests,
+/// which notifies their clients. Any error also triggers a reconnect, because the connection may be broken or
+/// the database may have failed over.
 fn check_result<T>(
     session: &Session,
     result: Result<Result<T, QueryError>, tokio::time::error::Elapsed>,
@@ -258,7 +259,8 @@ fn reply<T>(batch: &mut Vec<Request<T>>, replies: Option<Vec<ResolverReply>>) {
     }
 }
 
-/// Spawns a task that drives a connection and reconnects it, until the returned link is dropped.
+/// Spawns a task that drives a database connection and reconnects it. The task ends when the returned `Link`
+/// is dropped.
 fn supervise(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Session, driver: Driver) -> Link {
     let mut opened = (Arc::new(session), driver);
     let (sessions, link) = watch::channel(Some(opened.0.clone()));
@@ -294,7 +296,7 @@ fn supervise(tasks: &mut JoinSet<()>, store: Arc<PostgresStore>, session: Sessio
     link
 }
 
-/// Drives a session's connection until it ends. Returns `None` once all of its links are dropped.
+/// Drives a database connection until it ends. Returns `None` once all `Link` receivers have been dropped.
 async fn drive(
     sessions: &watch::Sender<Option<Arc<Session>>>,
     (session, mut driver): (Arc<Session>, Driver),

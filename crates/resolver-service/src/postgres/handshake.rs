@@ -18,7 +18,7 @@ use x509_parser::signature_algorithm::SignatureAlgorithm;
 
 use super::verifier;
 
-/// A TLS handshake with one host, which happens if the server agrees to it.
+/// A TLS handshake with one database host. It starts only if the server accepts the request for TLS.
 #[derive(Clone)]
 pub(super) struct Handshake {
     connector: TlsConnector,
@@ -78,7 +78,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Stream<S> {
     }
 }
 
-/// Hashes the certificate with its signature's hash function. Ed25519 has none, and so no channel binding.
+/// Computes the channel binding value: the certificate's hash under the hash function of its signature
+/// algorithm. Returns `None` for Ed25519, which has no such function.
 fn end_point(der: &[u8]) -> Option<Vec<u8>> {
     let signature = verifier::parse(der).ok()?.signature_algorithm;
     let oid = match SignatureAlgorithm::try_from(&signature) {

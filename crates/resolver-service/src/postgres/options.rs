@@ -20,7 +20,7 @@ const PORT: u16 = 5432;
 /// apart. Detects a dead database before a client's request does.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 3);
 
-/// The keywords of libpq that have no effect here, and are therefore errors.
+/// The libpq keywords that this crate does not implement. A connection string that uses one is rejected.
 const UNSUPPORTED: &str = "gssdelegation gsslib krbsrvname max_protocol_version min_protocol_version \
     oauth_client_id oauth_client_secret oauth_issuer oauth_scope passfile replication require_auth \
     requirepeer requiressl scram_client_key scram_server_key service sslcertmode sslcrl sslcrldir \
@@ -29,7 +29,7 @@ const UNSUPPORTED: &str = "gssdelegation gsslib krbsrvname max_protocol_version 
 /// A parsed connection string.
 #[derive(Clone)]
 pub(super) struct Options {
-    /// Credentials and socket settings; it names no host.
+    /// Credentials and socket settings. The hosts are in `targets` instead.
     pub(super) config: Config,
     // Invariant: not empty.
     pub(super) targets: Vec<Target>,
@@ -151,7 +151,7 @@ impl Options {
         }
     }
 
-    /// Applies a parameter. Returns `false` if its name is unknown to libpq too.
+    /// Applies a parameter. Returns `false` if it is not a libpq keyword.
     fn set(&mut self, value: Value<'_>) -> Result<bool, String> {
         let (config, tls) = (&mut self.config, &mut self.tls);
         let versions = [("TLSv1", 0), ("TLSv1.1", 1), ("TLSv1.2", 2), ("TLSv1.3", 3)];
@@ -258,9 +258,10 @@ impl fmt::Display for Target {
     }
 }
 
-/// `host`, `hostaddr` and `port`, with `None` for an empty entry.
+/// The values of `host`, `hostaddr` and `port`, with `None` for an empty entry.
 ///
-/// A URL's query adds hosts to those before it, as in release 0.1.0; in libpq it replaces them.
+/// Hosts in a URL's query string are added to those in its authority part, as in release 0.1.0. In libpq they
+/// replace them.
 #[derive(Default)]
 struct HostList {
     hosts: Vec<Option<Host>>,
@@ -292,7 +293,7 @@ impl HostList {
     }
 }
 
-/// A parameter's value, whose errors name the key only.
+/// The value of a connection parameter. Parse errors name the key but never quote the value.
 #[derive(Clone, Copy)]
 struct Value<'a> {
     key: &'a str,

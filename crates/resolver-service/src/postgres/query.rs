@@ -11,8 +11,8 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
-/// Timeout for one statement, including lock waits. Below a client's total timeout of 5 s. The database
-/// enforces it too, so that statements do not pile up there.
+/// Timeout for one statement, including lock waits. It is shorter than a client's total timeout of 5 s. The
+/// database enforces it too, so that statements do not pile up there.
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Per-transaction settings. `schema.sql` needs this isolation level. Statements are short and always use an

@@ -41,7 +41,7 @@ pub(super) struct Request<T> {
 pub(super) struct Change {
     pub(super) verb: Verb,
     pub(super) mesh: MeshKey,
-    /// The registration that the client names.
+    /// The registration id that the client sent, if any.
     pub(super) known: Option<RegistrationId>,
     pub(super) addresses: Vec<SocketAddr>,
 }
@@ -200,7 +200,7 @@ async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<DatabaseSt
 /// The result of one change.
 #[derive(Debug, Clone, Default)]
 struct Outcome {
-    /// The registration that exists after the change.
+    /// The id of the registration that exists after the change, if any.
     granted: Option<RegistrationId>,
     /// The scope of the quota that rejected the change, such as `client` or `mesh`.
     quota: Option<String>,

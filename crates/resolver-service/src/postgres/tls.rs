@@ -81,7 +81,7 @@ impl Tls {
         self.channel_binding
     }
 
-    /// Whether even a Unix socket must not be used without TLS.
+    /// Returns whether TLS is required on every connection, even over a Unix socket.
     #[cfg(unix)]
     pub(super) const fn is_mandatory(&self) -> bool {
         self.is_mandatory

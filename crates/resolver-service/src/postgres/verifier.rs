@@ -26,10 +26,10 @@ pub(super) struct Roots {
     rules: Rules,
 }
 
-/// Which certificates an authority may issue.
+/// The rules that a server certificate issued by a CA must satisfy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rules {
-    /// Version 3, with the host among the alternative names.
+    /// The certificate must be X.509 version 3 and list the host among its subject alternative names.
     WebPki,
     /// Also the older forms that libpq accepts.
     Libpq,
@@ -59,7 +59,8 @@ impl Roots {
     }
 }
 
-/// What is verified, besides that the server has the key of its certificate.
+/// How much of the server's certificate to verify. The server must always prove that it has the certificate's
+/// key.
 #[derive(Debug)]
 pub(super) enum Check {
     Nothing,
@@ -212,7 +213,8 @@ fn has_signed(
     })
 }
 
-/// Whether the common name matches, in a certificate without an alternative name of the host's kind.
+/// Returns whether the certificate's common name matches the host. The common name counts only if there is no
+/// subject alternative name of the host's type (DNS name or IP address).
 fn has_legacy_name(leaf: &X509Certificate<'_>, name: &ServerName<'_>) -> bool {
     let Ok(alternatives) = leaf.subject_alternative_name() else { return false };
     let is_address = matches!(name, ServerName::IpAddress(_));

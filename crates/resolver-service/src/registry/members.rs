@@ -32,7 +32,7 @@ impl Mesh {
         self.entries.get(*self.index.get(&node)?).filter(|entry| entry.expires > now)
     }
 
-    /// Adds the entry of a node that has none.
+    /// Adds a node's registration. The node must not already have one.
     pub(super) fn add(&mut self, entry: Entry) {
         self.index.insert(entry.node, self.entries.len());
         self.order.insert((entry.registration, entry.node));

@@ -29,7 +29,7 @@ const CLIENTS: u8 = 6;
 /// Number of meshes that each client cycles through.
 const MESHES: u8 = 40;
 
-/// Does nothing unless the parent test gave it a store.
+/// Runs the directory in the child process. Does nothing unless the parent test has passed it a store path.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_serves() {
     let Ok(path) = std::env::var(STORE) else { return };
@@ -92,7 +92,8 @@ async fn load(
     }
 }
 
-/// `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::` takes minutes.
+/// For a longer run, which takes minutes, use
+/// `PEERCHANNEL_KILLS=200 cargo test --workspace --test directory kill::`.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_registrations_survive_sigkill() {
     let kills = std::env::var("PEERCHANNEL_KILLS").map_or(KILLS, |text| text.parse().unwrap());

@@ -71,8 +71,8 @@ impl Node {
     }
 }
 
-/// Multiplier on stated durations before a test counts as hung. These tests check behavior; speed is measured
-/// separately, on an idle machine.
+/// Factor by which an operation may exceed its documented duration before the test counts as hung. These
+/// tests check behavior; speed is measured separately, on an idle machine.
 const HANG_FACTOR: u32 = 5;
 
 /// The five-second call timeout, plus a margin.

@@ -15,7 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 const MESH: MeshKey = MeshKey::from_bytes([0x33; 32]);
 
-/// Multiplier on stated durations before a test counts as hung.
+/// Factor by which an operation may exceed its documented duration before the test counts as hung.
 const HANG_FACTOR: u32 = 5;
 
 /// The client's call timeout.

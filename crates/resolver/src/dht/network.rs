@@ -30,19 +30,20 @@ const PUBLIC: [&str; 4] = [
     "relay.pkarr.org:6881",
 ];
 
-/// Idle time after which the DHT node stops. Related calls follow each other faster than this.
+/// Idle time after which the DHT node stops. It is longer than the gaps between related calls.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// Timeout for a request to a DHT node. Many known nodes are dead, and every lookup ends by waiting for some
 /// of them. Missing a few slow replicas out of twenty is acceptable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Request timeout while leaving, when the write must be sent within 1.5 s although its lookup waits for
-/// unresponsive nodes.
+/// Timeout for a request to a DHT node while this node leaves the mesh. The write that removes its entry must
+/// be sent within 1.5 s, and the preceding lookup waits this long for unresponsive nodes.
 const SHORT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum items stored for other DHT users, which applies once the node has run long enough to become a
-/// server (a quarter of an hour). Takes a few hundred KiB instead of the usual tens of MiB.
+/// Maximum number of items that this node stores for other DHT users. It starts storing them when it becomes
+/// a DHT server, after a quarter of an hour. The limit reduces memory use from tens of MiB to a few hundred
+/// KiB.
 const SERVED_MAX: usize = 100;
 
 /// Maximum nodes saved for the next bootstrap: two routing table buckets.
@@ -74,7 +75,7 @@ struct Running {
 #[derive(Debug, Clone)]
 pub(super) struct DhtHandle {
     dht: AsyncDht,
-    /// A bootstrap address. It is loopback only if all bootstrap addresses are.
+    /// One of the bootstrap addresses, preferring one that is not loopback.
     pub(super) bootstrap_address: SocketAddr,
 }
 
@@ -163,8 +164,8 @@ impl Drop for Network {
 }
 
 impl DhtHandle {
-    /// Starts a separate DHT node with a short request timeout that bootstraps from an item's replicas. It
-    /// stops when its last clone is dropped.
+    /// Starts a separate DHT node with a short request timeout, using `replicas` as its bootstrap nodes. The
+    /// node stops when the last clone of the handle is dropped.
     pub(super) async fn with_short_timeout(replicas: Vec<SocketAddrV4>) -> Result<Self, ResolverError> {
         start(replicas, SHORT_NODE_TIMEOUT).await
     }
@@ -180,7 +181,8 @@ impl DhtHandle {
         closest.iter().take(REMEMBERED_MAX).map(Node::address).collect()
     }
 
-    /// Writes an item. With `cas`, only to replicas that have this sequence number or no item.
+    /// Writes an item. If `cas` (compare-and-swap) is set, a replica accepts the write only if it has that
+    /// sequence number or does not have the item.
     pub(super) async fn write(&self, item: MutableItem, cas: Option<i64>) -> Result<(), WriteError> {
         match self.dht.put_mutable(item, cas).await {
             Ok(_) => Ok(()),

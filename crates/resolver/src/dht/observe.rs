@@ -9,10 +9,10 @@ use std::time::Duration;
 use peerchannel_transport::Endpoint;
 use tokio::time::{Instant, timeout_at};
 
-/// Bencoded keys are sorted, so a response with an IPv4 `ip` begins with it.
+/// Prefix of a ping response that reports an IPv4 address. Bencoded keys are sorted, so `ip` comes first.
 const RESPONSE_PREFIX: &[u8] = b"d2:ip6:";
 
-/// Pings per node, and the wait after each.
+/// Number of pings per DHT node, and the timeout of each.
 const ATTEMPTS: usize = 3;
 const WAIT: Duration = Duration::from_millis(500);
 

@@ -29,14 +29,14 @@ const TAG_LENGTH: usize = 16;
 /// Bytes available for the plaintext.
 const CONTENT_LENGTH: usize = ITEM_LENGTH - NONCE_LENGTH - TAG_LENGTH;
 
-/// Maximum sequence number. An honest mesh never reaches it within a day.
+/// Maximum sequence number of a DHT item. Slots change daily, and normal use never reaches it within a day.
 const SEQUENCE_MAX: i64 = 1 << 32;
 
 const SECONDS_OF_DAY: u64 = 86_400;
 
 const ROOT: &str = "peerchannel 2026 dht root v1";
 
-/// One slot on one day.
+/// The keys of one slot, a mutable DHT item that lists nodes of a mesh. They are valid for one day.
 pub(super) struct Slot {
     signer: SigningKey,
     cipher: XChaCha20Poly1305,
@@ -93,8 +93,8 @@ pub(super) fn slot_of(root: &[u8; 32], node: &NodeId, now_s: u64, lost: u8) -> S
     Slot::new(root, now_s / SECONDS_OF_DAY, index)
 }
 
-/// Returns the slots to search: today's and those of the nearer adjacent day. Members take up to half an hour
-/// to move to a new day's slots, and clocks can be hours off.
+/// Returns the slots to search: today's, and either yesterday's or tomorrow's, whichever day is nearer.
+/// Members take up to half an hour to move to a new day's slots, and clocks can be hours off.
 pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
     let today = now_s / SECONDS_OF_DAY;
     let is_morning = now_s % SECONDS_OF_DAY < SECONDS_OF_DAY / 2;
@@ -113,15 +113,15 @@ pub(super) enum Presence {
     Missing,
 }
 
-/// Age in minutes at which a node rewrites its entry. DHT nodes expire items after two hours (BEP 44), which
-/// allows three attempts.
+/// Age in minutes at which a node rewrites its entry. DHT nodes expire items after two hours (BEP 44), so the
+/// node gets three attempts before that.
 const REWRITE_MIN: u32 = 30;
 
 /// Age in minutes at which an entry's node is presumed gone. Equal to the DHT's item lifetime.
 pub(super) const FRESH_MIN: u32 = 120;
 
-/// Age in minutes at which writers drop an entry. Long, so that a node with a wrong clock does not remove all
-/// others.
+/// Age in minutes at which a node that writes a slot drops other nodes' entries. It is long, so that a node
+/// with a wrong clock does not remove all others.
 const DROPPED_MIN: u32 = 24 * 60;
 
 pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
@@ -132,18 +132,20 @@ pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
     }
 }
 
-/// Returns the slot content with `me` first. If the slot is full, sealing drops the oldest entries, since
-/// only the writer is known to be alive.
+/// Returns the slot content with `me` first, followed by `others`. If they do not all fit, `Slot::seal` later
+/// drops the oldest entries, since only the writer is known to be alive.
 pub(super) fn with_entry(mut others: Vec<DhtEntry>, me: DhtEntry) -> DhtSlot {
     others.retain(|entry| entry.node.node() != me.node.node() && age(entry, me.written_min) < DROPPED_MIN);
     DhtSlot { entries: std::iter::once(me).chain(others).collect() }
 }
 
-/// Filters the versions that replicas returned, and yields the valid ones, newest first.
+/// Returns the up-to-date versions of a slot among those that its replicas returned, newest first.
 ///
-/// Versions older than the most common one come from replicas that missed a write, and would resurrect
-/// withdrawn entries. The highest sequence number alone must not decide, because one replica may have
-/// retained a version from before the others expired theirs and numbering restarted.
+/// Versions older than the most common one are dropped. They come from replicas that missed a write, and
+/// would restore withdrawn entries.
+///
+/// Taking only the highest sequence number would be wrong. Numbering restarts when the item expires, and one
+/// replica may still hold a higher number from before.
 pub(super) fn current(mut versions: Vec<(i64, DhtSlot)>) -> impl Iterator<Item = DhtSlot> {
     versions.sort_by_key(|(sequence, _)| Reverse(*sequence));
     let groups = versions.chunk_by(|one, other| one.0 == other.0);

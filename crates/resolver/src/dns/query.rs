@@ -22,15 +22,16 @@ use crate::ended::without_result;
 use crate::host::HOST_ADDRESSES_MAX;
 use crate::resolver::{Found, ResolverError};
 
-/// Maximum SRV hosts resolved, and maximum TXT records read. Twice the number that a node requests, since
-/// some may be down.
+/// Maximum number of SRV hosts to resolve, and of TXT records to read. This is twice the number of peers that
+/// a node asks for, since some may be down.
 const HOSTS_MAX: usize = 32;
 
 /// Upper bound on an answer's TTL, so that a misconfigured zone cannot hide a moved host for longer.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// Delay before querying A records alone, and again before using them without AAAA records. Some forwarders
-/// drop AAAA queries (RFC 4074 section 4.1).
+/// How long to wait for a combined A and AAAA lookup before querying A records alone. After the same delay
+/// again, the A records are used without AAAA records. Some DNS forwarders drop AAAA queries (RFC 4074
+/// section 4.1).
 const AAAA_WAIT: Duration = Duration::from_millis(750);
 
 /// The partial result so far, which a caller gets if it stops waiting.
@@ -52,7 +53,8 @@ pub(super) struct Answer {
     pub(super) listed: Vec<Listed>,
     /// When the shortest TTL among the records expires.
     pub(super) until: Instant,
-    /// When it gained a node that no caller has seen.
+    /// When a node was added to this answer after the caller had stopped waiting. `None` once a caller has
+    /// used the answer.
     pub(super) late: Option<Instant>,
 }
 

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::ended::without_result;
 
-/// Delay before the next server is queried too. The earlier server's answer is still used if it arrives
-/// first.
+/// Delay before also querying the next name server. If the earlier server still answers first, its answer is
+/// used.
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// Minimum timeout for one exchange, within which hickory sends the query three times. This is glibc's
@@ -33,7 +33,8 @@ pub(super) struct Servers(Vec<Server>);
 
 struct Server {
     resolver: TokioResolver,
-    /// Whether the server has exceeded its head start once, and so gets no further one.
+    /// Whether this server has ever taken longer than `HEAD_START`. If so, the next server is queried without
+    /// that delay.
     is_slow: AtomicBool,
 }
 
@@ -62,9 +63,9 @@ impl Servers {
         servers.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Returns the first answer that has records. The next server is queried when the previous one has no
-    /// records, fails or exceeds its head start. `denied` is called on a negative answer while other servers
-    /// may still answer. Cancel safe.
+    /// Returns the first answer that has records. Queries the next server when the previous one has no
+    /// records, fails or takes longer than `HEAD_START`. Calls `denied` when one server answers negatively
+    /// while others may still answer. Cancel safe.
     pub(super) async fn ask<T, F>(
         &self,
         query: impl Fn(TokioResolver) -> F,

@@ -1,7 +1,8 @@
-//! Host name lookups by the operating system, whose answers may outlast their callers.
+//! Host name lookups by the operating system, with a cache for answers that arrive late.
 //!
-//! glibc waits 5 s for a silent name server before it asks the next, which is as long as a caller
-//! waits. Every lookup would fail just before its answer, so a late answer serves the next callers.
+//! glibc waits 5 s for a silent name server before it asks the next, and a caller also times out after 5 s.
+//! Every lookup would then fail just before its answer arrives, so late answers are cached for the next
+//! callers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,14 +13,16 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 
-/// Minimum lookup time for a late answer to be cached. Faster lookups are cheap to repeat, and the host may
-/// move.
+/// Minimum duration of a lookup for its answer to be cached after the caller has stopped waiting. Faster
+/// lookups are cheap to repeat, and the host's addresses may change.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// How long a late answer is cached. Equal to the longest interval between a node's resolve attempts.
+/// How long an answer that arrived after its caller stopped waiting is cached. Equal to the longest interval
+/// between a node's resolve attempts.
 pub(crate) const LATE_ANSWER_TTL: Duration = Duration::from_secs(60);
 
-/// The time and addresses of late answers, by name and port. Only configured names get here.
+/// Maps a host name and port to the arrival time and addresses of a late answer. Only configured names are
+/// looked up, which bounds the map.
 type Late = BTreeMap<(String, u16), (Instant, Vec<SocketAddr>)>;
 
 /// The cache of late answers. Global, like the system resolver.

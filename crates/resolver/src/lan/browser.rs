@@ -71,8 +71,8 @@ impl Browser {
         Ok(())
     }
 
-    /// Sends a new query unless the last one is recent. An interface may have come up or an answer been lost,
-    /// and the daemon's own queries back off quickly.
+    /// Sends a new query unless the last one is recent. The daemon's own queries back off quickly, so they
+    /// may miss a new interface or a lost answer.
     pub(super) fn requery(&self, service: &ServiceDaemon) -> Result<(), ResolverError> {
         if let Some(tasks) = &mut *lock(&self.tasks)
             && tasks.asked.elapsed() >= QUERY_INTERVAL_MIN
@@ -84,8 +84,8 @@ impl Browser {
         Ok(())
     }
 
-    /// Spawns the browsing task. All callers are futures, but nothing enforces a runtime, so its absence is
-    /// an error.
+    /// Spawns the task that receives mDNS announcements. Returns an error outside a tokio runtime, since a
+    /// caller may poll its future without one.
     fn browse(&self, service: &ServiceDaemon) -> Result<AbortHandle, ResolverError> {
         let runtime = tokio::runtime::Handle::try_current()
             .map_err(|_| ResolverError::Machine { reason: "no tokio runtime is running".to_owned() })?;
@@ -190,8 +190,8 @@ async fn follow(service: ServiceDaemon, mut events: mdns_sd::Receiver<ServiceEve
     }
 }
 
-/// Repeats this process's announcements when an address comes up. The daemon does that itself only for
-/// services that announce all local addresses, whereas these use an explicit list.
+/// Repeats this process's announcements when the host gains an IP address. The daemon does this only for
+/// services that announce all local addresses, and this process announces an explicit list.
 async fn reannounce(service: ServiceDaemon, shared: Arc<Shared>) {
     loop {
         match service.monitor() {

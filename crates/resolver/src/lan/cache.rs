@@ -7,8 +7,8 @@ use lru::LruCache;
 use crate::lan::record::Tag;
 use crate::resolver::Found;
 
-/// Maximum cached instances: four times a large LAN party. Any host can announce unlimited names, so the
-/// oldest are evicted and newcomers are always seen.
+/// Maximum number of cached mDNS instances: four times the nodes of a large LAN party. Any host can announce
+/// unlimited names, so a full cache evicts the oldest instance instead of rejecting new ones.
 pub(super) const INSTANCES_MAX: usize = 1024;
 
 /// Instances by name, evicted in order of arrival.

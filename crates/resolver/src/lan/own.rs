@@ -1,12 +1,13 @@
-//! Distinguishes this process's announcements from those of a clone, which have the same instance name.
+//! Distinguishes this process's announcements from those of another process with the same node identity. Both
+//! use the same mDNS instance name.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::resolver::Found;
 
-/// Maximum addresses retained (a guess). Includes earlier ones, which mDNS caches still hold after a network
-/// change.
+/// Maximum number of this process's announced addresses to remember (a guess). Former addresses are kept too,
+/// because mDNS caches still hold them after a network change.
 const REMEMBERED_MAX: usize = 1024;
 
 /// The addresses that this process has announced, without their IPv6 scopes.
@@ -22,8 +23,8 @@ impl OwnAddresses {
         self.0.truncate(REMEMBERED_MAX);
     }
 
-    /// Returns the addresses announced under one of this process's names that it did not announce itself. The
-    /// result has no node id, since a node does not dial its own id.
+    /// Takes an announcement under one of this process's own names, and returns the addresses in it that
+    /// another process announced. The result has no node id, because a node would not dial its own id.
     pub(super) fn foreign(&self, found: &Found) -> Option<Found> {
         let mut addresses = found.addresses.clone();
         addresses.retain(|address| !self.0.contains(&(address.ip(), address.port())));

@@ -19,8 +19,8 @@ use crate::service::{REQUEST_TIMEOUT, Setup, routable_addresses};
 /// round trip.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// Reply timeout on a reused connection, which may be dead. Leaves time to reconnect, and is longer than an
-/// fsync on a busy disk.
+/// Reply timeout on a reused connection, which may be dead. It is short enough to leave time for
+/// reconnecting, and longer than the directory's fsync on a busy disk.
 const REUSED_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reply timeout on a reused connection if the directory has other addresses. Including the new handshake,
@@ -96,9 +96,9 @@ enum Failed {
 }
 
 impl Client {
-    /// Sends a request on the open connection, and retries on a new one if it was lost. If an address fails
-    /// after accepting the request, or is unavailable, fails over to another address once. All requests are
-    /// idempotent.
+    /// Sends a request on the open connection, or on a new one if that connection was lost. If the server
+    /// fails after accepting the request or reports being unavailable, retries once at another address.
+    /// Retrying is safe, because all requests are idempotent.
     async fn ask(&mut self, request: ResolverRequest) -> Result<ResolverReply, ResolverError> {
         let mut failed = None;
         if self.open.is_some() {
@@ -281,7 +281,8 @@ impl Client {
     }
 }
 
-/// Returns whether a reply is final, that is, another address of the directory would give the same one.
+/// Returns whether a reply is final, meaning that retrying at another address of the directory would not
+/// change it.
 const fn is_settled(reply: &ResolverReply) -> bool {
     !matches!(reply, ResolverReply::Refused(ResolverRefusal { kind: ResolverRefusalKind::Unavailable, .. }))
 }

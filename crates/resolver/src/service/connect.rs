@@ -16,35 +16,38 @@ use crate::resolver::ResolverError;
 use crate::service::Setup;
 use crate::uri::{DirectoryProof, ServiceAddress};
 
-/// Delay between dials to successive addresses. Two attempts fit well within the 2 s failover target, and a
-/// directory on the same continent answers in half this delay.
+/// Delay between dials to successive addresses. It lets two attempts fit well within the 2 s failover target.
+/// A directory on the same continent answers in half of this time.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Delay before dialing an address whose directory accepted a connection and then failed. Otherwise a nearby
-/// hung directory would win every race against a distant one and fail every call. Allows for a handshake
-/// around the world with one lost packet, which costs a second (RFC 9002 section 6.2.2), and leaves enough of
-/// a call's 5 s in case only this address works.
+/// Delay before dialing an address that earlier accepted a connection and then failed. Without it, a nearby
+/// hung server would always connect before a distant working one, and every call would fail.
+///
+/// The delay allows for a handshake around the world with one lost packet, which costs a second (RFC 9002
+/// section 6.2.2). It still leaves enough of a call's 5 s if only the failed address works.
 const HEAD_START_OVER_BAD: Duration = Duration::from_secs(3);
 
 /// How long to wait for the remaining host name lookups once one address is known. A later answer serves the
 /// next attempt.
 const LOOKUP_LINGER: Duration = Duration::from_secs(2);
 
-/// Maximum dials per attempt to a directory that reports being busy. One network may use only half of its
-/// handshake slots, so nodes that start together are served in turns.
+/// Maximum number of dials per connection attempt while the directory reports being busy. The directory gives
+/// one subnet at most half of its handshake slots, so nodes that start together must take turns.
 const BUSY_DIALS_MAX: u32 = 8;
 
 /// Range of the random delay between dials to a busy directory, in ms. The jitter spreads out clients.
 const BUSY_RETRY_DELAY_MS: std::ops::Range<u64> = 50..250;
 
-/// Most addresses dialed for one connection; several hosts with several addresses each.
+/// Maximum number of addresses to dial for one connection. Allows for several hosts with several addresses
+/// each.
 const CANDIDATES_MAX: usize = HOST_ADDRESSES_MAX;
 
-/// Most hosts that are tried over a WebSocket, all at once.
+/// Maximum number of hosts to dial concurrently over WebSockets.
 const WEBSOCKETS_MAX: usize = 4;
 
-/// Initial and maximum exponential backoff after a failure, during which calls fail immediately without
-/// dialing. Short, since callers have their own backoff and a recovered directory should be found quickly.
+/// Initial and maximum exponential backoff after a failed connection attempt. During the backoff, calls fail
+/// immediately without dialing. It is short, because callers have their own backoff and should find a
+/// recovered directory quickly.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// A connection to a directory.
@@ -54,7 +57,7 @@ pub(super) struct Directory {
     pub(super) address: SocketAddr,
     /// A description for error messages.
     pub(super) what: String,
-    /// The name that the directory has yet to prove.
+    /// The name that the directory must still prove with its certificate, if any.
     pub(super) name: Option<MemberName>,
     /// The WebSocket that carries the connection if UDP is blocked.
     _websocket: Option<WebSocketLink>,
@@ -303,8 +306,8 @@ fn classify_error(error: ConnectError, candidate: Candidate) -> ResolverError {
     }
 }
 
-/// Dials one address, retrying after a short delay while the directory is busy. The caller's timeout bounds
-/// it, and other addresses are dialed concurrently.
+/// Dials one address, retrying after a short delay while the directory is busy. The caller applies the
+/// timeout, and dials other addresses concurrently.
 async fn dial(endpoint: &Endpoint, candidate: &Candidate) -> Result<Connection, ConnectError> {
     for _ in 1..BUSY_DIALS_MAX {
         match endpoint.connect(candidate.address, candidate.node()).await {

@@ -157,7 +157,8 @@ mod two_hosts {
         }
     }
 
-    /// Does nothing unless a parent test gave it a role.
+    /// Runs one host of the two-host test in a child process. Does nothing unless the parent test has set its
+    /// role.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_child_plays_its_role() {
         let (me, other) = match std::env::var(ROLE).as_deref() {

@@ -11,8 +11,8 @@ use tokio::runtime::{Builder, Runtime};
 use crate::port::ReservedPort;
 use crate::support::*;
 
-/// Builds a runtime with one worker. During shutdown, a second could still send close frames for connections
-/// that the first drops.
+/// Builds a runtime with one worker thread. With two, one thread could still send close frames during
+/// shutdown for the connections that the other drops.
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
 }

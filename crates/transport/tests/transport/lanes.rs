@@ -294,7 +294,7 @@ async fn early_lanes_are_parked_until_establish() {
     assert_eq!(bodies, ["early", "early too"]);
 }
 
-/// This must hold however late this side establishes the link, even if the peer is gone by then.
+/// The frames must arrive however late this side establishes the link, even if the peer is gone by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_between_welcome_and_disconnect_arrive() {
     let pair = pair().await;
@@ -360,8 +360,9 @@ async fn datagrams_are_routed_by_link_number() {
     assert_eq!(pair.b.stats().traffic.datagrams_dropped, 1);
 }
 
-/// The dialer reads no data lane before it has the Welcome. On one thread the data writers, which
-/// `establish` spawns, run before the control writer.
+/// The dialer reads no data lane before it has the Welcome, so data must not use up the flow control credit
+/// first. The test runs on one thread, where the data writers that `establish` spawns run before the control
+/// writer.
 #[tokio::test]
 async fn initial_burst_does_not_starve_welcome_of_credit() {
     let pair = pair().await;

@@ -66,7 +66,7 @@ impl Swarm {
         line
     }
 
-    /// Makes exactly these nodes stop answering.
+    /// Makes the given DHT nodes stop answering, and all others answer.
     fn silence(&mut self, nodes: impl IntoIterator<Item = usize>) {
         let nodes: Vec<String> = nodes.into_iter().map(|node| node.to_string()).collect();
         writeln!(self.process.stdin.as_ref().unwrap(), "{}", nodes.join(" ")).unwrap();
@@ -98,8 +98,8 @@ async fn resolve(client: &DhtResolver) -> Vec<Found> {
     found
 }
 
-/// Overwrites the three slots with nodes that never refresh or leave, 16 for each. The items are built
-/// here as release 0.1.0 builds them.
+/// Fills each of the mesh's three DHT slots with 16 entries of nodes that never refresh or leave. Builds the
+/// items in the format of release 0.1.0.
 async fn fill(swarm: &Swarm) {
     let nodes: Vec<String> = swarm.nodes.iter().map(ToString::to_string).collect();
     let dht = Dht::builder().bootstrap(&nodes).bind_address(Ipv4Addr::LOCALHOST).port(0).build();
@@ -190,7 +190,8 @@ async fn node_withdraws_from_the_slot_that_it_wrote() {
     }
 }
 
-/// The first `stale` replicas miss the registration of node 4. Then `writer` registers or refreshes.
+/// Makes the first `stale` replicas miss the registration of node 4, and then registers or refreshes node
+/// `writer`. Asserts that those replicas alone then return `expected`.
 async fn check_catching_up(stale: usize, writer: u8, expected: &[Found]) {
     let Some(mut swarm) = Swarm::start() else { return };
     register(&swarm.client(), [1]).await;
