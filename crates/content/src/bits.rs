@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn count_tracks_changes_and_bounds_are_checked() {
+    fn count_includes_only_pieces_within_bounds() {
         let mut bits = Bits::none(70);
         assert!(bits.insert(0) && bits.insert(69) && !bits.insert(69) && !bits.insert(70));
         assert_eq!((bits.count(), bits.contains(69), bits.contains(70)), (2, true, false));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_round_trip_and_any_length_decodes() {
+    fn bitmap_decodes_from_input_of_any_length() {
         let mut bits = Bits::none(200);
         [0, 7, 8, 63, 64, 199].into_iter().for_each(|index| _ = bits.insert(index));
         assert_eq!(Bits::from_bytes(&bits.to_bytes(), 200), bits);

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn sync_error_undoes_rename_unless_unsupported() {
+    fn failed_folder_sync_undoes_rename_unless_sync_is_unsupported() {
         let [eio, einval, enospc, eopnotsupp] = [5, 22, 28, 95];
         for (code, is_stored) in [(eio, false), (enospc, false), (einval, true), (eopnotsupp, true)] {
             let folder = tempfile::tempdir().unwrap();
@@ -220,14 +220,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "write access")]
-    fn tests_refuse_to_sync_a_read_only_handle() {
+    fn syncing_a_read_only_handle_panics_in_test_builds() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let _ = sync(&File::open(file.path()).unwrap());
     }
 
     #[test]
     #[should_panic(expected = "closed")]
-    fn tests_refuse_to_replace_an_open_file() {
+    fn replacing_an_open_file_panics_in_test_builds() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let _ = rename(&file.path().with_extension("other"), file.path());
     }

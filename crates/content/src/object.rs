@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_folder_resumes_and_serves_from_files() {
+    fn interrupted_folder_download_resumes_from_saved_pieces() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let root = outbox.path().join("tree");
         fs::create_dir_all(root.join("sub")).unwrap();
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn discarded_empty_download_is_removed() {
+    fn discarding_a_download_without_pieces_deletes_its_files() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let whole = Object::open(&file(outbox.path(), 10)).unwrap().0;
         let copy = receive(&whole, inbox.path()).unwrap();

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn open_errors_name_file_and_remedy() {
+    fn failure_to_open_reports_the_file_and_a_remedy() {
         let directory = tempfile::tempdir().unwrap();
         let check = |path: &Path, part: &str| {
             let error = DurableStore::open(path).unwrap_err().to_string();

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn only_remote_unauthenticated_database_is_exposed() {
+    fn database_counts_as_exposed_only_if_remote_and_unauthenticated() {
         let check = |url: &str, exposed: bool| {
             assert_eq!(PostgresStore::new(url).unwrap().is_exposed(), exposed, "{url}");
         };

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn line_follows_registration_order_and_skips_expired() {
+    fn line_shape_chains_unexpired_members_in_registration_order() {
         let mut line = Shaped::new(LineShape);
         for node in [3, 1, 4, 2] {
             line.register(node, [192, 0, 2, node]);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn near_first_prefers_local_but_includes_remote_peers() {
+    fn near_first_shape_prefers_local_peers_but_includes_remote_ones() {
         let mut sites = Shaped::new(NearFirstShape);
         for node in 0..60 {
             sites.register(node, [10, node % 3, 0, node]);

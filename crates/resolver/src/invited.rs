@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn expired_ticket_returns_ticket_expired() {
+    async fn resolving_an_expired_ticket_returns_an_error() {
         let error = resolver().resolve(MeshKey::from_bytes([1; 32]), 5).await;
         assert_eq!(error, Err(ResolverError::TicketExpired));
     }

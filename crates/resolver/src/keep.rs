@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn timeout_is_retried_and_shutdown_unregisters() {
+    async fn node_stays_registered_through_a_timeout_until_shutdown() {
         let recorder = Arc::new(Recorder::default());
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let registration = Registration {

@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn not_found_reregisters_once_then_backs_off() {
+    fn lost_registration_is_redone_once_before_backing_off() {
         let (mut registrar, _) = registered();
         let now = registrar.poll_timeout().unwrap();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn not_found_after_outage_reregisters_immediately() {
+    fn registration_lost_in_an_outage_is_redone_immediately() {
         let (mut registrar, _) = registered();
         let mut now = registrar.poll_timeout().unwrap();
         for _ in 0..8 {

@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn parse_errors_name_cause_and_valid_forms() {
+    fn parse_error_states_the_cause_and_the_valid_forms() {
         let check = |text: &str, part: &str| {
             let error = parse_resolver_uri(text).unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn only_sparse_loss_without_a_queue_is_ignored() {
+    fn loss_is_ignored_only_at_low_rate_without_queueing_delay() {
         assert!(!backs_off(false, false, 1200));
         assert!(backs_off(true, false, 1200), "a queue");
         assert!(backs_off(false, false, 20 * 1200), "heavy loss");

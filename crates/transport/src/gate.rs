@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn first_read_after_suspend_closes_gate() {
+    fn first_socket_read_after_suspend_pauses_connections() {
         let mut tasks = Tasks::new(None);
         assert!(tasks.after(STOP).reads());
         assert!(!tasks.passes());
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn gate_reopens_despite_continuous_traffic() {
+    fn paused_connections_resume_despite_continuous_traffic() {
         let mut tasks = Tasks::new(None);
         assert!(!tasks.after(STOP).passes());
         for _ in 0..5 {
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_gate_stays_open() {
+    fn connections_are_never_paused_after_socket_reading_ends() {
         let mut tasks = Tasks::new(None);
         assert!(!tasks.after(STOP).passes());
         tasks.gate.end();

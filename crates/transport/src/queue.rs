@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn drain_notification_fires_once_below_a_quarter() {
+    async fn drain_is_reported_once_when_queue_falls_below_a_quarter() {
         let queue = queue(100_000);
         assert_eq!(queue.push(frame(49_000)), Ok(QueueLevel::Low));
         assert_eq!(queue.push(frame(30_000)), Ok(QueueLevel::High));

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn pinned_address_does_not_become_alias() {
+    fn tunnel_cannot_claim_an_address_in_direct_use() {
         let (routes, _) = Routes::new();
         let tunnel = routes.open_tunnel(at(1));
         let (dialed, pinned) = routes.begin_dial(at(1));
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn alias_moves_to_last_validating_tunnel() {
+    fn address_belongs_to_the_tunnel_that_accepted_it_last() {
         let (routes, _) = Routes::new();
         let (old, new) = (routes.open_tunnel(at(1)), routes.open_tunnel(at(1)));
         assert!(old.accept_direct(at(1)) && new.accept_direct(at(1)));

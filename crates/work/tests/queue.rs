@@ -146,7 +146,7 @@ async fn task_of_leaving_worker_is_taken_over_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn submit_waits_for_worker_and_reports_failures() {
+async fn submit_returns_the_error_of_each_kind_of_failure() {
     let mut world = World::new();
     let (ann, queue) = world.join().await;
     let submitted = queue.clone();

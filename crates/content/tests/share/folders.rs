@@ -261,7 +261,7 @@ async fn size_limit_applies_to_whole_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folder_is_stored_once_relayed_and_needs_opt_in() {
+async fn folder_is_relayed_only_to_members_that_accept_folders() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::join("bob", &ann.at(), options).await;
     let root = ann.folder.path().join("album");

@@ -15,7 +15,7 @@ struct Receipt {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn legacy_receipt_confirms_one_name_per_content() {
+async fn legacy_receipt_confirms_only_one_of_several_identical_files() {
     for is_direct in [false, true] {
         let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
         let mock = Mesh::join("share").open().listen(([127, 0, 0, 1], 0).into()).resolver(ann.at());

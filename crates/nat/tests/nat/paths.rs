@@ -84,7 +84,7 @@ async fn simultaneous_dials_share_one_path() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn session_ends_after_last_handle_and_path() {
+async fn relay_session_ends_once_no_handle_or_path_uses_it() {
     let world = World::new(RelayLimits::default());
     let (ann, bob) = (world.client(1).await, world.client(2).await);
     let connections = ann.connect(&bob).await;

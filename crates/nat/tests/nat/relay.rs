@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::world::{MESH, UNSERVED, World, transfer};
 
 #[tokio::test(start_paused = true)]
-async fn reach_requires_same_mesh_and_accepted_offers() {
+async fn peer_is_reachable_only_in_same_mesh_and_if_it_accepts_offers() {
     let world = World::new(RelayLimits::default());
     let ann = world.client(1).await;
     let stranger = world.guest(2, MeshKey::from_bytes([2; 32])).await.unwrap();
@@ -27,7 +27,7 @@ async fn reach_requires_same_mesh_and_accepted_offers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn excess_and_unserved_clients_are_refused() {
+async fn relay_refuses_clients_over_the_limit_or_of_unserved_meshes() {
     let mut limits = RelayLimits::default();
     limits.clients_max = 2;
     let world = World::new(limits);

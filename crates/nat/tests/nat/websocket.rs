@@ -20,7 +20,7 @@ fn certificate() -> (String, String) {
 }
 
 #[test]
-fn invalid_certificate_or_key_error_names_cause() {
+fn error_for_invalid_certificate_or_key_states_the_cause() {
     let ((certificate, key), (_, other_key)) = (certificate(), certificate());
     let error = |certificate: &str, key: &str| {
         TlsIdentity::from_pem(certificate.as_bytes(), key.as_bytes()).unwrap_err().to_string()

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn list_handles_quotes_escapes_and_repeated_keys() {
+    fn key_value_parser_handles_quotes_escapes_and_repeated_keys() {
         let text = r" host=old host = one,two port=7 user=a\ b password='it\'s \\ =' dbname='' ";
         let options = Options::parse(text).unwrap();
         let targets: Vec<String> = options.targets.iter().map(Target::to_string).collect();

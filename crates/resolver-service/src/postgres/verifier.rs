@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn common_name_is_only_a_legacy_fallback() {
+    fn common_name_counts_only_under_libpq_rules_without_alt_names() {
         let check = |root: &CertificateParams, rules, leaf: CertificateParams, host: &str| {
             let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
             let leaf = leaf.signed_by(&key, &Issuer::from_params(root, &root_key)).unwrap();

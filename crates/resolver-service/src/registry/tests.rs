@@ -149,7 +149,7 @@ fn unregister_is_committed_and_idempotent() {
 }
 
 #[test]
-fn quota_refusal_names_scope_and_exempts_replacement() {
+fn quotas_refuse_new_registrations_but_allow_replacements() {
     let mut directory = Directory::new(RegistryConfig {
         client_registrations_max: 2,
         mesh_registrations_max: 3,

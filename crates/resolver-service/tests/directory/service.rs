@@ -218,7 +218,7 @@ async fn client_reregisters_after_directory_loses_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quotas_are_typed_errors() {
+async fn exceeding_a_quota_returns_a_quota_error() {
     let mut config = config();
     config.registry = RegistryConfig::default();
     config.registry.mesh_registrations_max = 1;
@@ -487,7 +487,7 @@ async fn dead_directory_fails_over_within_two_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unreachable_directory_fails_in_time_then_recovers() {
+async fn calls_fail_within_the_timeout_until_directory_is_reachable() {
     let port = ReservedPort::new();
     let place = port.address();
     let ann = client(1, &format!("service:{}@{place}", directory_identity().node_id()));

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn reannouncement_replaces_and_removal_deletes() {
+    fn cache_entry_follows_reannouncement_and_removal() {
         let mut cache = Cache::default();
         cache.insert("a", tag(1), at(1));
         cache.insert("a", tag(1), at(2));
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn name_flood_is_bounded_and_admits_newcomers() {
+    fn flooded_cache_stays_bounded_and_accepts_new_names() {
         let mut cache = Cache::default();
         for i in 0..3 * INSTANCES_MAX {
             cache.insert(&i.to_string(), tag(1), at(1));

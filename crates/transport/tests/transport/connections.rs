@@ -60,7 +60,7 @@ async fn different_alpn_fails_with_protocol_mismatch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn port_in_use_error_names_address_and_remedy() {
+async fn binding_a_used_port_reports_the_address_and_a_remedy() {
     let first = Endpoint::bind(&Identity::generate(), config()).unwrap();
     let mut same = config();
     same.listen = first.local_address();
@@ -169,7 +169,7 @@ async fn dropping_last_handle_closes_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stream_reject_sends_reason_and_spares_connection() {
+async fn rejecting_a_stream_sends_the_reason_without_closing_connection() {
     let pair = pair().await;
     let (mut a, b) = control(&pair.at_a, &pair.at_b).await;
     b.reject(CloseReason::Busy);

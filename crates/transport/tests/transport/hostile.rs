@@ -166,7 +166,7 @@ async fn disconnect_waits_for_data_lanes_until_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lane_parking_is_bounded_and_needs_pending_link() {
+async fn limited_number_of_lanes_may_wait_for_a_pending_link() {
     let raw = raw().await;
     // A control stream that may still become a link.
     let (mut control, _in) = raw.quic.open_bi().await.unwrap();

@@ -63,7 +63,7 @@ async fn idle_peers_send_one_packet_per_keep_alive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_connection_costs_10_kb_and_discovers_mtu() {
+async fn connection_setup_with_mtu_discovery_costs_about_10_kb() {
     let ethernet = Idle::new(Duration::from_millis(80), Conditions::default()).await;
     let sent = [ethernet.dialer, ethernet.acceptor].map(|address| ethernet.network.sent(address));
     let bytes = sent.each_ref().map(|sent| sent.bytes);

@@ -273,7 +273,7 @@ async fn links_on_one_connection_close_independently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn early_lanes_are_parked_until_establish() {
+async fn lanes_that_arrive_early_wait_until_link_is_established() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let number = a.number();
@@ -364,7 +364,7 @@ async fn datagrams_are_routed_by_link_number() {
 /// first. The test runs on one thread, where the data writers that `establish` spawns run before the control
 /// writer.
 #[tokio::test]
-async fn initial_burst_does_not_starve_welcome_of_credit() {
+async fn initial_data_burst_does_not_block_the_welcome_frame() {
     let pair = pair().await;
     let (a, b) = control(&pair.at_a, &pair.at_b).await;
     let number = a.number();

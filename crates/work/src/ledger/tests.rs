@@ -47,7 +47,7 @@ fn started(ledger: &mut Ledger) -> Vec<u32> {
 }
 
 #[test]
-fn first_rank_claims_at_once_and_second_after_a_step() {
+fn only_the_first_ranked_worker_claims_without_delay() {
     let mut ledger = worker();
     ledger.on_notice(NOW, node(9), epoch(1), task(task_of(1)));
     assert_eq!(started(&mut ledger), [1]);
@@ -121,7 +121,7 @@ fn first_outcome_wins_and_aborts_local_run() {
 }
 
 #[test]
-fn task_is_republished_for_new_worker_and_lost_claim() {
+fn task_is_republished_when_a_worker_joins_or_a_claim_expires() {
     let mut ledger = Ledger::new(node(1));
     ledger.submit(NOW, id(5), Bytes::from_static(b"do"));
     ledger.actions.clear();

@@ -175,7 +175,7 @@ async fn node_withdraws_while_a_quarter_of_the_dht_is_silent() {
 }
 
 #[tokio::test]
-async fn node_withdraws_from_the_slot_that_it_wrote() {
+async fn unregister_removes_entry_written_under_an_earlier_secret() {
     let Some(swarm) = Swarm::start() else { return };
     let [old, new] = [1, 2].map(|byte| ResolverSecret::from_bytes([byte; 32]));
     let (secret, changing) = watch::channel(old.clone());

@@ -169,7 +169,7 @@ fn first_server_wins_when_answers_differ() {
 }
 
 #[test]
-fn slow_answers_arrive() {
+fn names_resolve_through_a_slow_name_server() {
     isolate(async {
         let _server = Server::start(0, PRIVATE, |_| Some(1800));
         tokio::join!(
@@ -181,7 +181,7 @@ fn slow_answers_arrive() {
 }
 
 #[test]
-fn late_answer_serves_next_lookup() {
+fn answer_arriving_after_timeout_is_used_by_next_lookup() {
     isolate(async {
         let _server = Server::start(0, PRIVATE, |_| Some(3300));
         check(dns("mesh.test"), 2).await;
@@ -214,7 +214,7 @@ fn unanswered_queries_do_not_hide_answered_ones() {
 }
 
 #[test]
-fn unanswered_directory_name_does_not_hide_another_address() {
+fn directory_is_dialed_by_ip_while_its_name_lookup_hangs() {
     isolate(async {
         let _server = Server::start(0, &[], |_| None);
         let directory = tokio::net::UdpSocket::bind(at(1, 4000)).await.unwrap();
