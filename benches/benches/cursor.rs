@@ -1,5 +1,5 @@
-//! The size of a cursor, and the time to resume it or to read the last ten messages, after few and after many
-//! publishers of one message each.
+//! Measures the size of a cursor, the time to resume from it, and the time to read the last ten messages. The
+//! archive holds one message per publisher, and the number of publishers varies.
 //!
 //! Each archive's store is filled directly with signed batches. Readers join it over QUIC on loopback.
 
@@ -100,7 +100,8 @@ fn fill(folder: &Path, streams: u64) -> Result {
     Ok(())
 }
 
-/// Returns the final cursor, the text size of the largest one, and messages per second.
+/// Reads the whole archive. Returns the final cursor, the text length of the largest cursor seen, and the
+/// messages read per second.
 async fn read_all(archive: &Mesh, streams: u64) -> Result<(Cursor, usize, f64)> {
     let (reader, began) = (reader(archive).await?, Instant::now());
     let mut all = reader.channel(CHANNEL).subscribe().history(History::Last(u32::MAX)).await?;
@@ -121,7 +122,8 @@ async fn read_all(archive: &Mesh, streams: u64) -> Result<(Cursor, usize, f64)> 
     Ok((cursor, largest, rate))
 }
 
-/// Measures the time from a joined reader's subscription until it has received the messages in `numbers`.
+/// Connects a reader, then measures the time from its subscription until it has received the messages in
+/// `numbers`.
 async fn time(archive: &Mesh, history: History, numbers: std::ops::Range<u64>) -> Result<Duration> {
     let (reader, began) = (reader(archive).await?, Instant::now());
     let mut subscription = reader.channel(CHANNEL).subscribe().history(history).await?;

@@ -4,7 +4,8 @@ use std::fs;
 
 use crate::{process, root};
 
-/// Asserts what a file with these bytes contains after it is added and checked out.
+/// Adds a file with the content `added` to git, checks it out, and asserts that it then contains
+/// `checked_out`.
 #[track_caller]
 fn check(name: &str, added: &str, checked_out: &str) {
     let dir = tempfile::tempdir().unwrap();

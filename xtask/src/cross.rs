@@ -66,8 +66,9 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     process::run(&mut build)
 }
 
-/// Makes the build scripts of `command` use this program as their C tools. Each suffix of the tool variables
-/// selects one target; an empty suffix selects all.
+/// Makes the build scripts of `command` run this program instead of the C compiler and archiver. `suffixes`
+/// are appended to the names of the tools' environment variables. Each selects one target, and an empty
+/// suffix selects all.
 pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -> Result<(), String> {
     let this = env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     for suffix in suffixes {
@@ -79,7 +80,7 @@ pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -
     Ok(())
 }
 
-/// Like [`run`], but a missing standard library is only reported.
+/// Like [`run`], but only prints a notice and succeeds if a target's standard library is missing.
 pub(crate) fn run_if_installed() -> Result<(), String> {
     let missing = Toolchain::from_env()?.missing_targets()?;
     if missing.is_empty() {

@@ -23,8 +23,8 @@ pub(crate) fn cargo_here(args: &[&str]) -> Command {
     command
 }
 
-/// Builds a git command for a scratch repository. It clears the variables through which a calling git hook
-/// points to the real repository.
+/// Builds a git command for a scratch repository. It clears git's environment variables, which would point to
+/// the real repository if a git hook started this program.
 pub(crate) fn git(args: &[&str]) -> Command {
     let mut command = Command::new("git");
     for variable in ["GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
@@ -93,7 +93,7 @@ pub(crate) fn is_runnable(program: &str, argument: &str) -> bool {
     quiet.is_ok_and(|status| status.success())
 }
 
-/// Prefixes an I/O error with the path it concerns.
+/// Returns a function that formats an I/O error with `path` as its prefix.
 pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }

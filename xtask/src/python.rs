@@ -18,8 +18,9 @@ const TOOLS: [&str; 4] = ["maturin==1.17.*", "ruff==0.17.*", "mypy==2.5.*", "gri
 const TEST_TOOLS: [&str; 2] = ["pytest==9.2.*", "pytest-timeout==2.4.*"];
 const RIVALS: [&str; 2] = ["eclipse-zenoh==1.10.*", "nats-py==2.17.*"];
 
-/// Maturin options for a wheel that reuses the crates compiled for the tests. Maturin cannot use the `test`
-/// profile, with which `cargo rustc` builds a test harness, so that profile's settings are repeated here.
+/// Maturin options that make the wheel reuse the crates compiled for the tests. They repeat the settings of
+/// the `test` profile. Maturin cannot use that profile directly, because `cargo rustc` would then build a
+/// test harness.
 const TEST_BUILD: [&str; 5] = [
     "--compression-method=stored",
     "--profile=dev",
@@ -77,8 +78,8 @@ pub(crate) fn lint() -> Result<(), String> {
     process::run(tools.module("mypy").arg("--strict").arg("--cache-dir").arg(tools.0.join("mypy-cache")))
 }
 
-/// Fails if the package breaks the API of its version in the workspace `release`. Passes if that release has
-/// no Python package.
+/// Fails if the Python package is incompatible with the older one in the workspace `release`. Passes if that
+/// release has no Python package.
 pub(crate) fn check_api(release: &Path) -> Result<(), String> {
     let old = release.join("crates/python/python");
     if !old.exists() {

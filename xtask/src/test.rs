@@ -28,11 +28,11 @@ use self::background::Background;
 use crate::process::{self, cargo, debug_command, is_runnable, shown, target_dir};
 use crate::{nextest, python, tidy, web};
 
-/// Cargo arguments that select every target except doc tests, which only cargo can run, and benches, which
-/// clippy builds.
+/// Cargo arguments that select the test targets. Doc tests are excluded because only cargo can run them, and
+/// benches because clippy builds them.
 const TARGETS: &[&str] = &["--workspace", "--locked", "--tests", "--examples"];
 
-/// Part of the name of every test that runs only with `--full`.
+/// The substring that marks the name of a test that runs only with `--full`.
 const FULL_ONLY: &str = "::full::";
 
 /// A test suite outside cargo: its name, the `xtask` command that runs it, and a check for missing
@@ -53,7 +53,7 @@ struct Totals {
     failed: u64,
     ignored: u64,
     names_of_failed: Vec<String>,
-    /// A line `outcome name` for each test, without its module.
+    /// One line per test, in the form `outcome name`. The name excludes the module path.
     outcomes: String,
 }
 
@@ -174,8 +174,8 @@ fn start_other_suites(logs: &Path) -> Result<(Vec<RunningSuite>, String), String
     Ok((started, unavailable))
 }
 
-/// Returns the number of concurrent tests: six more than there are cores, because many tests wait for real
-/// processes.
+/// Returns the number of tests to run concurrently. It is the number of cores plus six, because many tests
+/// mostly wait for child processes.
 pub(crate) fn threads() -> usize {
     let said = std::env::var("RUST_TEST_THREADS").ok().and_then(|count| count.parse().ok());
     said.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, NonZero::get) + 6)
@@ -191,8 +191,8 @@ fn with_skips(outcomes: &str, skips: &str) -> String {
     outcomes.lines().map(outcome).collect()
 }
 
-/// Saves the report with the run's start as its modification time, so that files edited during the run count
-/// as newer.
+/// Saves the report, and sets its modification time to the start of the run. Files edited during the run thus
+/// count as newer than the report.
 fn save_report(began: SystemTime, outcomes: &str) -> Result<(), String> {
     let file = report_file()?;
     let write = || {
@@ -239,9 +239,9 @@ fn c_compiler() -> Result<(), String> {
 
 #[derive(Debug, Clone, Copy)]
 enum Runner {
-    /// Reports on stdout.
+    /// `cargo test`, which reports its results on stdout.
     Cargo,
-    /// Reports on stderr.
+    /// cargo-nextest, which reports its results on stderr.
     Nextest,
 }
 

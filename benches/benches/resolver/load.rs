@@ -18,7 +18,8 @@ pub(crate) const CLIENTS: usize = 256;
 /// Number of UDP ports that the clients share, each with its own identity.
 const PORTS: usize = 4;
 
-/// Only one reply in this many is decoded, so that the directory is the bottleneck.
+/// Sampling interval for replies: clients decode only every nth reply, so that the directory is the
+/// bottleneck.
 const DECODE_EVERY: usize = 16;
 
 /// Number of nodes that a resolve request asks for.
@@ -64,8 +65,8 @@ pub(crate) fn register(meshes: &[MeshKey]) -> RequestFn {
     })
 }
 
-/// Spreads the clients and their requests over the meshes. A client visits every mesh before it repeats one,
-/// because the step is coprime to powers of ten.
+/// Returns the index of the mesh for a client's request, spreading all requests over the meshes. The step
+/// between requests is coprime to powers of ten, so a client visits every mesh before it repeats one.
 const fn place(client: usize, count: usize, meshes: usize) -> usize {
     (client / PORTS * 157 + count * 7919) % meshes
 }

@@ -169,7 +169,7 @@ fn fill(path: &Path, meshes: usize) -> Result<Vec<MeshKey>> {
 /// A directory in a child process, which exits when this is dropped.
 struct Directory {
     child: Child,
-    /// `NODEKEY@ADDR`.
+    /// The directory's address, as `NODEKEY@ADDR`.
     place: String,
 }
 

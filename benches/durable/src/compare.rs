@@ -6,10 +6,11 @@ use crate::process::figures;
 use crate::table::Table;
 use crate::{MEMORY_MAX_MIB, Result, median, nats, ours};
 
-/// Maximum factor by which replay time may grow for ten times the messages.
+/// Maximum factor by which the replay time may grow when the number of messages grows tenfold.
 const SCALING_MAX: f64 = 12.0;
 
-/// Seconds, and the peak memory of the client and of the server.
+/// The result of a publish or replay phase: its duration in seconds, and the peak memory of the client and of
+/// the server.
 #[derive(Clone, Copy)]
 struct Phase {
     seconds: f64,

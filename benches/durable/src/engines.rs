@@ -16,7 +16,7 @@ use crate::{PAYLOAD, Result, median};
 
 const ENGINES: [&str; 3] = ["ours", "fjall", "fjall-separated"];
 
-/// Name, commits, batches per commit, and messages per batch.
+/// The workloads, each as (name, commits, batches per commit, messages per batch).
 const SHAPES: [(&str, usize, usize, usize); 2] = [("single", 3000, 1, 1), ("bulk", 500, 16, 256)];
 
 pub(crate) fn run(target: &Path, runs: usize) -> Result {
@@ -83,7 +83,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the number of batches.
+    /// Reads a whole stream, and returns its number of batches.
     fn scan(&self, stream: &StreamId) -> Result<usize> {
         let (mut count, mut next) = (0, Sequence::ZERO.next());
         match self {
@@ -103,7 +103,8 @@ impl Engine {
     }
 }
 
-/// Prints messages a second of both phases, the bytes stored and written per payload byte, and the peak memory.
+/// Benchmarks one engine. Prints the messages per second for appending and for scanning, the bytes stored and
+/// written per payload byte, and the peak memory.
 pub(crate) fn measure(engine: &str, shape: &str, folder: &Path) -> Result {
     let (_, commits, batches, messages) =
         SHAPES.into_iter().find(|known| known.0 == shape).ok_or("no such load")?;

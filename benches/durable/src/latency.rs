@@ -11,7 +11,7 @@ use crate::{Result, median, ours, payload};
 
 const MESSAGES: u64 = 3000;
 
-/// Minimum publish rate, as a fraction of the bare loop's rate.
+/// Minimum publish rate, as a fraction of the rate of a plain loop that appends to a file and syncs it.
 const SHARE_MIN: f64 = 0.5;
 
 pub(crate) fn run(table: &mut Table, target: &Path, runs: usize) -> Result {

@@ -46,7 +46,7 @@ pub(crate) async fn publish(address: &str, count: u64) -> Result<Duration> {
     Ok(elapsed)
 }
 
-/// Awaits a confirmation of each message before it publishes the next.
+/// Publishes messages one at a time, waiting for each to be confirmed before publishing the next.
 pub(crate) async fn one_by_one(
     address: &str,
     count: u64,

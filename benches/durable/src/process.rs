@@ -47,7 +47,7 @@ pub(crate) fn role(arguments: &[&str]) -> Result<Command> {
     Ok(command)
 }
 
-/// Runs a role to its end, and returns the numbers that it prints.
+/// Runs this program in the given role as a child process, and returns the numbers that the child prints.
 pub(crate) fn figures<const N: usize>(arguments: &[&str]) -> Result<[f64; N]> {
     let output = role(arguments)?.stderr(Stdio::inherit()).output()?;
     let numbers = String::from_utf8(output.stdout)?
@@ -65,7 +65,7 @@ pub(crate) fn peak_mib(process: u32) -> Result<f64> {
     Ok(kib.ok_or("no VmHWM")?.parse::<f64>()? / 1024.0)
 }
 
-/// The bytes that this process has passed to write calls.
+/// Returns the number of bytes that this process has passed to write calls.
 pub(crate) fn written_bytes() -> Result<f64> {
     let counters = std::fs::read_to_string("/proc/self/io")?;
     Ok(counters.lines().find_map(|line| line.strip_prefix("wchar: ")).ok_or("no wchar")?.parse()?)

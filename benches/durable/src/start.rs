@@ -9,8 +9,8 @@ use crate::{MEMORY_MAX_MIB, PAYLOAD, Result, median, ours};
 
 const SCALING_MAX: f64 = 2.0;
 
-/// Number of restarts measured. Startup replays the log since the last checkpoint, so each sample is killed
-/// at a different distance from a checkpoint.
+/// Number of restarts measured. Startup replays the log since the last checkpoint, so each sample kills the
+/// archive at a different distance from a checkpoint.
 const SAMPLES: usize = 9;
 const MESSAGES_BETWEEN_SAMPLES: u64 = 22_000;
 
@@ -34,7 +34,8 @@ pub(crate) fn run(table: &mut Table, target: &Path, messages: u64) -> Result {
     Ok(())
 }
 
-/// Adds messages. Returns the median time until a new process listens, and the peak memory.
+/// Adds messages to the store, then restarts the archive several times. Returns the median time until the new
+/// process listens, and the peak memory.
 fn grow_and_start(folder: &Path, messages: u64) -> Result<(f64, f64)> {
     let (mut server, mut times, mut mib) = (ours::server(folder)?, Vec::new(), 0.0);
     for count in [messages].into_iter().chain([MESSAGES_BETWEEN_SAMPLES; SAMPLES - 1]) {

@@ -20,15 +20,15 @@ pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
 
-/// The warm-up of a system with fixed routes.
+/// Warm-up duration for a system with fixed routes.
 const SHORT_WARM_UP: Duration = Duration::from_millis(500);
 
 /// One system, with the settings it is measured with.
 pub(crate) trait Contender: Send + Sync + 'static {
     type Node: Node;
 
-    /// How long its nodes carry light traffic before the measurement. A system that builds its broadcast
-    /// trees from traffic needs longer than one with fixed routes.
+    /// How long the system's nodes carry light traffic before the measurement. A system that builds its
+    /// broadcast trees from traffic needs longer than one with fixed routes.
     const WARM_UP: Duration = Duration::from_secs(3);
 
     /// Starts one node per `Ear`, concurrently, and returns the nodes in the same order. They need not be

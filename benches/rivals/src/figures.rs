@@ -19,7 +19,7 @@ pub(crate) enum Metric {
     WirePerPayload,
     /// Bytes on the wire for each delivery.
     WirePerDelivery,
-    /// Deliveries as a fraction of published messages times listeners.
+    /// The fraction of the expected deliveries (published messages times listeners) that occurred.
     DeliveredShare,
     /// Whether a message still reaches all nodes after the overload: 1 or 0.
     WorksAfterwards,
@@ -41,9 +41,10 @@ pub(crate) enum Metric {
     Lost,
     /// The slowest delivery, in ms.
     SlowestMs,
-    /// Ratio of the other members' `DelayP99Ms` with and without a slow reader.
+    /// The p99 latency of the other members while one member reads slowly, divided by their p99 latency
+    /// without a slow reader.
     BesideSlow,
-    /// Messages that a slow member neither received nor saw reported as lost.
+    /// Number of messages that a slow member missed without getting a loss report.
     LostSilently,
     /// Payload queued for a slow member's application, in KiB.
     WaitedKib,
@@ -78,7 +79,7 @@ impl Metric {
         }
     }
 
-    /// Whether a value shows a broken guarantee, however fast the machine is.
+    /// Returns whether `value` shows that a guarantee was broken, regardless of the machine's speed.
     pub(crate) fn is_fault(self, value: f64) -> bool {
         match self {
             Self::DeliveredShare | Self::WorksAfterwards => value < 1.0,

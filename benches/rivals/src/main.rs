@@ -119,7 +119,8 @@ fn run(row: &str, system: &str, options: &[&str]) -> Result<ExitCode> {
     std::process::exit(0)
 }
 
-/// Interleaves rows and systems, so that a slow minute of the machine affects all alike.
+/// Runs the comparison. Rows and systems are interleaved, so that a temporary slowdown of the machine affects
+/// all of them equally.
 fn compare(options: &Options) -> Result<ExitCode> {
     let is_named = |row: &Row| match options.rows.as_slice() {
         [] => row.is_default || options.all,

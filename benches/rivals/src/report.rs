@@ -65,7 +65,7 @@ impl Report {
         text
     }
 
-    /// Medians, verdicts and every run.
+    /// Returns the medians, the verdicts and every run as JSON.
     pub(crate) fn json(&self) -> Value {
         let rows = self.rows().into_iter().map(|row| {
             let systems = self.of_row(row).map(|(system, runs)| {
@@ -87,7 +87,7 @@ impl Report {
         json!({ "rows": rows.collect::<Vec<_>>() })
     }
 
-    /// Returns the runs of this library that failed or broke a guarantee, which a median could hide.
+    /// Describes each run of this library that failed or broke a guarantee. A median could hide such runs.
     pub(crate) fn faults(&self) -> Vec<String> {
         let ours = self.runs.iter().filter(|((_, system), _)| system.is_ours());
         let faults = ours.flat_map(|((row, system), runs)| {

@@ -19,7 +19,7 @@ pub(crate) struct Row {
     pub(crate) nodes: usize,
     /// Bytes of a message.
     pub(crate) size: usize,
-    /// Whether it runs when no row is named.
+    /// Whether the row runs when the command line names no row.
     pub(crate) is_default: bool,
     pub(crate) targets: &'static [Target],
 }
@@ -35,8 +35,8 @@ const fn both(metric: Metric, bound: Bound) -> Target {
     target(metric, bound, bound)
 }
 
-/// Returns a throughput target: at least zenoh's rate when signed, and `share` of raw QUIC's rate when
-/// unsigned.
+/// Returns a throughput target. With signatures, this library must reach zenoh's rate. Without them, it must
+/// reach the fraction `share` of raw QUIC's rate.
 const fn throughput(share: f64) -> Target {
     target(DeliveriesPerSecond, AtLeast(1.0, ZENOH), AtLeast(share, RAW))
 }
@@ -118,8 +118,8 @@ impl Pace {
 }
 
 impl Row {
-    /// Returns whether `name` selects this row: as its exact name, or as a prefix that is not another row's
-    /// name.
+    /// Returns whether `name` selects this row. An exact row name selects only that row, and any other name
+    /// selects the rows that start with it.
     pub(crate) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.name.starts_with(name) && ROWS.iter().all(|row| row.name != name)
     }

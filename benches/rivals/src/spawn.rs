@@ -37,7 +37,7 @@ impl Outcome {
     }
 }
 
-/// Starts the processes.
+/// Spawns the child process for each run.
 #[derive(Debug)]
 pub(crate) struct Spawner {
     program: PathBuf,

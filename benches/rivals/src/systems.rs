@@ -38,7 +38,7 @@ impl System {
         }
     }
 
-    /// Whether it is this library.
+    /// Returns whether the system is a configuration of this library.
     pub(crate) const fn is_ours(self) -> bool {
         matches!(self, Self::Ours | Self::Unsigned | Self::Password)
     }

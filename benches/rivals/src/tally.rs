@@ -44,16 +44,16 @@ struct Slot {
     arrivals: Mutex<Vec<Arrival>>,
 }
 
-/// One delivery of a timed phase.
+/// One timestamped delivery.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
-    /// The node that published it.
+    /// Index of the node that published the message.
     pub(crate) publisher: u32,
     /// The message's sequence number, from 1.
     pub(crate) number: u64,
     /// The publish time, relative to the creation of the tally.
     pub(crate) sent: Duration,
-    /// When it was delivered.
+    /// The delivery time, relative to the creation of the tally.
     pub(crate) at: Duration,
 }
 
@@ -64,12 +64,13 @@ pub(crate) enum Note {
     Times,
 }
 
-/// How a wait ended.
+/// The result of waiting for deliveries.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heard {
     /// Whether every listener received the expected number of messages.
     pub(crate) complete: bool,
-    /// Time at which the last listener completed, or of the last delivery if the wait timed out.
+    /// Time at which the last listener had all its messages. If the wait timed out, the time of the last
+    /// delivery.
     pub(crate) at: Instant,
 }
 
@@ -143,18 +144,20 @@ impl Tally {
         self.listeners().map(|slot| slot.heard.load(Relaxed)).sum()
     }
 
-    /// Returns the sum of all delivered sequence numbers. It exposes a duplicate that masks a lost message.
+    /// Returns the sum of all delivered sequence numbers. Unlike a count, the sum reveals a duplicate that
+    /// masks a lost message.
     pub(crate) fn numbers(&self) -> u64 {
         self.listeners().map(|slot| slot.numbers.load(Relaxed)).sum()
     }
 
-    /// Every delivery of a timed phase.
+    /// Returns every delivery of the current phase, if the phase records timestamps.
     pub(crate) fn arrivals(&self) -> Vec<Arrival> {
         let lists = self.listeners().map(|slot| slot.arrivals.lock().unwrap_or_else(PoisonError::into_inner));
         lists.flat_map(|list| list.clone()).collect()
     }
 
-    /// Returns the last delivery of each message that reached all listeners in a timed phase.
+    /// Returns the last delivery of each message that reached all listeners. The phase must record
+    /// timestamps.
     pub(crate) fn last_of_each(&self) -> Vec<Arrival> {
         let listeners = self.listeners().count();
         let mut messages: BTreeMap<(u32, u64), (usize, Arrival)> = BTreeMap::new();
@@ -181,7 +184,7 @@ impl Tally {
         self.heard_by(node) + self.slots[node].told.load(SeqCst)
     }
 
-    /// Returns the time since the tally was created, which is the clock of its arrivals.
+    /// Returns the time since the tally was created. Arrival times use the same clock.
     pub(crate) fn now(&self) -> Duration {
         self.origin.elapsed()
     }
@@ -270,7 +273,7 @@ impl Press {
     /// Size of the shared allocation from which small messages are split, to make generating them cheap.
     const SHEET: usize = 64 * 1024;
 
-    /// The next message.
+    /// Returns the next stamped message.
     pub(crate) fn next(&mut self) -> Bytes {
         self.number += 1;
         if self.sheet.capacity() < self.size {

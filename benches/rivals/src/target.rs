@@ -20,19 +20,19 @@ pub(crate) enum Bound {
     AtMost(f64, Reference),
 }
 
-/// What a figure is divided by.
+/// The baseline against which a result is compared, as the denominator of the ratio.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Reference {
     /// Another system in the same row.
     System(System),
     /// The same system in another row.
     Row(&'static str),
-    /// Nothing: the metric is already a ratio.
+    /// No baseline, because the metric is already a ratio.
     One,
 }
 
 impl Target {
-    /// The bound for a system. Other libraries have none.
+    /// Returns the bound that applies to `system`. Only this library has bounds.
     pub(crate) const fn bound_for(&self, system: System) -> Option<Bound> {
         match system {
             System::Ours => Some(self.signed),

@@ -23,7 +23,7 @@ use crate::tally::{Note, Press, Tally};
 /// What the nodes of a row do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Workload {
-    /// One node publishes as fast as the slowest receives.
+    /// One node publishes as fast as the slowest node can receive.
     Flood,
     /// Like `Flood`, but all other nodes are neighbors of the publisher.
     Fan,
@@ -54,14 +54,15 @@ pub(crate) struct Job {
     pub(crate) size: usize,
     /// Duration of the measurement.
     pub(crate) span: Duration,
-    /// Ends a flood after this many messages instead, for profilers that count events.
+    /// If set, a flood ends after this many messages instead of after `span`. This suits profilers that count
+    /// events.
     pub(crate) messages: Option<u64>,
-    /// Timeout without any delivery after which the missing messages count as lost.
+    /// How long to wait without any delivery before the missing messages count as lost.
     pub(crate) patience: Duration,
 }
 
-/// Initial interval between probes, which are sent until one reaches all nodes. It grows by a tenth each
-/// time.
+/// Initial interval between probe messages, which are sent until one reaches all nodes. The interval grows by
+/// a tenth after each probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Interval between warm-up messages.
@@ -70,7 +71,7 @@ const WARM_UP_PAUSE: Duration = Duration::from_millis(50);
 /// Size of probe and warm-up messages, in bytes.
 const PROBE_SIZE: usize = 64;
 
-/// The nodes of a row, joined and warm.
+/// The nodes of a benchmark run, after they have joined and warmed up.
 struct Stage<N> {
     job: Job,
     tally: Arc<Tally>,
@@ -126,7 +127,7 @@ impl<N: Node> Stage<N> {
         }
     }
 
-    /// Resident memory per node.
+    /// Returns the resident memory per node, in KiB.
     fn memory_kib(&self) -> Option<f64> {
         Some((resident_kib()? - self.empty_kib?) * ratio(1, self.job.nodes as u64))
     }
@@ -145,8 +146,8 @@ impl<N: Node> Stage<N> {
         publish(&*self.nodes[publisher], press.next(), self.job.patience).await
     }
 
-    /// Returns the fraction of the first node's messages that `listeners` nodes received. Fails on
-    /// duplicates.
+    /// Returns the fraction of the expected deliveries that occurred, given that the first node published
+    /// `published` messages to `listeners` nodes. Fails on duplicates.
     fn share(&self, published: u64, listeners: usize) -> Result<f64> {
         let (delivered, expected) = (self.tally.heard(), published * listeners as u64);
         let numbers = published * (published + 1) / 2 * listeners as u64;

@@ -100,7 +100,8 @@ pub(crate) fn run(input: &[u8]) {
     }
 }
 
-/// Verifies a modified member certificate. Each edit is three bytes: an offset and an XOR mask.
+/// Modifies a genuine member certificate and verifies the result. Each edit is three bytes: a two-byte offset
+/// and an XOR mask.
 fn show(edits: &[u8]) {
     static GENUINE: OnceLock<(Authorities, MemberCertificate)> = OnceLock::new();
     let (authorities, genuine) = GENUINE.get_or_init(|| {

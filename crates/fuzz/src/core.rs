@@ -49,7 +49,7 @@ struct World {
     now: Time,
     node: Node,
     config: Config,
-    /// Each peer's latest link and the decoder of its data lane, keyed by the last byte of its id.
+    /// Each peer's latest link and the decoder of its data lane, keyed by the last byte of the peer's id.
     links: BTreeMap<u8, (LinkId, LaneDecoder)>,
     /// The codec state of the node's outgoing data lanes.
     lanes: BTreeMap<LinkId, (LaneEncoder, LaneDecoder)>,
@@ -177,7 +177,7 @@ impl World {
         }
         self.next_link += 1;
         let link = LinkId(self.next_link);
-        // The driver allows several links per peer. Here only the latest one carries frames.
+        // The driver allows several links per peer. In this target, only the latest one carries frames.
         self.links.insert(peer, (link, LaneDecoder::new()));
         self.input(Input::LinkOpened(LinkOpened {
             link,

@@ -8,16 +8,17 @@ use crate::Target;
 /// The frames that every release must decode, one `name hex` per line.
 const GOLDEN: &str = include_str!("../../wire/tests/frames/golden.txt");
 
-/// Maximum size of one target's saved corpus, in bytes. It keeps replay under a second and diffs reviewable.
+/// Maximum size of one target's saved corpus, in bytes. The limit keeps the replay under a second and diffs
+/// reviewable.
 pub const KEPT_BYTES_MAX: usize = 16 * 1024;
 
-/// The golden frames with their names, length prefix included.
+/// Returns the name and bytes of each golden frame, including its length prefix.
 pub(crate) fn golden() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let lines = GOLDEN.lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.split_once(' ')).map(|(name, hex)| (name, unhex(hex)))
 }
 
-/// The golden frames without their length prefixes.
+/// Returns the name and bytes of each golden frame, without its length prefix.
 pub(crate) fn golden_bodies() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     golden().map(|(name, frame)| {
         let prefix = frame.iter().take_while(|byte| **byte >= 0x80).count() + 1;

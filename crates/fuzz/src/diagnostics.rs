@@ -1,4 +1,4 @@
-//! Diagnostics replies: a frame that decodes encodes to the same value.
+//! Fuzzes diagnostics replies. Any frame that decodes must survive an encoding round trip.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A directory and its clients: requests in any order, replies, and DHT slots.
+//! Fuzzes a directory and its clients with requests in any order, replies, and DHT slots.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const REPLY: u8 = 1;
 const SLOT: u8 = 2;
 const WAIT: u8 = 3;
 
-/// Registrations per client, low enough for an input to reach the limit.
+/// Maximum number of registrations per client. It is low, so that fuzz inputs can reach it.
 const CLIENT_MAX: usize = 3;
 const MESH_MAX: usize = 4;
 

@@ -1,4 +1,5 @@
-//! An unauthenticated peer of a real node, sending streams of both kinds, datagrams and raw UDP garbage.
+//! Fuzzes a real node from an unauthenticated peer, which sends unidirectional and bidirectional streams,
+//! datagrams and raw UDP garbage.
 //!
 //! The node is in an open mesh, so a step can also complete admission first, after which its bytes are parsed
 //! as link frames. Node and peer share one thread. The node must answer or close every stream that the peer

@@ -29,7 +29,7 @@ mod tickets;
 pub struct Target {
     /// Its name on the command line.
     pub name: &'static str,
-    /// What is fuzzed, in a line.
+    /// A one-line description of what the target fuzzes.
     pub about: &'static str,
     /// Longest input worth trying, in bytes.
     pub length_max: usize,

@@ -32,7 +32,7 @@ pub(crate) fn run(input: &[u8]) {
     }
 }
 
-/// The frames of a stream, up to the first error.
+/// Decodes the frames of a stream, up to the first error.
 fn frames(stream: &[u8]) -> Vec<RelayFrame> {
     let mut decoder = FrameDecoder::new(RELAY_FRAME_MAX);
     decoder.push(stream);

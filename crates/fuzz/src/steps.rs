@@ -2,7 +2,7 @@
 //!
 //! Each step has a four-byte header and a body, so that mutating one step leaves the others intact.
 
-/// One step.
+/// One step of a fuzz input: its kind, its target and its body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Step<'a> {
     pub(crate) what: u8,

@@ -12,7 +12,8 @@ use nix::sched::{CloneFlags, setns};
 
 use crate::Result;
 
-/// The lab's Internet. miniupnpd rejects the documentation ranges, and nothing leaves the namespaces.
+/// The /24 prefix of the lab's simulated Internet. It is a public range because miniupnpd rejects the
+/// documentation ranges. That is safe, since no packet leaves the namespaces.
 const INTERNET: [u8; 3] = [11, 0, 0];
 
 /// How a host is connected to the Internet.
@@ -24,7 +25,7 @@ pub enum Access {
     Double,
     /// A NAT that picks a random port for each destination.
     Symmetric,
-    /// A home router behind the lab's one carrier NAT, which does no hairpinning.
+    /// A home router behind a carrier-grade NAT without hairpinning. All such hosts share that NAT.
     Carrier,
     /// A home NAT whose UDP mappings expire after 20 s.
     Timeout20,
@@ -45,7 +46,7 @@ pub struct Host {
     number: u8,
     /// The IPv4 address of its uplink.
     pub ip: Ipv4Addr,
-    /// The /24 on a router's bridge.
+    /// The /24 prefix of the LAN behind this host, if it is a router.
     inner: Option<[u8; 3]>,
     router: Option<Box<Host>>,
 }
@@ -200,7 +201,7 @@ impl Host {
         Self { namespace, number, ip: Ipv4Addr::UNSPECIFIED, inner: None, router: None }
     }
 
-    /// The IPv6 address of a public host.
+    /// Returns the IPv6 address of a public host.
     #[must_use]
     pub fn ipv6(&self) -> IpAddr {
         IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, u16::from(self.number) + 1])
@@ -211,14 +212,14 @@ impl Host {
         Ok(self.router.as_deref().ok_or("the host has no router")?)
     }
 
-    /// A command that runs in this namespace.
+    /// Returns a command that runs in this namespace.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace]).arg(program);
         command
     }
 
-    /// The name for `ip netns exec`.
+    /// Returns the namespace's name, as used by `ip netns exec`.
     #[must_use]
     pub fn namespace(&self) -> &str {
         &self.namespace
@@ -234,7 +235,8 @@ impl Host {
         run(self.command("nft").args(["-f", "-"]), commands)
     }
 
-    /// Runs a function on a new thread in this namespace. Threads that it starts are there too.
+    /// Runs a function on a new thread in this namespace. Threads that the function starts inherit the
+    /// namespace.
     pub fn thread<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,

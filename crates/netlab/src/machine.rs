@@ -19,7 +19,7 @@ pub(crate) struct Machine {
     thread: Option<JoinHandle<Result<()>>>,
 }
 
-/// A task on a machine.
+/// A handle to a task that runs on a `Machine`.
 pub(crate) struct Pending<T> {
     handle: Handle,
     task: tokio::task::JoinHandle<Result<T>>,

@@ -52,7 +52,7 @@ impl Member {
         self.machine.start(what, limit, step(self.mesh.clone()))
     }
 
-    /// Waits for a status that satisfies `holds`.
+    /// Waits until the member's status satisfies `holds`.
     pub(crate) fn until(
         &self,
         what: &'static str,
@@ -71,7 +71,7 @@ impl Member {
         waited.wait()
     }
 
-    /// Waits for a link to another member, and returns the time since the later of the two started.
+    /// Waits for a link to `other`. Returns the time since both members were running.
     pub(crate) fn link_to(&self, other: &Self, limit: Duration) -> Result<Duration> {
         for (one, node) in [(self, other.mesh.node_id()), (other, self.mesh.node_id())] {
             one.until("a link", limit, move |status| {
@@ -81,7 +81,7 @@ impl Member {
         Ok(self.started.max(other.started).elapsed())
     }
 
-    /// The path to the first neighbor.
+    /// Returns the network path to the first neighbor.
     pub(crate) fn path(&self) -> Result<Path> {
         Ok(self.until("a status", STEP_TIMEOUT, |_| true)?.neighbors.first().ok_or("no neighbor")?.path)
     }

@@ -15,14 +15,14 @@ use crate::{Access, Host, Lab, Result};
 const PASSWORD: &str = "violet anchor tundra pickle orbit lamp";
 const DHT_PORT: u16 = 6881;
 
-/// Number of messages per member in [`outlive_the_public_member`]. `PAUSE` is the interval between them.
+/// Number of messages that each member publishes in [`outlive_the_public_member`], at intervals of `PAUSE`.
 const MESSAGES: u64 = 10;
 const PAUSE: Duration = Duration::from_millis(300);
 
 /// The result of [`outlive_the_public_member`].
 #[derive(Debug, Clone, Copy)]
 pub struct Survival {
-    /// Time from the last member's start until all had the minimum degree.
+    /// Time from the last member's start until every member had the minimum number of neighbors.
     pub formed_after: Duration,
     /// The lowest number of links of any member once the mesh had formed.
     pub degree_min: usize,
@@ -30,8 +30,8 @@ pub struct Survival {
     pub deliveries: u64,
 }
 
-/// `count` members behind home NATs join through one public member. Once all have the minimum degree, they
-/// publish, and the public member is killed meanwhile.
+/// Has `count` members behind home NATs join through one public member. Once all have the minimum number of
+/// neighbors, they start publishing. The public member is killed while they publish.
 pub fn outlive_the_public_member(count: usize) -> Result<Survival> {
     let mut lab = Lab::new()?;
     let host = lab.public()?;
@@ -91,8 +91,8 @@ fn receive(member: &Member, due: u64) -> Pending<u64> {
     })
 }
 
-/// Two members behind symmetric NATs talk through a public member, in a mesh with a password. The second
-/// knows only a ticket of the first. Returns the time until they are linked.
+/// Links two members behind symmetric NATs, with a public member as their relay. The mesh has a password, and
+/// the second member has only a ticket from the first. Returns the time until they are linked.
 pub fn relay_through_a_member() -> Result<Duration> {
     let mut lab = Lab::new()?;
     let (host, homes) = (lab.public()?, [lab.host(Access::Symmetric)?, lab.host(Access::Symmetric)?]);
@@ -112,8 +112,8 @@ pub fn relay_through_a_member() -> Result<Duration> {
     Ok(linked_after)
 }
 
-/// Two homes meet through a private DHT, the only public host. The second starts after `delay`. Returns the
-/// time from then until they are linked.
+/// Has two members behind home NATs find each other through a private DHT, which is the only public host. The
+/// second member starts after `delay`. Returns the time from its start until they are linked.
 pub fn meet_through_a_dht(delay: Duration) -> Result<Duration> {
     let mut lab = Lab::new()?;
     let (host, homes) = (lab.public()?, [lab.host(Access::Home)?, lab.host(Access::Home)?]);
@@ -148,8 +148,8 @@ fn start_dht(host: &Host) -> Result<(String, Vec<Dht>)> {
     })
 }
 
-/// Two machines of one LAN have the same 16 container bridges and no default route. The second also
-/// advertises a foreign address. Returns the time until they find each other by multicast.
+/// Has two hosts on one LAN discover each other by multicast, and returns the time that this takes. Both have
+/// the same 16 container bridges and no default route. The second also advertises a foreign address.
 pub fn lan_with_container_bridges() -> Result<Duration> {
     let mut lab = Lab::new()?;
     let first = lab.host(Access::Home)?;

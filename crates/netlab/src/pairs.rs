@@ -1,4 +1,5 @@
-//! Two members with any two kinds of access, and the directory service as the only public host.
+//! Scenarios for two members behind any two kinds of NAT or firewall. The directory service is the only
+//! public host.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -15,7 +16,7 @@ pub const LINKED_WITHIN: Duration = Duration::from_secs(5);
 /// Time after which a broken link has certainly timed out.
 const TIMED_OUT: Duration = Duration::from_secs(10);
 
-/// A silence longer than the shortest UDP mapping timeout of the lab's NATs.
+/// An idle period that exceeds the shortest UDP mapping timeout of the lab's NATs.
 const MAPPING_EXPIRED: Duration = Duration::from_secs(25);
 
 const ALL: [Access; 9] = [
@@ -33,9 +34,9 @@ const ALL: [Access; 9] = [
 /// The result for a pair that completed all transfers.
 #[derive(Debug, Clone, Copy)]
 pub struct Outcome {
-    /// From the second member's start until both had the link.
+    /// Time from the second member's start until both members had the link.
     pub linked_after: Duration,
-    /// The path at the end.
+    /// The network path between the members at the end of the scenario.
     pub path: Path,
 }
 
@@ -53,9 +54,9 @@ pub fn is_punchable(pair: [Access; 2]) -> bool {
     pair == [Access::Ipv6Firewall; 2] || (pair != [Access::Carrier; 2] && !pair.iter().any(is_blocked))
 }
 
-/// Links the two, and has each send the other a broadcast, a private message, a request and a file. That is
-/// repeated after a rebinding, after 25 s of silence and, for a punchable pair, after the service was killed.
-/// The link must never be lost.
+/// Links two members, and has each send the other a broadcast, a private message, a request and a file. The
+/// exchange is repeated after a NAT rebinding and after 25 s of silence. If hole punching works for the pair,
+/// it is repeated again after the directory service is killed. The link must never be lost.
 pub fn run(pair: [Access; 2]) -> Result<Outcome> {
     let mut lab = Lab::new()?;
     let service = Service::start(&lab.public()?)?;

@@ -16,7 +16,7 @@ const MB: usize = 1_000_000;
 /// Runs of each WAN row. The median is reported.
 const RUNS: usize = 3;
 
-/// A scenario, which returns the cells after the name.
+/// One table row: a scenario whose function returns the cells that follow the row's name.
 struct Row {
     name: String,
     run: Box<dyn Fn() -> Result<String> + Send + Sync>,
@@ -160,7 +160,8 @@ fn median(run: impl Fn() -> Result<Transfer>) -> Result<f64> {
     Ok(rates[RUNS / 2])
 }
 
-/// Returns the WAN rows. Rates are in Mbit/s, and the ratio compares the file transfer with the faster TCP.
+/// Returns the WAN rows. Rates are in Mbit/s. The ratio compares the file transfer with the faster of TCP
+/// Cubic and BBR.
 fn wan_rows() -> Vec<Row> {
     let cases = [
         (shape(80, 20.0, 0.01, 100), 4 * MB, 0.7),

@@ -24,11 +24,11 @@ pub struct Transfer {
     pub mbit: f64,
     /// Mean queueing delay of the transfer's packets.
     pub queued: Duration,
-    /// The share of its packets that overflowed the queue.
+    /// The fraction of the transfer's packets that were dropped because the queue was full.
     pub overflow: f64,
 }
 
-/// Two hosts with a line between them.
+/// Two hosts connected by an emulated link.
 pub struct Wan {
     line: Line,
     hosts: [Host; 2],
@@ -36,14 +36,15 @@ pub struct Wan {
 }
 
 impl Wan {
-    /// Builds the hosts and the line.
+    /// Creates the two hosts and the emulated link.
     pub fn new(shape: Shape) -> Result<Self> {
         let mut lab = Lab::new()?;
         let hosts = [lab.unplugged()?, lab.unplugged()?];
         Ok(Self { line: Line::new(hosts.clone(), shape)?, hosts, _lab: lab })
     }
 
-    /// Sends `size` bytes by TCP with one of the kernel's algorithms. The time includes connecting.
+    /// Sends `size` bytes by TCP, using the named congestion control algorithm of the kernel. The measured
+    /// time includes connecting.
     pub fn tcp(&self, algorithm: &'static str, size: usize) -> Result<Transfer> {
         self.line.take_congestion();
         let (started, flow) = (Instant::now(), TcpFlow::start(&self.hosts, algorithm, size as u64)?);
@@ -87,7 +88,7 @@ impl std::fmt::Debug for Wan {
     }
 }
 
-/// The rate of a file between two members on one host, in Mbit/s.
+/// Returns the rate of a file transfer between two members on the same host, in Mbit/s.
 pub fn loopback(algorithm: CongestionControl, size: usize) -> Result<f64> {
     let mut lab = Lab::new()?;
     let host = lab.unplugged()?;

@@ -1,4 +1,5 @@
-//! The recovery branches that the test suite must reach, to show that passing tests exercise them.
+//! The recovery code paths that the simulation tests must reach. Requiring them shows that the passing tests
+//! really exercise recovery.
 
 use std::collections::BTreeSet;
 

@@ -48,7 +48,7 @@ impl Directory {
         }
     }
 
-    /// Turns the registration of a crashed process into a stale one, because a new identity starts on its
+    /// Marks the registration of a crashed process as stale. Called when a new identity starts on the same
     /// host.
     pub(crate) fn mark_stale(&mut self, node: u32, life: u32, was: Candidate) {
         if self.places.get(node as usize).is_some_and(|place| *place > 0) {

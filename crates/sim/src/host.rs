@@ -21,7 +21,7 @@ pub(crate) struct Host {
     pub(crate) identity: u32,
     /// Number of processes started on this host, which identifies the current one.
     pub(crate) life: u32,
-    /// The epoch of the present process.
+    /// The epoch of the current process.
     pub(crate) epoch: u64,
     pub(crate) place: Place,
     pub(crate) dialable: bool,
@@ -33,7 +33,8 @@ pub(crate) struct Host {
     pub(crate) byte_time: u64,
     /// The time at which the uplink becomes free, per lane.
     pub(crate) uplink_free: [u64; 3],
-    /// This host's link ends, encoded as slot and side. Includes those of dead processes.
+    /// This host's link ends, each encoded as its slab key and side. Includes the ends that belonged to dead
+    /// processes.
     pub(crate) links: Vec<u32>,
     /// Number of inbound handshakes in progress.
     pub(crate) handshakes: u32,
@@ -41,7 +42,7 @@ pub(crate) struct Host {
     /// Number of active faults that cut this host off entirely.
     pub(crate) cut: u16,
     pub(crate) history: ProcessHistory,
-    /// The anchors that the previous process saved for the next one.
+    /// The neighbors (anchors) that the previous process saved, for the next process to dial first.
     pub(crate) anchors: Vec<Candidate>,
     pub(crate) received: Received,
     /// Whether the process is leaving the mesh. It exits when the leave completes.
@@ -77,7 +78,7 @@ pub(crate) struct ProcessHistory {
     pub(crate) alone: Option<u64>,
     /// The time at which the node began to leave.
     pub(crate) left: Option<u64>,
-    /// The index of the departure record for its crash or leave.
+    /// Index of the `Departure` that records this process's crash or leave.
     pub(crate) departure: Option<u32>,
     /// Current number of neighbors, according to the node's events.
     pub(crate) neighbors: u32,
@@ -85,7 +86,7 @@ pub(crate) struct ProcessHistory {
     pub(crate) sent: u64,
     /// Number of bad signatures that the node had counted at the last sample.
     pub(crate) faults: u64,
-    /// Number of deadlines handled since the last sample.
+    /// Number of timer expirations that the node handled since the last sample.
     pub(crate) deadlines: u32,
 }
 

@@ -19,7 +19,8 @@ pub(crate) struct Message {
     pub(crate) at: u64,
     /// Number of other nodes that were running at the publish time.
     pub(crate) others: u32,
-    /// Number of nodes counted in `others` that have received the message without restarting.
+    /// Number of the nodes counted in `others` that have received the message. Nodes that restarted since the
+    /// publication are excluded.
     pub(crate) reached: u32,
     /// Direct one-way delay to the farthest of the other nodes, in ns.
     pub(crate) farthest: u64,
@@ -77,7 +78,8 @@ impl Ledger {
         payload.freeze()
     }
 
-    /// Records that the message with the latest payload was accepted, and returns its index.
+    /// Records that the publisher accepted the message with the latest payload, and returns the message's
+    /// index.
     pub(crate) fn published(
         &mut self,
         stream: &StreamId,

@@ -33,7 +33,8 @@ const KEEP_ALIVE_OF_DIALER_NS: u64 = KEEP_ALIVE_OF_DIALER.as_nanos() as u64;
 const ACK_DELAY_NS: u64 = ACK_DELAY.as_nanos() as u64;
 pub(crate) const IDLE_NS: u64 = IDLE_TIMEOUT.as_nanos() as u64;
 
-/// A reference to one end of a connection. The serial lets events detect that the connection is gone.
+/// A reference to one end of a connection. Its serial number lets a queued event detect that the connection
+/// no longer exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EndRef {
     pub(crate) slot: u32,
@@ -57,7 +58,7 @@ impl EndRef {
     }
 }
 
-/// A connection with one link on it.
+/// A simulated QUIC connection, which carries exactly one link.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) serial: u32,
@@ -74,16 +75,16 @@ pub(crate) struct Link {
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) host: u32,
-    /// The host's process that owns this end.
+    /// The number of the host's process (its `life`) that owns this end.
     pub(crate) life: u32,
     pub(crate) open: bool,
     /// The time at which the process crashed. Frames not yet sent by then are lost.
     pub(crate) died: Option<u64>,
     /// Whether the node has been notified of the link.
     pub(crate) known: bool,
-    /// Data lanes are open.
+    /// Whether the data lanes are open.
     pub(crate) established: bool,
-    /// Whether the closing frame has been sent, after which nothing else is.
+    /// Whether this end has sent its closing frame. It sends nothing after that.
     pub(crate) finishing: bool,
     /// Whether packets from the peer currently fail to arrive.
     pub(crate) silent: bool,
@@ -100,7 +101,8 @@ pub(crate) struct End {
     pub(crate) lanes: [Lane; 3],
     /// Inbound packets blocked by a partition, to be retransmitted when it heals.
     pub(crate) held: Vec<u32>,
-    /// Messages that overtook the Welcome. The transport buffers a data lane until its link is up.
+    /// Messages that overtook the `Welcome` frame. Like the real transport, the end buffers them until the
+    /// link is established.
     pub(crate) parked: Vec<u32>,
     pub(crate) codec: Option<Box<Codec>>,
 }
@@ -128,7 +130,7 @@ struct Backlog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pushed {
     Low,
-    /// The queue just rose above half its capacity, and the node must be notified.
+    /// The queue has just risen above half its capacity, so the node must be notified.
     High,
 }
 
@@ -189,7 +191,7 @@ impl Lane {
         due
     }
 
-    /// Releases the frames that a partition blocked.
+    /// Marks the frames that a partition blocked as sent at `now`.
     pub(crate) fn freed(&mut self, now: u64) {
         if let Some(backlog) = &mut self.backlog {
             for (leaves, _) in &mut backlog.frames {
@@ -289,8 +291,8 @@ impl End {
         self.last_received = self.last_received.max(now);
     }
 
-    /// Marks the peer as silent from `now` on. The last packet is taken to have arrived at the connection's
-    /// last use, or at the last keep-alive exchange after that.
+    /// Marks the peer as silent from `now` on. Keep-alives are not simulated, so this computes when the last
+    /// packet arrived: at the connection's last use, or at the last keep-alive exchange since then.
     pub(crate) fn fall_silent(&mut self, now: u64, delay: u64) {
         self.silent = true;
         let answered = self.last_sent + 2 * delay;
@@ -300,9 +302,9 @@ impl End {
         self.last_received = used + idle / period * period;
     }
 
-    /// Returns when the connection times out if nothing arrives. QUIC restarts the idle timer on receiving a
-    /// packet, and again on sending the first ack-eliciting packet after that, which is a keep-alive at the
-    /// latest.
+    /// Returns when the connection times out if nothing arrives. QUIC restarts the idle timer when it
+    /// receives a packet, and once more when it next sends an ack-eliciting packet. If nothing else is sent,
+    /// that packet is a keep-alive.
     pub(crate) fn idle_deadline(&self) -> u64 {
         self.first_ack_eliciting() + IDLE_NS
     }
@@ -321,7 +323,7 @@ const fn keep_alive_period(delay: u64) -> u64 {
 }
 
 impl Link {
-    /// Returns both ends, with `side` first.
+    /// Returns the end on `side`, followed by the opposite end.
     pub(crate) fn ends(&self, side: u8) -> (&End, &End) {
         let [dialer, dialed] = &self.ends;
         if side == 0 { (dialer, dialed) } else { (dialed, dialer) }

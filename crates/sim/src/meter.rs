@@ -2,13 +2,13 @@
 
 use crate::outcome::Distribution;
 
-/// Buckets per doubling: values are known within 1 %.
+/// Number of buckets per power of two, which gives a precision of 1 %.
 const PER_DOUBLING: f64 = 64.0;
 
 /// The smallest value that is distinguished from zero.
 const SMALLEST: f64 = 1e-4;
 
-/// Counts values in logarithmic buckets; smallest, largest and sum are exact.
+/// A histogram with logarithmic buckets. Its minimum, maximum and sum are exact.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Meter {
     buckets: Vec<u64>,

@@ -35,8 +35,8 @@ pub struct Outcome {
     pub latency_ms: Distribution,
     /// Latency from publication to the last delivery, for messages that reached all members, in ms.
     pub last_arrival_ms: Distribution,
-    /// Latency of the last delivery divided by the direct delay to the farthest member, for messages that
-    /// reached all members.
+    /// The latency of a message's last delivery, divided by the direct delay to the farthest member. Covers
+    /// only messages that reached all members.
     pub stretch: Distribution,
     /// Hop count per delivery.
     pub hops: Distribution,
@@ -48,7 +48,8 @@ pub struct Outcome {
     pub isolation_s: Distribution,
     /// Bytes per second sent by each node over its life, headers of IP, UDP and QUIC included.
     pub bytes_per_node_s: Distribution,
-    /// Messages forwarded by each node that was running at the end, counted once per link.
+    /// Number of messages forwarded per node, counting each outgoing link separately. Covers the nodes that
+    /// were running at the end.
     pub forwarded: Distribution,
     /// Mean bytes sent per second and node, by kind of traffic.
     pub bytes_by_kind: BTreeMap<String, f64>,
@@ -56,19 +57,21 @@ pub struct Outcome {
     pub frames_by_kind: BTreeMap<String, u64>,
     /// Time from a crash until each of the node's neighbors detected it, in s.
     pub crash_seen_by_neighbor_s: Distribution,
-    /// Time from a crash to the member-failed event at each node that emitted one, in s.
+    /// Time from a crash until a node emitted the member-failed event, in s, with one value per reporting
+    /// node.
     pub crash_seen_s: Distribution,
-    /// Time from a crash until the last node reported it, in s, for crashes that every continuously running
-    /// node reported.
+    /// Time from a crash until the last node reported it, in s. A crash is included only if every node that
+    /// kept running reported it.
     pub crash_seen_by_all_s: Distribution,
-    /// Number of crashes and leaves, more than 30 s before the end, that some continuously running node never
-    /// reported. `None` if there were no departures, or member tables are only samples.
+    /// Number of crashes and leaves that at least one continuously running node never reported. Ignores those
+    /// in the last 30 s. `None` if there were no departures, or if member tables are only samples.
     pub departures_unseen: Option<u64>,
     /// Number of wrong member table entries at the end: running nodes that were missing or not marked alive,
     /// and stopped nodes that were marked alive. Ignores nodes that started or stopped in the last 30 s.
     /// `None` if member tables are only samples.
     pub members_wrong_end: Option<u64>,
-    /// Time from a graceful leave to the member-left event at each node that emitted one, in s.
+    /// Time from a graceful leave until a node emitted the member-left event, in s, with one value per
+    /// reporting node.
     pub leave_seen_s: Distribution,
     /// False positives of the failure detector.
     pub false_failures: FalseFailures,
@@ -78,7 +81,7 @@ pub struct Outcome {
     pub violations: Vec<Violation>,
     /// Total number of invariant violations.
     pub violations_total: u64,
-    /// Branches of interest, and how often each was reached.
+    /// Number of times that the run reached each tracked code path, by name.
     pub sometimes: BTreeMap<String, u64>,
     /// Hash of every event in order: equal for equal plans.
     pub transcript: String,
@@ -131,14 +134,14 @@ pub struct Sample {
     pub latency_p99_ms: f64,
     /// Highest delivery latency, in ms.
     pub latency_max_ms: f64,
-    /// Number of messages that finished reaching all nodes that were running at their publication, provided
-    /// that all were reachable from the origin over links. The three means below are over these messages, and
-    /// 0 without any.
+    /// Number of messages that reached their last recipient since the previous sample. The recipients are the
+    /// nodes that were running at the publication, and all must have been reachable from the origin over
+    /// links. The three means below cover these messages, and are 0 if there are none.
     pub complete: u64,
     /// Mean latency from publication to the last delivery, in ms.
     pub last_arrival_mean_ms: f64,
-    /// Mean latency of the last delivery divided by the shortest-path delay over links to the farthest
-    /// member. It measures the overhead of the broadcast over what the topology allows.
+    /// Mean ratio of a message's last delivery latency to the best possible one, which is the shortest-path
+    /// delay over mesh links to the farthest member. It measures the overhead of the broadcast algorithm.
     pub detour_mean: f64,
     /// Mean of each message's highest hop count.
     pub farthest_hops_mean: f64,
@@ -174,11 +177,11 @@ pub struct Mark {
     pub nodes: usize,
     /// End time, if the event has a duration.
     pub until: Option<f64>,
-    /// The time at which the last link to a crashed node timed out, so that all its neighbors had detected
+    /// The time at which the last link to a crashed node timed out. From then on, all its neighbors knew of
     /// the crash.
     pub detected_at: Option<f64>,
-    /// The first sample time, from the event's start on, after which all running nodes stayed in one
-    /// component until the next mark or the end.
+    /// The time at which the mesh had recovered from the event. From this sample until the next event or the
+    /// end of the run, all running nodes formed one connected component.
     pub one_component_at: Option<f64>,
 }
 
@@ -234,13 +237,13 @@ pub struct Counts {
     pub copies: u64,
     /// Messages reported as gaps, once per member and message.
     pub gaps: u64,
-    /// Expected deliveries: one per message and member that was settled at its publication and kept running
-    /// for [`SOON_S`] seconds.
+    /// Number of expected deliveries. A message is expected at each member that was fully joined at its
+    /// publication and kept running for another [`SOON_S`] seconds.
     pub due: u64,
     /// Expected deliveries that occurred within [`SOON_S`] seconds.
     pub soon: u64,
-    /// Messages that a member never received although another member has them, counted per member and
-    /// message, with or without a gap report. Covers the members and messages of [`crate::Checks::delta`].
+    /// Number of deliveries that never occurred although another member has the message, whether or not a gap
+    /// was reported. Covers the members and messages that [`crate::Checks::delta`] applies to.
     pub lost: u64,
     /// Lost messages for which no gap was reported.
     pub lost_silently: u64,
@@ -268,7 +271,7 @@ pub struct Counts {
     pub control_frames: u64,
     /// Data frames sent.
     pub data_frames: u64,
-    /// Deadlines handled.
+    /// Number of timer expirations that nodes handled.
     pub deadlines: u64,
     /// Resolver queries.
     pub resolves: u64,

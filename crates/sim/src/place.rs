@@ -8,7 +8,8 @@ use peerchannel_wire::NodeId;
 use crate::plan::Map;
 use crate::rng::{SeededRng, mix};
 
-/// Base of the first octet of node addresses, to which the region is added. Each /24 holds one node in 2^16.
+/// First octet of the node addresses in the first region. Other regions add their index to it. Each /24 holds
+/// one node in 2^16.
 const FIRST_OCTET: u8 = 20;
 
 /// First octet of unreachable addresses.
@@ -63,7 +64,8 @@ impl Place {
 /// The destination of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// A node's index and move count. The address is valid only while the node has that move count.
+    /// A node's index and its number of address changes. The address becomes invalid at the node's next
+    /// address change.
     ToNode(u32, u16),
     /// A node of another mesh.
     ForeignMesh,
@@ -88,7 +90,7 @@ pub(crate) fn dead_address(number: u64) -> SocketAddr {
     external_address(DEAD_OCTET, number)
 }
 
-/// The address of a node of another mesh.
+/// Returns the address of a node of another mesh.
 pub(crate) fn foreign_address(number: u64) -> SocketAddr {
     external_address(FOREIGN_OCTET, number)
 }

@@ -30,8 +30,8 @@ pub struct Plan {
     pub duration: Duration,
     /// The configuration of every node.
     pub config: Config,
-    /// Whether each frame is really encoded and decoded. Default off: frames are moved, and
-    /// their sizes computed. Slower by several times; for small runs.
+    /// Whether each frame really goes through the codec, which is several times slower and suits only small
+    /// runs. Default off: frames are passed as values, and their sizes are computed.
     pub codec: bool,
     /// The share of nodes that emulate the first release, which has no optional features. Default 0.
     /// [`Happening::RollingRestart`] can upgrade them.
@@ -93,11 +93,11 @@ impl Default for Plan {
     }
 }
 
-/// Regions on a plane whose distances are one-way delays.
+/// The simulated geography: regions on a plane, in which distance represents one-way delay.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Map {
-    /// Centres, in ms of one-way delay. Nodes are spread over them evenly. Default: eight on a
-    /// plane of 120 by 60 ms.
+    /// The coordinates of each region's centre, in ms of one-way delay. Nodes are spread evenly over the
+    /// regions. Default: eight regions on a plane of 120 by 60 ms.
     pub regions: Vec<(f64, f64)>,
     /// Maximum distance of a node from its region's centre, in ms. Default 2.
     pub spread_ms: f64,
@@ -141,7 +141,7 @@ pub struct BandwidthClass {
 }
 
 impl BandwidthClass {
-    /// 30 % with 10 Mbit/s, 50 % with 100 Mbit/s, 20 % with 1 Gbit/s.
+    /// Returns the default mix: 30 % with 10 Mbit/s, 50 % with 100 Mbit/s, 20 % with 1 Gbit/s.
     #[must_use]
     pub fn mix() -> Vec<Self> {
         vec![
@@ -167,7 +167,7 @@ impl Default for Packets {
     }
 }
 
-/// The admission handshake, whose round trips follow the one of QUIC.
+/// The kind of admission handshake, which runs after the QUIC handshake and adds round trips.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Admission {
     /// Hello and reply: one round trip.
@@ -218,7 +218,7 @@ impl Traffic {
 pub enum Join {
     /// All at time zero.
     AtOnce,
-    /// One after another, evenly over this time; the first at zero.
+    /// One after another, spread evenly over this duration. The first node joins at time zero.
     Over(Duration),
 }
 
@@ -252,19 +252,19 @@ impl Default for Resolver {
     }
 }
 
-/// Members controlled by one attacker. They take part in the protocol, but never send a message and refer
-/// only to each other. Their deliveries are not counted.
+/// Members controlled by one attacker. They take part in the protocol, but never send a message, and refer
+/// peers only to other sybils. Their deliveries are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Sybils {
     /// The share of all nodes. Default 0.
     pub share: f64,
-    /// Whether each sybil dials the first node first, and again whenever it needs a neighbor (an eclipse
-    /// attack). Default false.
+    /// Whether the sybils mount an eclipse attack on the first node. Each dials that node when it starts, and
+    /// again whenever it needs a neighbor. Default false.
     pub surround: bool,
-    /// Whether the mesh requires certificates, with all sybils sharing one and every other node having its
-    /// own. Default false.
+    /// Whether the mesh requires certificates. If so, all sybils share one certificate, and every other node
+    /// has its own. Default false.
     pub one_certificate: bool,
-    /// Whether the sybils are honest machines of one owner that behave like all other nodes. Default false.
+    /// Whether the sybils behave honestly, like a fleet of machines with one owner. Default false.
     pub helpful: bool,
 }
 
@@ -366,7 +366,7 @@ pub enum Happening {
         /// Whether the nodes restart with every optional feature.
         upgrade: bool,
     },
-    /// A region loses its power: its nodes crash, and start again if `back` is given.
+    /// A region loses power, so its nodes crash. They restart if `back` is set.
     RegionLoss {
         /// Index into [`Map::regions`].
         region: usize,
@@ -387,7 +387,7 @@ pub enum Happening {
         /// Duration of the partition.
         lasts: Duration,
     },
-    /// Packets from these nodes to all others are lost; those towards them arrive.
+    /// A one-way partition: the selected nodes can receive packets, but all packets that they send are lost.
     OneWay {
         /// The nodes whose outbound packets are lost.
         who: Who,
@@ -430,7 +430,7 @@ pub enum Happening {
         /// Time from the first disconnection to the last reconnection.
         lasts: Duration,
     },
-    /// The addresses of nodes change, as from one Wi-Fi to the next: packets to the old ones
+    /// Nodes change their addresses, as when moving to another Wi-Fi network. Packets to the old addresses
     /// are lost.
     Move {
         /// The nodes whose address changes.
@@ -453,26 +453,28 @@ pub enum Who {
     Nodes(Vec<usize>),
 }
 
-/// The configurable invariants. These others are always checked: each message arrives at most once, and in
-/// order or after an exact gap; no node is its own neighbor or dials a neighbor; honest nodes never violate
-/// the protocol; memory stays within its limits.
+/// The configurable invariants. In addition, a run always checks that:
+///
+/// - each message arrives at most once, and in order or after an exact gap;
+/// - no node is its own neighbor or dials a neighbor;
+/// - honest nodes never violate the protocol;
+/// - memory stays within its limits.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Checks {
     /// Deadline for a continuously running member to have a message, counted from its publication or from the
     /// end of the last fault, whichever is later. Default 60 s. `None`: not checked.
     pub delta: Option<Duration>,
-    /// How long a node must have had a neighbor to count as a member that must receive.
-    /// Default 10 s.
+    /// How long a node must have had a neighbor before it is expected to receive every message. Default 10 s.
     pub settled: Duration,
     /// Maximum number of neighbors per node. Default: the configured limit.
     pub neighbors_max: Option<usize>,
-    /// Two nodes that can reach each other may disagree about their link for this long.
-    /// Default 12 s: QUIC notices a dead peer within 9.5 s. `None`: not checked.
+    /// How long two nodes that can reach each other may disagree about whether they are linked. Default 12 s,
+    /// because QUIC detects a dead peer within 9.5 s. `None`: not checked.
     pub agree_within: Option<Duration>,
     /// Maximum number of times per minute that the same two nodes become neighbors. Default 6.
     pub links_per_pair_minute: Option<u32>,
-    /// Time after the last join, fault or departure from which the mesh counts as settled. The limits for a
-    /// settled mesh apply to averages from then on, if at least a minute remains. Default 3 min.
+    /// How long after the last join, fault or departure the mesh counts as settled. The limits for a settled
+    /// mesh apply to the averages over the rest of the run, if at least a minute remains. Default 3 min.
     pub settles_in: Duration,
     /// Maximum overhead of a settled mesh in bytes per second and node, excluding messages and the traffic
     /// that they cause. Default 2000, four times the target at 1000 members. `None`: not checked.
@@ -482,8 +484,8 @@ pub struct Checks {
     /// Maximum number of tree parent changes and pruned tree links per node and minute in a settled mesh.
     /// Default 20. `None`: not checked.
     pub tree_changes_per_node_minute: Option<f64>,
-    /// Maximum number of deadlines that a node may handle per second. More indicates a busy loop. Default
-    /// 2000.
+    /// Maximum number of timer expirations that a node may handle per second. More indicates a busy loop.
+    /// Default 2000.
     pub deadlines_per_second: u32,
 }
 

@@ -72,8 +72,9 @@ impl SeededRng {
         self.exponential().powf(shape.recip())
     }
 
-    /// Samples the residual lifetime of a Weibull session observed at a random moment. That is a uniform
-    /// fraction of a length-biased session, whose `shape`-th power is distributed as Gamma(1 + 1/shape).
+    /// Samples the remaining length of a Weibull-distributed session that is observed at a random moment.
+    /// Longer sessions are more likely to be observed, so the observed length raised to the power `shape` is
+    /// distributed as Gamma(1 + 1/shape). The remainder is a uniform fraction of that length.
     pub(crate) fn weibull_rest(&mut self, shape: f64) -> f64 {
         self.gamma(1.0 + shape.recip()).powf(shape.recip()) * self.unit()
     }

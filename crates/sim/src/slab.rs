@@ -1,6 +1,6 @@
 //! [`slab::Slab`] with `u32` keys, which keep queued events small.
 
-/// Values by a small key that is reused once its value is taken.
+/// A slab with `u32` keys. A key is reused after its value is removed.
 #[derive(Debug)]
 pub(crate) struct Slab<T>(slab::Slab<T>);
 
@@ -31,7 +31,8 @@ impl<T> Slab<T> {
         self.0.iter().map(|(key, value)| (narrow(key), value))
     }
 
-    /// A range that contains every key in use, for iterating without borrowing the slab.
+    /// Returns a range that contains every key in use, so that callers can iterate without borrowing the
+    /// slab.
     pub(crate) fn places(&self) -> std::ops::Range<u32> {
         0..self.0.iter().next_back().map_or(0, |(key, _)| narrow(key) + 1)
     }

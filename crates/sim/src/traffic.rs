@@ -23,7 +23,7 @@ pub(crate) enum Kind {
     Members,
     /// Member table digests, record pulls and doubts.
     Comparisons,
-    /// Shuffles of dialable nodes.
+    /// Shuffles, by which nodes exchange the addresses of dialable members.
     Shuffles,
     /// Position digests and announcements.
     Digests,

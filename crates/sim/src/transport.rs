@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
-/// A connection on which nothing was sent or received for this long sends a PING:
-/// the transport's `keep_alive`.
+/// Idle time after which a connection sends a PING: the transport's `keep_alive`.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
-/// Keep-alive interval of the dialer. It is shorter, so that the dialer sends the PINGs and the acceptor only
-/// acknowledges them.
+/// Keep-alive interval of the dialer. It is shorter than the acceptor's, so that the dialer sends the PINGs
+/// and the acceptor only acknowledges them.
 pub const KEEP_ALIVE_OF_DIALER: Duration = Duration::from_millis(2700);
 
 /// Idle timeout, counted from the last received packet or from the first ack-eliciting packet sent after it:
@@ -85,8 +84,9 @@ pub const RESUME_NOTICED: Duration = Duration::from_secs(2);
 /// Maximum retry delay after a failed registration (the resolver crate's value).
 pub const REGISTER_PAUSE: Duration = Duration::from_secs(60);
 
-/// Uptime after which the driver first saves a node's anchors. It saves them again every ten minutes, which
-/// is not modelled: a simulated process saves its current anchors when it ends.
+/// Uptime after which the driver first saves a node's anchors, the neighbors to dial after a restart. The
+/// driver saves them again every ten minutes. The simulator instead saves the current anchors when a process
+/// ends.
 pub const ANCHORS_KEPT_AFTER: Duration = Duration::from_secs(30);
 
 /// Returns QUIC's probe timeout in ns for a round-trip time and its variation (RFC 9002 section 6.2.1).

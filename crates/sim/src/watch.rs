@@ -20,9 +20,10 @@ pub(crate) struct Departure {
     pub(crate) at: u64,
     /// Whether the node crashed.
     pub(crate) crash: bool,
-    /// Index of the mark of the scripted event that caused the departure.
+    /// Index of the `Mark` for the scripted event that caused the departure, if any.
     pub(crate) mark: Option<usize>,
-    /// For each node that was running at the departure and reported it, the time of its first report.
+    /// The time at which each node first reported the departure, by node index. Includes only nodes that were
+    /// running at the departure.
     pub(crate) reported: BTreeMap<u32, u64>,
 }
 
@@ -46,9 +47,9 @@ pub(crate) struct Watch {
     pub(crate) leave_seen: Meter,
     pub(crate) rate: Meter,
     pub(crate) forwarded: Meter,
-    /// Bytes sent by kind, in all.
+    /// Total bytes sent, by kind of traffic.
     pub(crate) sent: [u64; KINDS],
-    /// Frames sent by kind, in all.
+    /// Total frames sent, by kind of traffic.
     pub(crate) frames: [u64; KINDS],
     /// Total uptime of the processes that have ended, in ns.
     pub(crate) uptime: u128,
@@ -84,7 +85,8 @@ pub(crate) struct Recent {
     pub(crate) complete: Complete,
 }
 
-/// Sums over the messages that reached all members, provided that all were reachable over links.
+/// Running sums for the messages that reached all members. A message is included only if all members were
+/// reachable from its origin over links.
 #[derive(Debug, Default)]
 pub(crate) struct Complete {
     messages: u64,
@@ -128,7 +130,7 @@ pub(crate) fn seconds(ns: u64) -> f64 {
 }
 
 impl Watch {
-    /// Notes that a branch of interest was reached.
+    /// Counts that the run reached the tracked code path `branch`.
     pub(crate) fn reached(&mut self, branch: &str) {
         self.reached_times(branch, 1);
     }

@@ -27,7 +27,8 @@ const SLOTS: usize = 1 << SLOT_BITS;
 /// Log2 of a coarse slot's width in nanoseconds: 537 ms.
 const COARSE_BITS: u32 = FINE_BITS + SLOT_BITS;
 
-/// Maximum event capacity that a drained fine slot retains: 3 MB over all slots.
+/// Maximum capacity, in events, that a slot of the fine wheel keeps allocated after it is drained. This
+/// totals 3 MB over all slots.
 const SLOT_KEPT: usize = 16;
 
 /// The null link in alarm lists.
@@ -385,7 +386,7 @@ impl<T: Copy> Queue<T> {
         }
     }
 
-    /// Cascades a coarse slot, and the overflow entries of the same revolution, into the fine wheel.
+    /// Moves the entries of revolution `turn` from the coarse wheel and the overflow map into the fine wheel.
     fn spread(&mut self, turn: u64) {
         let slot = index(turn);
         self.coarse.used[slot / 64] &= !(1 << (slot % 64));
@@ -414,7 +415,7 @@ mod tests {
 
     use super::*;
 
-    /// The oracle: everything in one ordered set.
+    /// The reference model for the queue, which keeps all entries in one ordered set.
     #[derive(Default)]
     struct Plain {
         events: BTreeSet<(u64, u32, Kind, u64, u64)>,
@@ -460,7 +461,7 @@ mod tests {
         Pop { end: u64 },
     }
 
-    /// Times that fall into the same slot, the same turn, the coarse wheel, and beyond.
+    /// Generates delays that fall into the current slot, the fine wheel, the coarse wheel, or beyond.
     fn after() -> impl Strategy<Value = u64> {
         prop_oneof![
             0u64..4,

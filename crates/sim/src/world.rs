@@ -39,11 +39,11 @@ use crate::wheel::{Next, Queue};
 use self::dial::{Dial, DialRef};
 use self::script::Partition;
 
-/// The pseudo node of global events, which sorts after all real nodes at the same time.
+/// The pseudo node index for global events. At equal times, these sort after the events of all real nodes.
 const NO_NODE: u32 = u32::MAX - 1;
 
-/// Minimum delay in ns before an already expired deadline is handled, as in a real driver, so that virtual
-/// time advances.
+/// Minimum delay in ns before a node's already expired deadline is handled. A real driver has such a delay
+/// too, and it ensures that virtual time advances.
 const ALARM_DELAY_MIN: u64 = 100_000;
 
 /// The channel everything is published in.
@@ -58,15 +58,15 @@ pub(crate) enum Event {
     Alarm,
     /// A dial's first packet arrives.
     DialArrives(DialRef),
-    /// A dial is admitted.
+    /// The dialed node admits the dialer.
     DialAdmits(DialRef),
     /// The dialer learns the result of its dial.
     DialEnds(DialRef),
     /// A dial times out, unless it has already ended.
     DialLate(DialRef),
-    /// The idle timer of a silent end may have expired.
+    /// The idle timer may have expired at a link end that is receiving no packets.
     Idle(EndRef),
-    /// A silent end receives a packet again.
+    /// A link end receives a packet again after a period of silence.
     Hear(EndRef),
     /// A stateless reset arrives from a peer that no longer knows the connection.
     Reset(EndRef),
@@ -83,19 +83,19 @@ pub(crate) enum Event {
     Release(EndRef),
     /// A process starts, with a new identity if the flag is set.
     Start { new_identity: bool },
-    /// Churn removes the process with this number.
+    /// Churn ends the host's process, if it is still the one with this process number.
     Depart(u32),
     /// A registration's lease expires.
     Lease(u32),
-    /// The process with this number registers, if it can reach the directory.
+    /// The host's process with this process number registers, if it can reach the directory.
     Register(u32),
     /// A process is paused by the script entry with this index.
     Pause(u32),
     /// A paused process resumes.
     Resume(u32),
-    /// A swizzled node is cut off.
+    /// A `Swizzle` fault disconnects a node.
     Cut,
-    /// A swizzled node is reconnected.
+    /// A `Swizzle` fault reconnects a node.
     Uncut,
     /// A node goes down in the rolling restart of the script entry with this index.
     Restart(u32),
@@ -117,7 +117,8 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// Returns whether the event needs the node's process, and so waits while that is paused or busy.
+    /// Returns whether the node's process must handle the event. Such events are deferred while the process
+    /// is paused or busy.
     fn is_for_process(self) -> bool {
         matches!(
             self,

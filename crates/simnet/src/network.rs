@@ -49,13 +49,13 @@ impl Default for Conditions {
     }
 }
 
-/// A simulated UDP network. Cheap to clone; it carries datagrams while one handle is left.
+/// A simulated UDP network. Clones are cheap handles, and the network runs until the last one is dropped.
 #[derive(Debug, Clone)]
 pub struct Network {
     shared: Arc<Shared>,
 }
 
-/// One address on the network.
+/// A simulated UDP socket, bound to one address on the network.
 #[derive(Debug)]
 pub struct Socket {
     address: SocketAddr,
@@ -242,7 +242,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The tick nearest to an instant, but no earlier than now.
+    /// Returns the tick nearest to `at`, but no earlier than now.
     fn tick(&self, at: Instant) -> Instant {
         let nanos = at.duration_since(self.begin).as_nanos() + 500_000;
         let tick = self.begin + Duration::from_millis(u64::try_from(nanos / 1_000_000).unwrap_or(u64::MAX));
@@ -281,7 +281,7 @@ impl Shared {
         }
     }
 
-    /// When the last bit of a datagram leaves its sender; `None` if the uplink's queue is full.
+    /// Returns when the last bit of a datagram leaves its sender, or `None` if the uplink's queue is full.
     fn leaves(&self, host: &mut Host, len: usize, now: Instant) -> Option<Instant> {
         let Some(uplink) = self.conditions.uplink else { return Some(now) };
         let begins = host.uplink_free.map_or(now, |free| free.max(now));

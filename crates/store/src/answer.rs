@@ -11,17 +11,18 @@ use peerchannel_wire::{
 use crate::error::StoreError;
 use crate::log::{Head, Log, Page, ValueKey};
 
-/// Bytes of batches at which a page ends. Large enough to amortize the switch to a blocking thread.
+/// Size in bytes of the batches after which a page of an answer ends. It is large enough to amortize the
+/// switch to a blocking thread.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
 /// Maximum number of entries in a page, regardless of their size.
 pub(crate) const PAGE_ENTRIES: usize = 1024;
 
-/// Maximum number of streams from which the last messages are chosen (a guess, for 8 MiB). The streams with
-/// the newest messages are preferred.
+/// Maximum number of streams considered for a request for the last N messages (a guess, for 8 MiB of memory).
+/// The streams with the newest messages are preferred.
 const CANDIDATES_MAX: usize = 1 << 16;
 
-/// The first message of a stream within a window, and its publish time.
+/// The first message of a stream that lies in the requested history range, and its publish time.
 type Start = (Sequence, u64);
 
 /// A response to a replay request, produced one page at a time.
@@ -39,9 +40,9 @@ pub struct Answer {
 enum Selection {
     #[default]
     All,
-    /// The streams with a message in the window.
+    /// The streams that have a message in the requested history range.
     Windowed,
-    /// A page of a scan, ordered by stream.
+    /// The streams that one page of a scan found, ordered by stream.
     Scanned(Vec<Scanned>, ScanEnd),
 }
 
@@ -62,8 +63,8 @@ impl Answer {
         Self::new(query.channels.clone(), Phase::list(query))
     }
 
-    /// Creates an answer that lists one page of the streams that have grown. `now_ms` is the time in ms since
-    /// 1970.
+    /// Creates an answer that lists one page of the streams that have new messages, as requested by `scan`.
+    /// `now_ms` is the time in ms since 1970.
     #[must_use]
     pub fn scan(scan: Scan, now_ms: u64) -> Self {
         Self::new(scan.query.channels.clone(), Phase::Scan { scan: Box::new(scan), now_ms })
@@ -91,8 +92,8 @@ impl Answer {
         )
     }
 
-    /// Creates an answer with the batches in `ranges`, ordered by publish time. It preserves the order within
-    /// each stream, and of a publisher's epochs in one channel.
+    /// Creates an answer with the batches in `ranges`, ordered by publish time. Each stream stays in sequence
+    /// order, and a publisher's epochs in one channel stay in order too.
     #[must_use]
     pub fn read(mut ranges: Vec<StreamRange>) -> Self {
         ranges.sort_by(|a, b| Merge::order(a).cmp(&Merge::order(b)));
@@ -237,23 +238,25 @@ fn start_since(log: &(impl Log + ?Sized), listed: &Listed, ms: u64) -> Result<Op
     Ok(found)
 }
 
-/// Incremental selection of the newest messages across all selected streams, one page per step.
+/// The state of the search for the last N messages across all selected streams. Each step processes one page.
 #[derive(Debug, Default)]
 struct Last {
-    /// Candidate streams during the listing, with the publish time and last sequence of their newest batch.
-    /// The oldest is on top.
+    /// A min-heap of the candidate streams found so far, each with the publish time and last sequence of its
+    /// newest batch. The oldest is on top.
     candidates: BinaryHeap<Reverse<(u64, StreamId, Sequence)>>,
     after: Option<StreamId>,
     /// Total number of messages in all listed streams.
     total: u64,
-    /// The newest unselected batch of each candidate. `None` until the listing is complete.
+    /// For each candidate stream, its newest batch that has not been chosen yet. `None` until all streams
+    /// have been listed.
     newest: Option<BinaryHeap<(u64, StreamId, Sequence)>>,
     chosen: u64,
     starts: HashMap<StreamId, Start>,
 }
 
 impl Last {
-    /// Advances the selection by one page. Returns the window for the listing once the selection is complete.
+    /// Advances the search by one page. Once the search is complete, returns the history range that the
+    /// answer must list.
     fn step(
         &mut self,
         log: &(impl Log + ?Sized),
@@ -298,14 +301,15 @@ impl Last {
     }
 }
 
-/// A k-way merge of ranges. Those of one publisher and channel form a chain, which has one head at a time.
+/// A k-way merge of stream ranges by publish time. The ranges of one publisher and channel form a chain that
+/// is read in order, so only one batch per chain is in the heap at a time.
 #[derive(Debug)]
 struct Merge {
     ranges: Vec<StreamRange>,
     heads: Option<BinaryHeap<ChainHead>>,
 }
 
-/// The next batch of a chain: its publish time, the index of its range, and its last message.
+/// The next batch of a chain of ranges, as (publish time, index of its range, last sequence).
 type ChainHead = Reverse<(u64, usize, Sequence)>;
 
 impl Merge {

@@ -16,7 +16,8 @@ const ENTRY_OVERHEAD: u64 = 256;
 /// A set of changes that is written atomically.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Batches to append, each with a flag for whether it arrived live.
+    /// Batches to append. The flag is set if the batch was just published, and clear if it is a copy of
+    /// history.
     pub(crate) batches: Vec<(LoggedBatch, bool)>,
     pub(crate) damaged: Vec<DamagedBatch>,
     pub(crate) values: Vec<LoggedBatch>,
@@ -25,13 +26,14 @@ pub struct Changes {
     pub(crate) revocations: Vec<Revocation>,
     /// Outbox entries by id, with their optional publish time. `None` removes the entry.
     pub(crate) outbox: BTreeMap<u64, Option<(OutboxEntry, Option<u64>)>>,
-    /// The highest epoch among the sealed batches.
+    /// The highest epoch among the signed batches recorded with `seal_outbox`.
     pub(crate) sealed_epoch: u64,
     pub(crate) tails: HashMap<ChannelName, Position>,
     pub(crate) archives: Option<Vec<ArchiveScope>>,
     /// New `sent_as` values by outbox entry id. Applied after `outbox`.
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
-    /// Seals by their lowest outbox entry id. Applied after `outbox`. `None` removes the seal.
+    /// Seals (the header and signature of a sent batch), keyed by the batch's lowest outbox entry id. Applied
+    /// after `outbox`. `None` removes the seal.
     pub(crate) seals: BTreeMap<u64, Option<SealRow>>,
     pub(crate) inherits_loss: bool,
     pub(crate) acknowledges_loss: bool,
@@ -51,13 +53,14 @@ impl Changes {
         self.batches.push((batch, true));
     }
 
-    /// Records that another archive has lost a batch, unless this store has any of its messages. The store then
-    /// reports the loss like its own, until an intact batch replaces it.
+    /// Records that another archive has lost a batch. Does nothing if this store has any of the batch's
+    /// messages. Otherwise the store reports the loss as its own until it gets an intact copy.
     pub fn append_damaged(&mut self, damaged: DamagedBatch) {
         self.damaged.push(damaged);
     }
 
-    /// Records that another archive has lost a latest value, which supersedes an older one in this store.
+    /// Records that another archive has lost a latest value. The lost value still supersedes any older value
+    /// of that key in this store.
     pub fn append_damaged_value(&mut self, damaged: DamagedValue) {
         self.damaged_values.push(damaged);
     }
@@ -67,12 +70,13 @@ impl Changes {
         self.inherits_loss = true;
     }
 
-    /// Adds only the values of a verified batch, where they supersede the stored ones.
+    /// Adds the keyed values of a verified batch, but not the batch itself. A value is stored only if it
+    /// supersedes the current one.
     pub fn append_values(&mut self, batch: LoggedBatch) {
         self.values.push(batch);
     }
 
-    /// Sets the publisher record that is stored with that publisher's batches in this commit.
+    /// Supplies a publisher's record, to be stored with that publisher's batches in this commit.
     pub fn describe(&mut self, publisher: PublisherRecord) {
         self.publishers.insert(publisher.record.facts().node, publisher);
     }
@@ -92,13 +96,13 @@ impl Changes {
         self.outbox.insert(id, Some((entry, stamp_ms)));
     }
 
-    /// Records the last message that left the outbox in its channel. Tails are retained for up to 65,536
-    /// channels.
+    /// Records the last message that left the outbox in one channel. The store remembers this for up to
+    /// 65,536 channels.
     pub fn set_outbox_tail(&mut self, tail: Position) {
         self.tails.insert(tail.stream.channel.clone(), tail);
     }
 
-    /// Replaces the archives that the outbox has seen.
+    /// Replaces the stored list of archives that the outbox's publisher has seen in the mesh.
     pub fn set_seen_archives(&mut self, archives: Vec<ArchiveScope>) {
         self.archives = Some(archives);
     }
@@ -108,8 +112,8 @@ impl Changes {
         self.marks.insert(id, sent_as);
     }
 
-    /// Records the signed batch of outbox entries, given the id of each of its messages. See
-    /// [`Store::outbox_batch`](crate::Store::outbox_batch).
+    /// Records that outbox entries were signed together as `batch`. `ids` holds the outbox id of each of its
+    /// messages. See [`Store::outbox_batch`](crate::Store::outbox_batch).
     pub fn seal_outbox(&mut self, ids: Vec<u64>, batch: &LoggedBatch, publisher: Option<&PublisherRecord>) {
         if let Some(lowest) = ids.iter().copied().min() {
             self.sealed_epoch = self.sealed_epoch.max(batch.stream.epoch.get());
@@ -117,7 +121,8 @@ impl Changes {
         }
     }
 
-    /// Clears the `sent_as` of an outbox entry, and removes the seal stored under its id.
+    /// Marks an outbox entry as unsent: clears its `sent_as`, and removes the batch signature stored under
+    /// its id.
     pub fn unseal_outbox(&mut self, id: u64) {
         self.marks.insert(id, None);
         self.seals.insert(id, None);
@@ -153,8 +158,9 @@ impl Changes {
             && !self.acknowledges_loss
     }
 
-    /// Copies from a failed commit the changes that callers do not resubmit: revocations, seen archives,
-    /// tails, marks, seals and removals.
+    /// Copies the changes that callers do not resubmit from a failed commit into this one. These are
+    /// revocations, seen archives, each channel's last sent message, `sent_as` updates, batch signatures and
+    /// removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
@@ -185,13 +191,15 @@ impl Changes {
             .chain([self.sealed_epoch])
     }
 
-    /// Returns whether the commit seals or removes outbox entries without adding any message.
+    /// Returns whether the commit only records signatures for outbox entries or removes entries, and adds no
+    /// message.
     pub(crate) fn only_drains_outbox(&self) -> bool {
         !self.adds_messages() && (!self.outbox.is_empty() || !self.seals.is_empty())
     }
 }
 
-/// The time of a commit by two clocks, whose difference reveals steps of the wall clock.
+/// The time of a commit by both the wall clock and a monotonic clock. A change in their difference reveals a
+/// step of the wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockReading {
     pub(crate) wall_ms: u64,
@@ -223,7 +231,7 @@ pub struct OutboxEntry {
     pub key: Bytes,
     /// The body.
     pub payload: Bytes,
-    /// The node, epoch and sequence under which it may have been sent.
+    /// The node id, epoch and sequence number with which the message may already have been sent.
     pub sent_as: Option<(NodeId, Epoch, Sequence)>,
 }
 
@@ -241,10 +249,10 @@ impl OutboxEntry {
 pub struct Committed {
     /// The current state of the streams that changed.
     pub streams: Vec<Listed>,
-    /// When another commit is due to enforce the limits, in ms since 1970.
+    /// The time at which another commit is needed to enforce the limits, in ms since 1970.
     pub expiry_ms: Option<u64>,
-    /// Whether there was anything to write and sync.
+    /// Whether the commit wrote and synced anything.
     pub is_synced: bool,
-    /// Whether a limit is still exceeded, so that the next commit is due at once.
+    /// Whether a limit is still exceeded. If so, the caller should commit again immediately.
     pub has_more_to_evict: bool,
 }

@@ -12,7 +12,7 @@ use peerchannel_wire::{ChannelName, Channels, StreamRange};
 pub struct Health {
     /// The usage of each rule, in order. An outbox has no rules.
     pub rules: Vec<RuleUsage>,
-    /// The bytes used by the segments, the index and the reserve.
+    /// The disk bytes used by the log, the index and the file that reserves space for compaction.
     pub disk_bytes: u64,
     /// The free bytes on the store's file system; `None` on a custom disk.
     pub free_bytes: Option<u64>,
@@ -30,7 +30,8 @@ pub struct Health {
     pub damaged_messages: u64,
     /// Latest values that were lost to damage, and have neither been fetched again nor replaced.
     pub damaged_values: u64,
-    /// Whether damage has destroyed records that were not in the index, so that their contents are unknown.
+    /// Whether damage has destroyed records that were not in the index. The store cannot tell which messages
+    /// or values those held.
     pub has_unidentified_loss: bool,
 }
 

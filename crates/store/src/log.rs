@@ -13,7 +13,8 @@ use crate::error::StoreError;
 /// Every method fails with a [`StoreError`] if the log cannot be read.
 #[expect(clippy::missing_errors_doc, reason = "the same for all methods")]
 pub trait Log {
-    /// Returns the log's identity and its current state for `channels`.
+    /// Returns the log's identity and its current state for `channels`, in the form that ends a replay
+    /// answer.
     fn describe(&self, channels: &Channels) -> Result<ReplayEnd, StoreError>;
 
     /// Returns a page of the selected streams, in an implementation-defined order.
@@ -23,25 +24,27 @@ pub trait Log {
         after: Option<&StreamId>,
     ) -> Result<Page<Listed, StreamId>, StoreError>;
 
-    /// Returns the streams of one page of a scan, without their [`start`](Listed::start), or `None` if the
-    /// log does not track which streams grew. `now_ms` is the time in ms since 1970.
+    /// Returns one page of the streams that have new messages, without their [`start`](Listed::start).
+    /// Returns `None` if the log does not track which streams grew. `now_ms` is the time in ms since 1970.
     fn scan(&self, scan: &Scan, now_ms: u64) -> Result<Option<(Vec<Scanned>, ScanEnd)>, StoreError> {
         let _ = (scan, now_ms);
         Ok(None)
     }
 
-    /// Returns the head of the batch that contains `sequence`, or else of the next batch.
+    /// Returns the sequence range and publish time of the batch that contains `sequence`, or else of the next
+    /// batch.
     fn at_or_after(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
 
-    /// Returns the head of the batch that contains `sequence`, or else of the previous batch.
+    /// Returns the sequence range and publish time of the batch that contains `sequence`, or else of the
+    /// previous batch.
     fn at_or_before(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<Head>, StoreError>;
 
     /// Returns the content of the batch that contains `sequence`. A damaged batch has a [`Head`], but no
     /// content.
     fn batch(&self, stream: &StreamId, sequence: Sequence) -> Result<Option<LoggedBatch>, StoreError>;
 
-    /// Describes the batch that ends at `last`, after [`batch`](Self::batch) has found no content. `None` if it has
-    /// expired instead.
+    /// Describes the damaged batch that ends at `last`. Call it after [`batch`](Self::batch) has found no
+    /// content. Returns `None` if the batch has expired and is not damaged.
     fn damaged_batch(&self, stream: &StreamId, last: Sequence) -> Result<Option<DamagedBatch>, StoreError> {
         let head = self.at_or_after(stream, last)?.filter(|head| head.last == last);
         Ok(head.and_then(|head| StreamRange::new(stream.clone(), head.first, last)).map(DamagedBatch::new))
@@ -50,7 +53,8 @@ pub trait Log {
     /// Returns the record of a stream's publisher.
     fn publisher(&self, stream: &StreamId) -> Result<Option<PublisherRecord>, StoreError>;
 
-    /// Returns a page of the selected latest values, ordered by channel and key. Each batch has one body.
+    /// Returns a page of the selected latest values, ordered by channel and key. Each is returned as its
+    /// batch, with only that value's body included.
     fn values(
         &self,
         query: &ReplayQuery,

@@ -31,7 +31,7 @@ impl Store {
         Self::open("(custom disk)", mesh, rules)
     }
 
-    /// Takes the time in ms since 1970.
+    /// Would commit changes at a time in ms since 1970. It cannot be called, because this store never opens.
     pub fn commit(&self, _: &Changes, _: u64) -> Result<Committed, StoreError> {
         match self.0 {}
     }
@@ -44,7 +44,8 @@ impl Store {
         match self.0 {}
     }
 
-    /// Returns the bytes that it has checked.
+    /// Would verify a segment and return its size in bytes. It cannot be called, because this store never
+    /// opens.
     pub fn scrub(&self) -> Result<Option<u64>, StoreError> {
         match self.0 {}
     }
@@ -61,7 +62,7 @@ impl Store {
         match self.0 {}
     }
 
-    /// Returns the id, channel and bytes of the entries with these ids.
+    /// Returns the id, channel and size in bytes of the outbox entries with these ids.
     pub fn outbox_index(&self, _: Range<u64>) -> Result<Vec<(u64, ChannelName, u64)>, StoreError> {
         match self.0 {}
     }
@@ -78,22 +79,22 @@ impl Store {
         match self.0 {}
     }
 
-    /// Returns the entries from an id on.
+    /// Returns the outbox entries, starting at the given id.
     pub fn outbox(&self, _: u64) -> Result<Vec<(u64, OutboxEntry)>, StoreError> {
         match self.0 {}
     }
 
-    /// Returns the entries from an id on, with their stamps in ms since 1970.
+    /// Returns the outbox entries, starting at the given id, with their publish times in ms since 1970.
     pub fn outbox_stamped(&self, _: u64) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
         match self.0 {}
     }
 
-    /// Returns the entries with these ids, with their stamps in ms since 1970.
+    /// Returns the outbox entries with these ids, with their publish times in ms since 1970.
     pub fn outbox_entries(&self, _: &[u64]) -> Result<Vec<(u64, OutboxEntry, Option<u64>)>, StoreError> {
         match self.0 {}
     }
 
-    /// Returns the sealed batch with this lowest id.
+    /// Returns the signed batch whose lowest outbox id is the given one.
     pub fn outbox_batch(&self, _: u64) -> Result<Option<SealedBatch>, StoreError> {
         match self.0 {}
     }

@@ -4,21 +4,24 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, ChannelPattern, Channels};
 
-/// Latest values may use a rule's byte limit divided by this number, in addition to its messages.
+/// A rule's byte limit is divided by this number to get the budget for latest values. That budget is in
+/// addition to the one for messages.
 const VALUES_SHARE: u64 = 8;
 
 /// Minimum byte budget for latest values, so that a rule can retain values without history.
 const VALUE_BYTES_MIN: u64 = 8 << 20;
 
-/// Byte budget for the positions of fully expired streams: about 100,000 of them.
+/// Byte budget for remembering the positions of streams whose messages have all expired. It holds about
+/// 100,000 streams.
 const EXPIRED_BYTES: u64 = 32 << 20;
 
-/// On disk, the positions of expired streams may use the sum of all limits divided by this number, plus space
-/// for about 3,000 of them.
+/// The sum of all byte limits is divided by this number to get the disk budget for the positions of expired
+/// streams. Space for about 3,000 streams is added to that.
 const EXPIRED_SHARE: u64 = 50;
 const EXPIRED_BYTES_MIN: u64 = 2 << 20;
 
-/// Frames and index entries may exceed the limits by this much, so that a tiny limit still holds messages.
+/// Bytes by which frames and index entries may exceed the limits, so that even a tiny limit can hold some
+/// messages.
 const OVERHEAD_BYTES: u64 = 512 << 10;
 
 /// Retention limits, shared by all channels of one rule. The oldest batches are evicted first.
@@ -63,12 +66,12 @@ impl Limits {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules(pub(crate) Vec<(Channels, Limits)>);
 
-/// Entries that share a byte budget and expire in one order.
+/// An eviction pool: a group of entries that share a byte budget and are evicted oldest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pool {
     /// Fully expired streams, of which only the position is retained.
     Expired,
-    /// Messages, by the index of the matching rule, if any.
+    /// The messages of the rule with this index, or with `None` those that match no rule.
     Messages(Option<usize>),
     Values(Option<usize>),
 }
@@ -118,7 +121,8 @@ impl Rules {
         self.0.iter().position(|(channels, _)| channels.contains(channel))
     }
 
-    /// Returns the budget of every pool that has limits. Without rules there are none, so nothing is evicted.
+    /// Returns the limits of every eviction pool that has any. A store without rules has no limits, so it
+    /// evicts nothing.
     pub(crate) fn budgets(&self) -> impl Iterator<Item = Budget> {
         let of_rule = |(index, (_, limits)): (usize, &(Channels, Limits))| {
             let budget = |pool, nominal_bytes: u64, age_ms| Budget {

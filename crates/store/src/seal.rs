@@ -1,7 +1,7 @@
-//! Seals, which reconstruct the signed batch in which outbox entries were sent.
+//! Seals, from which the store reconstructs the signed batch in which outbox entries were sent.
 //!
-//! A seal holds the batch's header and signature but no body, so sending does not write any payload a second
-//! time.
+//! A seal holds the batch's header and signature, but not the payloads, which the outbox entries already
+//! hold. Sending thus writes no payload a second time.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(crate) struct SealRow {
     seen_ms: u64,
 }
 
-/// `Batch` of `flood.proto`, with no body withheld.
+/// The `Batch` message of `flood.proto`, for a batch that has all of its bodies.
 #[derive(Clone, Message)]
 struct WireBatch {
     #[prost(bytes = "bytes", tag = "1")]
@@ -69,8 +69,9 @@ impl SealRow {
         }
     }
 
-    /// Reconstructs the batch, or returns `None` if these are not the entries that were sealed. A release
-    /// without seals may have removed them, sent them under other sequence numbers, or reused their ids.
+    /// Reconstructs the signed batch from `entries`, or returns `None` if they are not the entries that were
+    /// signed. That can happen if an older release without seals has opened the store. It may have removed
+    /// the entries, sent them under other sequence numbers, or reused their ids.
     pub(crate) fn open(self, entries: &[OutboxEntry]) -> Option<SealedBatch> {
         let bodies = entries.iter().map(|entry| entry.payload.clone()).collect();
         let encoded = WireBatch { bodies, ..WireBatch::decode(&self.envelope[..]).ok()? }.encode_to_vec();

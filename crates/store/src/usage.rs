@@ -6,7 +6,7 @@
 pub struct Usage {
     /// Bytes of batches and latest values, as the limits count them.
     pub archive_bytes: u64,
-    /// Streams, including those of which only the position is left.
+    /// Number of streams, including those whose messages have all expired.
     pub streams: u64,
     /// Latest values, including deletions.
     pub values: u64,

@@ -1,8 +1,9 @@
 //! Compares the API of the published libraries with each release, using `cargo-semver-checks`.
 //!
-//! On its own, that tool builds the dependencies once per crate and side. It is given rustdoc JSON
-//! instead, from one build per side in a shared target directory. It then sees neither cargo features
-//! nor items re-exported from other crates, so their names are compared here.
+//! On its own, that tool rebuilds the dependencies for each crate and each of the two versions. To avoid
+//! that, this module builds rustdoc JSON once per version, in a shared target directory, and passes it to the
+//! tool. The tool then sees neither cargo features nor items re-exported from other crates, so this module
+//! compares their names itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -48,7 +49,8 @@ pub(crate) fn missing() -> Option<String> {
         .then(|| "cargo-semver-checks is missing: run `cargo install --locked cargo-semver-checks`".into())
 }
 
-/// Lists the breaking changes between two workspaces, each with the folder of its rustdoc JSON.
+/// Lists the breaking changes between two workspaces. Each workspace is passed with the folder of its rustdoc
+/// JSON.
 fn compare(
     (old, old_docs): (&Workspace, &Path),
     (new, new_docs): (&Workspace, &Path),

@@ -21,8 +21,8 @@ pub(super) const PINS: &[Pin] = &[
     },
 ];
 
-/// Packages that the releases optimize in debug builds to speed up simulations. The old binaries do not need
-/// that.
+/// Packages to build without optimization. The releases optimize them in debug builds to speed up
+/// simulations, which the old binaries do not need.
 const UNOPTIMIZED: [&str; 8] = [
     "peerchannel-mesh",
     "peerchannel-transport",
@@ -38,7 +38,7 @@ const UNOPTIMIZED: [&str; 8] = [
 pub(super) struct Pin {
     pub(super) version: &'static str,
     commit: &'static str,
-    /// Modules of the mixed-version tests that apply only to other releases.
+    /// The modules of the mixed-version tests that do not apply to this release.
     tests_not_applicable: &'static [&'static str],
 }
 
@@ -108,8 +108,8 @@ impl Release {
     }
 }
 
-/// Removes a workspace's own crates from a target directory that it shares with other versions of itself.
-/// Cargo identifies them by version and relative path, and would reuse those of another release.
+/// Removes a workspace's own crates from a target directory that several releases share. Cargo identifies
+/// such crates only by version and relative path, so it would otherwise reuse another release's build.
 pub(super) fn clean_members(workspace: &Path, target_dir: &Path) -> Result<(), String> {
     let mut clean = cargo_here(&["clean", "--quiet", "--locked", "--workspace", "--target-dir"]);
     process::run(clean.arg(target_dir).current_dir(workspace))

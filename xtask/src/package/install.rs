@@ -87,8 +87,9 @@ fn patches(packages: &[Packed<'_>], lock: &str) -> String {
     table
 }
 
-/// Returns the workspace's `profile.dev` tables, which packages lack. Without them the two builds would share
-/// nothing, and the demo would wait for unoptimized cryptography.
+/// Returns the workspace's `profile.dev` tables, which `cargo package` omits. Without them the package
+/// install and the git install would share no build output, and the demo would be slowed by unoptimized
+/// cryptography.
 fn dev_profile(manifest: &str) -> String {
     let mut tables = String::new();
     let mut inside = false;

@@ -11,8 +11,8 @@ use syn::{
 
 use super::{Finding, Source};
 
-/// Crates in which methods that take and return `Self` compute values. Elsewhere such methods are builder
-/// options.
+/// Crates that have no builders. In all other crates, a method that takes and returns `Self` is checked as a
+/// builder option.
 const VALUE_CRATES: [&str; 2] = ["crates/wire/", "crates/mesh/"];
 /// Name suffixes of structs that hold options.
 const OPTIONS: [&str; 4] = ["Config", "Options", "Limits", "Settings"];
@@ -177,8 +177,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that numeric fields state a unit, in their own doc or in the parent's doc `whole`. With `all`,
-    /// every field counts as public, as in an enum variant.
+    /// Checks that each public numeric field states a unit, either in its own doc or in `whole`, the doc of
+    /// its parent. If `all` is set, every field counts as public, as in an enum variant.
     fn fields(&mut self, fields: &Fields, whole: &str, all: bool) {
         for field in fields {
             let name = field.ident.as_ref().map(ToString::to_string).unwrap_or_default();

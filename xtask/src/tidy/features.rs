@@ -12,7 +12,8 @@ use crate::process::{cargo, shown};
 const ALIASES: &str = ".cargo/config.toml";
 const PYTHON: &str = "crates/python/Cargo.toml";
 
-/// Packages that only the wheel's build compiles, or compiles with its own feature.
+/// Line prefix of the packages that are exempt from the check, because only the wheel's build compiles them
+/// or enables their feature.
 const WHEEL_ONLY: &str = "peerchannel-python ";
 
 pub(super) fn check(files: &[Source]) -> Result<Vec<Finding>, String> {

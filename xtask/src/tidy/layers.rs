@@ -11,17 +11,18 @@ use syn::Item;
 use super::sources::is_test_module;
 use super::{Finding, Source};
 
-/// The layout of one crate, or of one module with layers of its own.
+/// The allowed dependency order of the modules in one crate, or of the children of one module.
 struct Layout {
     /// The crate's source folder, relative to the repository and with a trailing slash.
     src: &'static str,
-    /// The path of the module whose children are ordered, called the root below. Empty for the crate root.
+    /// The path of the module whose children are ordered. The other fields call this module the root. Empty
+    /// for the crate root.
     root: &'static [&'static str],
     /// Every child of the root, lowest first.
     layers: &'static [&'static str],
-    /// Types that only one child and the root's own file may mention, as `(type, module)`.
+    /// Pairs of `(type, module)`. Only that child module and the root's own file may mention the type.
     confined: &'static [(&'static str, &'static str)],
-    /// The most `.rs` files directly in the root's folder, including the root's own file.
+    /// Maximum number of `.rs` files directly in the root's folder, including the root's own file.
     loose_files_max: usize,
 }
 
@@ -180,7 +181,8 @@ impl Layout {
     }
 }
 
-/// The check of one file. `module` is always the path of the module that contains the tokens.
+/// The state for checking one file. In its methods, `module` is the path of the module that contains the
+/// tokens.
 struct Scan<'a> {
     layout: &'a Layout,
     file: &'a Source,
@@ -223,8 +225,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Follows a path or `use` tree that starts `depth` modules below the crate root, inside `own`.
-    /// Paths that lead outside the layout's root are ignored.
+    /// Checks a path or `use` tree that appears in the module `own` and starts `depth` modules below the
+    /// crate root. Paths that lead outside the layout's root are ignored.
     fn path(&mut self, tokens: &[TokenTree], depth: usize, own: &str) {
         let Some((first, rest)) = tokens.split_first() else { return };
         let root = self.layout.root;
@@ -294,7 +296,8 @@ fn starts_relative_path(before: &[TokenTree], rest: &[TokenTree]) -> bool {
         && (is_alias || after_separator(after).is_some())
 }
 
-/// Returns whether the tokens end like `Key::`, so that a variant or an associated item follows.
+/// Returns whether the tokens end with a type name and `::`, as in `Key::`. The next token is then a variant
+/// or an associated item.
 fn ends_with_type_prefix(tokens: &[TokenTree]) -> bool {
     matches!(tokens.last_chunk::<3>(), Some([TokenTree::Ident(name), separator @ ..])
         if after_separator(separator).is_some() && name.to_string().starts_with(char::is_uppercase))

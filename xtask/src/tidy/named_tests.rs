@@ -26,8 +26,8 @@ enum Last {
 }
 
 impl Tests {
-    /// Collects the tests declared in `files`. `report` has a line `outcome name` for each test that ran, and
-    /// is ignored for files for which `is_newer` returns true.
+    /// Collects the tests declared in `files`. `report` has a line `outcome name` for each test that ran. The
+    /// report is ignored for a file if `is_newer` returns true for that file.
     pub(crate) fn new(files: &[Source], report: Option<&str>, is_newer: &dyn Fn(&str) -> bool) -> Self {
         let outcomes: Option<BTreeMap<&str, &str>> =
             report.map(|text| text.lines().filter_map(|l| l.split_once(' ')).map(|(o, n)| (n, o)).collect());
@@ -48,7 +48,7 @@ impl Tests {
         Self(tests)
     }
 
-    /// Returns why the test `name` cannot be cited as evidence, if it cannot.
+    /// Returns the reason why the docs may not cite the test `name`, or `None` if they may.
     pub(crate) fn fault(&self, name: &str) -> Option<String> {
         let Some(test) = self.0.get(name) else { return Some(format!("there is no test `{name}`")) };
         match &test.last {

@@ -11,7 +11,7 @@ const CELLS: usize = 5;
 
 const DECLINED: &str = "deliberately not";
 
-/// Maximum number of declined rows.
+/// Maximum number of rows whose feature the project declines to implement.
 const DECLINED_MAX: usize = 25;
 
 pub(crate) fn check(parity: &Source, tests: &Tests) -> Vec<Finding> {

@@ -5,11 +5,11 @@ use syn::{Item, ItemMod, Meta};
 use super::{Finding, Source};
 
 /// Maximum number of lines before a file's trailing test module. Files in `tests/` and generated code are
-/// exempt. A guess that has held up: a longer file usually covers two concepts.
+/// exempt. The limit is a guess that has held up: a longer file usually covers two concepts.
 const LINES_MAX: usize = 600;
 
-/// Words that are forbidden in one kind of file. They are split with `concat!` where this file would
-/// otherwise match its own rule.
+/// A rule that forbids some words in one kind of file. Some words are split with `concat!`, so that this file
+/// does not violate its own rule.
 struct Words {
     rule: &'static str,
     advice: &'static str,

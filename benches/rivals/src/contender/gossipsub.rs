@@ -1,6 +1,6 @@
-//! libp2p's gossipsub over QUIC, messages signed as they are by default.
+//! The contender for libp2p's gossipsub over QUIC. Messages are signed, which is its default.
 //!
-//! It has no discovery of its own: each node dials the contacts it is given.
+//! gossipsub has no discovery of its own, so each node dials the contacts that it is given.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ const ORDERS: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Gossipsub;
 
-/// A node; its swarm lives in a task.
+/// A gossipsub node, whose swarm runs in a separate task.
 #[derive(Debug)]
 pub(crate) struct Peer {
     orders: mpsc::Sender<Order>,

@@ -39,7 +39,7 @@ const MTU_STEP: u16 = 127;
 /// Maximum bytes queued for a busy stream before publishers and readers block.
 const QUEUE: usize = 256 << 10;
 
-/// Pieces below this size are copied together.
+/// Size in bytes below which queued pieces of data are coalesced into one buffer.
 const SMALL: usize = 4 << 10;
 
 /// Maximum number of chunks per stream read.
@@ -48,8 +48,8 @@ const CHUNKS: usize = 32;
 /// Raw QUIC over a static topology.
 #[derive(Debug)]
 pub(crate) struct Raw {
-    /// Number of children per node. `None` links all nodes to each other, in which case a message would loop
-    /// forever.
+    /// Number of children per node. `None` builds a full mesh, which is usable only while idle because a
+    /// message would loop forever.
     pub(crate) fan_out: Option<usize>,
 }
 
@@ -98,7 +98,8 @@ impl Node for Branch {
     }
 }
 
-/// Connects one node: dials the addresses in `dials` and accepts `dialed` incoming connections.
+/// Sets up the connections of one node. It dials each address in `dials`, and accepts the number of incoming
+/// connections given by `dialed`.
 async fn branch(
     ear: Ear,
     endpoint: Endpoint,

@@ -1,4 +1,4 @@
-//! One node publishes, as fast as the slowest of the others receives.
+//! Flood workload: one node publishes as fast as the slowest other node can receive.
 
 use std::time::Instant;
 
@@ -10,10 +10,10 @@ use crate::figures::{Figures, Metric};
 use crate::measure::Meter;
 use crate::tally::Note;
 
-/// Messages that may be outstanding, for every system. iroh-gossip drops what exceeds 256.
+/// Maximum number of undelivered messages, the same for every system. iroh-gossip drops messages beyond 256.
 const WINDOW_MESSAGES: u64 = 256;
 
-/// Bytes that may be outstanding, unless two messages are larger.
+/// Maximum bytes of undelivered messages. Two messages are always allowed, whatever their size.
 const WINDOW_BYTES: u64 = 1 << 20;
 
 pub(super) async fn run<N: Node>(stage: &Stage<N>) -> Result<Figures> {

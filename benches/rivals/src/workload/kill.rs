@@ -14,7 +14,7 @@ use crate::tally::{Arrival, Note};
 
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Whether a node dies: three in ten, never the first.
+/// Returns whether the workload crashes this node. It crashes three in ten, but never the first.
 const fn dies(node: usize) -> bool {
     matches!(node % 10, 3 | 5 | 8)
 }

@@ -1,4 +1,4 @@
-//! One node publishes fifty small messages a second: each travels alone.
+//! One node publishes fifty small messages per second, too few to be batched.
 
 use std::time::{Duration, Instant};
 

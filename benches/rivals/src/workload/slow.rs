@@ -1,4 +1,4 @@
-//! One member's application reads a kilobyte a second: the others should not notice.
+//! One member's application reads only a kilobyte per second, which should not delay the other members.
 
 use std::time::{Duration, Instant};
 

@@ -23,10 +23,10 @@ const ATTACKER: u16 = 1;
 /// A well-behaved neighbor that forwards messages.
 const HONEST: u16 = 2;
 
-/// Members that have published a message.
+/// Indices of the members that have published a message.
 const ORIGINS: std::ops::Range<u16> = 1000..9000;
 
-/// Frames per second that the attacker sends, unless they exceed [`BYTES`].
+/// Frames per second that the attacker sends. It sends fewer if they would exceed [`BYTES`].
 const FRAMES: usize = 1000;
 
 /// Maximum bytes per second that the attacker sends.

@@ -16,13 +16,14 @@ use crate::world::{World, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a settled mesh in which each node joined through the first node and its predecessor.
+/// Returns a converged mesh. Each node joined through the first node and through the node that started before
+/// it.
 pub fn grown(count: usize, config: &Config) -> World {
     grow(World::new(count, config))
 }
 
-/// Starts the nodes of `world` one by one, each through the first node and its predecessor, and lets the mesh
-/// settle.
+/// Starts the nodes of `world` one by one and lets the mesh converge. Each node joins through the first node
+/// and through the node that started before it.
 pub fn grow(mut world: World) -> World {
     for index in 0..world.members.len() {
         world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index - 1] };
@@ -46,8 +47,7 @@ pub fn statuses(world: &World, index: usize) -> Vec<(MemberStatus, bool)> {
         .collect()
 }
 
-/// Returns whether every running node has a neighbor and lists as many live members as there are running
-/// nodes.
+/// Returns whether every running node has a neighbor and the right count of live members.
 pub fn complete(world: &World) -> bool {
     let running = world.members.iter().filter(|m| m.node.is_some()).count();
     world.members.iter().filter_map(|m| m.node.as_ref()).all(|node| {

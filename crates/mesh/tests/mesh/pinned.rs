@@ -21,7 +21,7 @@ use crate::world::{World, channel, node_id};
 
 const STEPS: usize = 400;
 
-/// Seed, nodes and hash.
+/// The pinned runs, each as (seed, number of nodes, expected transcript hash).
 const PINNED: [(u64, usize, u64); 4] = [
     (1, 5, 0x364649039d267815),
     (2, 14, 0x0af59c0964becb19),
@@ -49,7 +49,8 @@ fn transcript_depends_on_payload_and_recipient() {
     assert_ne!(hash(1, "a"), hash(2, "a"));
 }
 
-/// Odd seeds use certificates. From seed 3 on, every fifth node supports no optional feature.
+/// Runs one seeded scenario and returns its transcript hash. Odd seeds use certificates. From seed 3 on,
+/// every fifth node supports no optional feature.
 fn run(seed: u64, nodes: usize) -> u64 {
     let config = Config::default();
     let mut world = World::new(0, &config);

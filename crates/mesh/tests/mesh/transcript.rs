@@ -16,13 +16,13 @@ const REPORT_FILE: &str = "PEERCHANNEL_TRANSCRIPTS";
 pub(crate) struct TranscriptHash(u64);
 
 impl TranscriptHash {
-    /// Returns a hash only if the environment requests one, so that it does not distort tests of time or
-    /// memory.
+    /// Returns a new hash only if the environment variable requests transcripts. Hashing every run would
+    /// distort the tests that measure time or memory.
     pub(crate) fn if_requested() -> Option<Self> {
         std::env::var_os(REPORT_FILE).map(|_| Self(0))
     }
 
-    /// Adds an output of the node with this index.
+    /// Adds one output of the node at index `node` to the hash.
     pub(crate) fn record(&mut self, now: Time, node: usize, output: &Output) {
         self.number(now.as_nanos());
         self.number(node as u64);

@@ -17,7 +17,7 @@ const FAR_MS: f64 = 60_000.0;
 pub struct PlanError {
     /// The field of [`Plan`].
     pub field: &'static str,
-    /// What is wrong with it.
+    /// A description of what is wrong with the field.
     pub why: String,
 }
 

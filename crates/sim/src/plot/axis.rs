@@ -65,7 +65,7 @@ pub(super) struct ValueAxis {
 const VALUE_TICKS: f64 = 5.0;
 
 impl ValueAxis {
-    /// The axis for these values; `None` if there is nothing to draw.
+    /// Returns an axis that covers `values`, or `None` if there is nothing to draw.
     pub(super) fn new(scale: Scale, values: impl Iterator<Item = f64>) -> Option<Self> {
         let log = scale == Scale::Log;
         let drawn = values.filter(|value| value.is_finite() && (!log || *value > 0.0));

@@ -42,7 +42,7 @@ pub enum Change {
     Worse,
     /// No significant difference.
     Same,
-    /// One seed, or not measured on one side.
+    /// No verdict, because a report has only one seed or did not measure the metric.
     Unknown,
 }
 

@@ -89,14 +89,15 @@ fn shortened(value: f64, decimals: i32) -> String {
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
 }
 
-/// The part of a run that a metric evaluates. Whole-run metrics ignore it: see [`METRICS`].
+/// The part of a run that a metric evaluates. Metrics that cover the whole run ignore it: see [`METRICS`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Part {
     /// Time of the first sample to include. Default: the start.
     pub from: Option<Duration>,
     /// Time of the last sample to include. Default: the end.
     pub until: Option<Duration>,
-    /// Marks whose text contains this. Default: all that the metric applies to.
+    /// Selects the injected events whose description contains this text. Default: all events that the metric
+    /// applies to.
     pub mark: Option<String>,
 }
 
@@ -111,7 +112,8 @@ impl Part {
         self.from.map_or(0.0, |at| at.as_secs_f64())
     }
 
-    /// Returns the highest value over the selected marks, or `None` if there is no mark or one has no value.
+    /// Returns the highest `value` over the selected injected events. Returns `None` if no event is selected,
+    /// or if one of them has no value.
     fn worst_mark(
         &self,
         outcome: &Outcome,
@@ -144,7 +146,8 @@ impl Metric {
     }
 }
 
-/// The metrics that a report shows, if measured, when a scenario has no targets.
+/// The metrics that a report shows for a scenario without targets. Those that the run did not measure are
+/// omitted.
 pub const USUAL: [&str; 12] = [
     "giant_of_members_min",
     "components_end",
@@ -172,8 +175,9 @@ macro_rules! metrics {
     };
 }
 
-/// All metrics. Those described with *part* evaluate the samples between a target's `from` and `until`, those
-/// with *mark* evaluate its `mark`, and the others cover the whole run.
+/// All metrics. A description that begins with *part* means that the metric evaluates the samples between a
+/// target's `from` and `until`. One that begins with *mark* means that it evaluates the injected events
+/// selected by the target's `mark`. All other metrics cover the whole run.
 pub const METRICS: &[Metric] = metrics! {
     "giant_share_min" Share More "part: smallest share of running nodes in the largest component"
         |o, p| least(p.samples(o).map(|s| s.giant_share));
@@ -341,7 +345,8 @@ fn ratio(part: f64, whole: f64) -> Option<f64> {
     (whole > 0.0).then(|| part / whole)
 }
 
-/// Returns the mean over messages that reached all members, by weighting the samples' means.
+/// Returns the mean of `value` over all messages that reached every member. Each sample's mean is weighted by
+/// its number of such messages.
 fn mean_of_complete(outcome: &Outcome, part: &Part, value: fn(&Sample) -> f64) -> Option<f64> {
     let add = |(sum, count): (f64, f64), sample: &Sample| {
         let complete = sample.complete as f64;
@@ -362,7 +367,7 @@ fn node_seconds(outcome: &Outcome) -> Option<f64> {
     (sum > 0.0).then_some(sum)
 }
 
-/// A distribution's figures, `None` without values.
+/// Access to a distribution's statistics, which are `None` if it has no values.
 trait Figures {
     fn p50(&self) -> Option<f64>;
     fn p99(&self) -> Option<f64>;

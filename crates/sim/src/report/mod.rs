@@ -66,9 +66,9 @@ pub struct Row {
     pub metric: String,
     /// The direction in which the metric improves.
     pub better: Better,
-    /// The target's bound, or `None` for an informational row.
+    /// The target's bound, or `None` for a row that is only displayed.
     pub bound: Option<Bound>,
-    /// The statistic over the seeds that is checked against the bound.
+    /// Which statistic over the seeds (such as worst or mean) must meet the bound.
     pub over: Over,
     /// What each run measured, in the order of the runs.
     pub values: Vec<Option<f64>>,
@@ -201,7 +201,7 @@ fn seeds_option(runs: &[Run]) -> String {
     }
 }
 
-/// A scenario's targets, or the usual metrics where it has none.
+/// Returns a scenario's targets, or the default metrics if it has none.
 fn targets(scenario: &Scenario) -> Vec<Target> {
     if !scenario.targets.is_empty() {
         return scenario.targets.clone();
@@ -245,7 +245,8 @@ impl Row {
         }
     }
 
-    /// Returns whether a single run is within the bound. A bound on the mean always holds for a single run.
+    /// Returns whether a single run meets the bound. A bound on the mean does not apply to single runs, so
+    /// they always meet it.
     fn is_met_by(&self, run: usize) -> bool {
         match (self.bound, self.over) {
             (None, _) | (Some(_), Over::Mean) => true,

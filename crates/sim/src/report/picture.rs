@@ -7,7 +7,7 @@ use crate::plot::{Curve, Mark, Panel, Plot, Scale};
 const KINDS_DRAWN: usize = 3;
 /// Window size, in samples, for the redundancy curve.
 const COPIES_SAMPLES: usize = 10;
-/// Gap between deliveries, as a share of the run, beyond which the latency curve is interrupted.
+/// Longest time without deliveries that the latency curve bridges, as a fraction of the run's duration.
 const PAUSE_SHARE: f64 = 0.1;
 
 /// Plots latency, neighbors, redundancy, components and traffic over virtual time. `neighbors` holds the
@@ -76,8 +76,8 @@ fn curve(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> Curve
     Curve { name: name.to_owned(), points }
 }
 
-/// Returns a curve through only the samples with deliveries, since the others have no latency rather than a
-/// zero one.
+/// Returns a curve through the samples that have deliveries. Other samples have no latency, and would
+/// otherwise be drawn as zero.
 fn delivered(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> Curve {
     let mut points: Vec<(f64, f64)> = Vec::new();
     for sample in outcome.samples.iter().filter(|sample| sample.delivered > 0) {
@@ -91,8 +91,8 @@ fn delivered(name: &str, outcome: &Outcome, value: impl Fn(&Sample) -> f64) -> C
     Curve { name: name.to_owned(), points }
 }
 
-/// Returns copies per delivery over a sliding window, because a message's copies are often counted one sample
-/// after its deliveries.
+/// Returns the curve of copies received per delivery. It averages over several samples, because a message's
+/// copies are often counted one sample after its deliveries.
 fn copies(outcome: &Outcome) -> Curve {
     let point = |recent: &[Sample]| {
         let delivered: f64 = recent.iter().map(|sample| sample.delivered as f64).sum();

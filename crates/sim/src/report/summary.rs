@@ -22,7 +22,7 @@ pub struct Summary {
     pub seeds: usize,
     /// The arithmetic mean of the seeds.
     pub mean: f64,
-    /// The value that 99 % of the seeds are as good as or better than.
+    /// The 99th percentile: 99 % of the seeds are at least as good as this value.
     pub p99: f64,
     /// The worst seed's value.
     pub worst: f64,
@@ -50,8 +50,8 @@ impl Summary {
     }
 }
 
-/// The smallest value of an ascending slice that at least `share` (0 to 1) of it do not exceed;
-/// `None` for an empty slice.
+/// Returns the quantile `share` (0 to 1) of an ascending slice by the nearest-rank method, or `None` for an
+/// empty slice.
 #[must_use]
 pub fn nearest_rank(sorted: &[f64], share: f64) -> Option<f64> {
     let rank = (share * sorted.len() as f64).ceil() as usize;

@@ -18,7 +18,7 @@ pub enum Side {
 }
 
 impl Table {
-    /// A table with these columns.
+    /// Creates an empty table with these columns.
     #[must_use]
     pub fn new<const N: usize>(columns: [(&str, Side); N]) -> Self {
         let (head, sides) = columns.into_iter().map(|(name, side)| (name.to_owned(), side)).unzip();

@@ -27,7 +27,7 @@ fn scenario() -> Scenario {
     Scenario::parse("half", TEXT, |_| unreachable!()).unwrap()
 }
 
-/// An outcome with a crash at 30 s, noticed at 39 s.
+/// Returns an outcome with a crash at 30 s that is detected at 39 s.
 pub(crate) fn outcome(seed: u64, one_component_at: Option<f64>, redundancy: f64) -> Outcome {
     let sample = |at: f64| Sample {
         at,

@@ -27,7 +27,7 @@ impl Verdict {
 }
 
 impl Row {
-    /// The cells `target`, `mean`, `p99`, `worst` and `verdict` of a table.
+    /// Returns this row's table cells: `target`, `mean`, `p99`, `worst` and `verdict`.
     #[must_use]
     pub fn cells(&self) -> [String; 5] {
         let unit = self.unit();
@@ -153,7 +153,8 @@ fn violations(outcome: &Outcome) -> String {
     text
 }
 
-/// Formats the details of a single run: marks, traffic by kind, reached branches and transcript hash.
+/// Formats the details of a single run: injected events, traffic by kind, reached code paths and the
+/// transcript hash.
 fn details(outcome: &Outcome) -> String {
     let mut text = String::new();
     if !outcome.marks.is_empty() {
@@ -219,7 +220,7 @@ fn list(heading: &str, words: &[String]) -> String {
     text + &line + "\n"
 }
 
-/// Returns the traffic by kind in the last quarter of the run, after early transients have passed.
+/// Returns the traffic by kind in the last quarter of the run, when the startup traffic has subsided.
 fn late_traffic(outcome: &Outcome) -> BTreeMap<String, f64> {
     let late: Vec<_> = outcome.samples.iter().filter(|s| s.at >= outcome.duration_s * 0.75).collect();
     let mut kinds: BTreeMap<String, f64> = BTreeMap::new();

@@ -10,7 +10,7 @@ use crate::plan::{Happening, Mood, Scripted, Who};
 
 use super::values::{Share, Span, Whole};
 
-/// An event as a file writes it.
+/// An event as written in a scenario file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct EventText {
@@ -106,7 +106,7 @@ impl Kind {
         }
     }
 
-    /// Returns whether this kind takes a node selection, and its other keys.
+    /// Returns whether this kind of event selects nodes, and the other keys that it accepts.
     fn keys(self) -> (bool, &'static [&'static str]) {
         match self {
             Self::Crash | Self::Leave => (true, &[]),

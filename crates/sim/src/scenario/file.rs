@@ -17,14 +17,15 @@ const SEEDS: usize = 10;
 /// Maximum depth of an `extends` chain. Deeper chains would be hard to follow.
 const EXTENDS_MAX: usize = 4;
 
-/// A whole file.
+/// The parsed contents of a scenario file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct File {
     title: String,
     #[serde(default)]
     shows: String,
-    /// Resolved before the file is read as this type.
+    /// The name of the base scenario. It is unused, because the base is merged in before this type is
+    /// deserialized.
     #[serde(rename = "extends")]
     _extends: Option<String>,
     #[serde(default = "judge")]
@@ -60,7 +61,7 @@ fn judge() -> bool {
     true
 }
 
-/// The configuration of every node, beginning from a preset.
+/// The node configuration in a scenario file: a preset, and overrides for it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConfigText {
@@ -100,7 +101,7 @@ struct NetworkText {
     loss: Option<Share>,
     jitter: Option<Share>,
     admission: Option<AdmissionName>,
-    /// Centres, in ms of one-way delay.
+    /// The coordinates of each region's centre, in ms of one-way delay.
     regions: Option<Vec<(f64, f64)>>,
     spread_ms: Option<f64>,
     last_mile_ms: Option<(f64, f64)>,
@@ -209,7 +210,7 @@ impl<'de> Deserialize<'de> for OrOff {
     }
 }
 
-/// Reads a file and what it extends.
+/// Parses a scenario file, merged with the scenarios that it extends.
 pub(super) fn read(
     name: &str,
     text: &str,

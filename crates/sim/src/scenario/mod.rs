@@ -82,7 +82,7 @@ pub enum ScenarioError {
         /// The location and cause, possibly with the offending lines.
         why: String,
     },
-    /// The values are each valid, but not together.
+    /// The scenario's values are valid individually, but not in combination.
     #[error("scenario {name}: {source}")]
     Plan {
         /// The scenario's name.

@@ -76,7 +76,7 @@ impl Over {
     }
 }
 
-/// A target as a file writes it.
+/// A target as written in a scenario file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TargetText {

@@ -40,7 +40,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// A scenario with one seed.
+    /// Creates the job that runs a scenario with one seed.
     ///
     /// # Errors
     /// [`ScenarioError::Plan`] if the overrides do not fit the scenario.

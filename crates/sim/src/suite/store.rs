@@ -1,4 +1,4 @@
-//! Outcomes of finished jobs, a file each.
+//! The cache of finished jobs, with one file per outcome.
 
 use std::fs;
 use std::io;

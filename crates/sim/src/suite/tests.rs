@@ -43,8 +43,8 @@ fn job_key_depends_only_on_plan_and_code() {
     assert_eq!(keys.len(), 20, "each seed has its own");
 }
 
-/// Runs the uncached jobs as the command does, failing all after the first `dies_after`. Returns the number
-/// completed.
+/// Runs the uncached jobs as the `suite` command does, but makes every job after the first `dies_after` fail.
+/// Returns the number of completed jobs.
 fn run_missing(store: &Store, jobs: &[Job], dies_after: usize) -> usize {
     let missing: Vec<Job> = jobs.iter().filter(|job| store.get(job).is_none()).cloned().collect();
     let begun = Mutex::new(0);

@@ -34,7 +34,8 @@ const PAUSED_RETRY: Duration = Duration::from_millis(500);
 /// One-way delay to nodes of other meshes, which are not on the map.
 const FOREIGN_DELAY: Duration = Duration::from_millis(60);
 
-/// A reference to a pending dial. The serial lets events detect that the dial is gone.
+/// A reference to a pending dial. Its serial number lets a queued event detect that the dial no longer
+/// exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DialRef {
     slot: u32,
@@ -135,7 +136,7 @@ impl World {
         first * ns(INITIAL_RETRANSMIT) + later * probe_timeout(2 * delay, delay)
     }
 
-    /// Fails a dial as unanswered, `after` its start.
+    /// Schedules a dial to fail as unanswered once `after` has passed since its start.
     fn no_answer(&mut self, dial: DialRef, after: Duration) {
         let text = format!("no answer within {} s", after.as_secs());
         if let Some(entry) = self.dial_mut(dial) {

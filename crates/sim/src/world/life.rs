@@ -283,7 +283,8 @@ impl World {
         }
     }
 
-    /// Returns whether a partition separates a node from the directory, which is located with the first node.
+    /// Returns whether a partition separates a node from the directory. The directory is always on the same
+    /// side as the first node.
     pub(super) fn is_cut_off_from_directory(&self, index: u32) -> bool {
         self.hosts[index as usize].cut > 0 || self.blocked(index, 0) || self.blocked(0, index)
     }
@@ -383,8 +384,8 @@ impl World {
         }
     }
 
-    /// Schedules a node's departure by drawing its session length, or the residual length if the session is
-    /// `under_way`.
+    /// Schedules a node's departure after a random session length. If the session is already `under_way`,
+    /// only its remaining length is drawn.
     fn plan_departure(&mut self, index: u32, under_way: bool) {
         let Some(churn) = self.plan.churn.filter(|churn| churn.per_minute > 0.0) else { return };
         let scale = 60.0 / churn.per_minute / mean_of_weibull(churn.shape);
@@ -414,7 +415,8 @@ impl World {
     }
 }
 
-/// The mean of a Weibull distribution of scale 1: Γ(1 + 1/shape), by Lanczos' approximation.
+/// Returns the mean of a Weibull distribution of scale 1, which is Γ(1 + 1/shape), using Lanczos'
+/// approximation.
 fn mean_of_weibull(shape: f64) -> f64 {
     const COEFFICIENTS: [f64; 8] = [
         676.520_368_121_885_1,

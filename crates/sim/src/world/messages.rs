@@ -14,8 +14,8 @@ use crate::watch::seconds;
 /// Default length of the period without publishing at the end of a run.
 const QUIET_END: Duration = Duration::from_secs(10);
 
-/// The delivery state of a message at its expected recipients: the members, other than the origin, that were
-/// settled at its publication and have run ever since.
+/// The delivery state of a message at its expected recipients. These are the members, other than the origin,
+/// that were fully joined at its publication and have run ever since.
 #[derive(Debug, Default)]
 struct Readers {
     with: u32,
@@ -116,7 +116,8 @@ impl World {
         }
     }
 
-    /// Counts the expected and the completed deliveries of a message at its early deadline.
+    /// Counts how many deliveries of a message were expected and how many occurred, `SOON_S` seconds after
+    /// its publication.
     pub(super) fn soon(&mut self, number: u32) {
         let Readers { with, without, gapped, gone } = self.readers(number);
         if !gone {

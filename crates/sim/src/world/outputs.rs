@@ -18,10 +18,11 @@ use crate::plan::Mood;
 use crate::transport::RESOLVE_TIMEOUT;
 use crate::watch::seconds;
 
-/// Window in which false failure events about one member count as one incident.
+/// Period within which all false failure reports about one member count as one incident.
 const INCIDENT_WINDOW: Duration = Duration::from_secs(60);
 
-/// Grace period after a start, in which a failure report may refer to the member's previous process.
+/// Grace period after a member starts. During it, a failure report may refer to the member's previous
+/// process, so it does not count as false.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
 impl World {

@@ -71,8 +71,9 @@ impl World {
         }
     }
 
-    /// Returns the times until each crash was reported by all continuously running nodes. If member tables
-    /// are complete, also returns the number of departures that one of those nodes never reported.
+    /// Returns the distribution of the time until all continuously running nodes had reported a crash. If
+    /// member tables are complete, also returns the number of departures that one of those nodes never
+    /// reported.
     fn seen_by_all(&self) -> (Meter, Option<u64>) {
         let (mut meter, mut unseen) = (Meter::default(), 0);
         let running = |node: &u32| self.hosts.get(*node as usize).is_some_and(|host| host.up);

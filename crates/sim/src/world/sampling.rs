@@ -14,7 +14,7 @@ use crate::traffic::{KINDS, Kind, NAMES};
 use crate::transport::{ACK_PACKET, PING_PACKET};
 use crate::watch::{Recent, seconds};
 
-/// The window in ns over which each pair's new links are counted.
+/// The period in ns over which new links between the same two nodes are counted.
 const MINUTE: u64 = 60_000_000_000;
 
 /// Maximum number of extra neighbors allowed for healing a partition (docs/protocol.md section 3.11).
@@ -191,8 +191,9 @@ impl World {
         sample
     }
 
-    /// Returns a node's current neighbor limit. The node's own limit reflects partition healing and small
-    /// meshes, but is capped according to whether the host is really dialable.
+    /// Returns the number of neighbors that a node may have now. This is the limit that the node itself
+    /// computes, which allows for partition healing and small meshes. It is capped by the configured limit
+    /// for dialable or undialable hosts, whichever the host really is.
     fn neighbors_max(&self, host: &Host) -> usize {
         let config = &self.plan.config;
         let own = host.core.as_deref().map_or(config.neighbors_high, Node::neighbors_at_most);

@@ -22,7 +22,7 @@ enum PartitionKind {
     Mute(Vec<bool>),
 }
 
-/// The group of nodes that join during a partition.
+/// The partition group to which nodes are assigned if they join during a partition.
 const LATE: u8 = 0;
 
 impl World {
@@ -70,7 +70,7 @@ impl World {
         chosen
     }
 
-    /// Returns the time of step number `place` when `span` is divided into `of` equal steps from now.
+    /// Divides the `span` that starts now into `of` equal steps, and returns the start time of step `place`.
     fn step(&self, span: Duration, place: usize, of: usize) -> u64 {
         self.now + ns(span) * place as u64 / of.max(1) as u64
     }
@@ -91,8 +91,8 @@ impl World {
         }
     }
 
-    /// Starts a scripted event. Returns the number of affected nodes, and its duration if it must be undone
-    /// explicitly.
+    /// Starts a scripted event. Returns the number of affected nodes. If the simulator must undo the event
+    /// later, also returns its duration.
     fn begin(&mut self, script: u32, what: &Happening, mark: usize) -> (usize, Option<Duration>) {
         match what {
             Happening::Crash { who } => {
@@ -275,7 +275,7 @@ impl World {
 }
 
 impl Happening {
-    /// Returns the duration of an event that ends without being undone explicitly.
+    /// Returns the duration of an event that ends by itself, or `None` for other events.
     fn passes_after(&self) -> Option<Duration> {
         match self {
             Self::Join { over, .. } => Some(*over),

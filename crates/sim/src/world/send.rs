@@ -17,7 +17,7 @@ use crate::transport::{
     ACK_DELAY, ACK_PACKET, FINISH_TIMEOUT, PACKET_OVERHEAD, PACKET_PAYLOAD, STREAM_WINDOW, probe_timeout,
 };
 
-/// A frame that leaves within this time never counts as queued.
+/// Delay in ns below which a frame counts as sent immediately instead of queued.
 const AT_ONCE_NS: u64 = 1_000_000;
 
 /// Converts a lane index to the core's lane type.
@@ -374,7 +374,7 @@ impl World {
         self.watch.recent.copies += copies;
     }
 
-    /// Records the branches of interest that a control frame reveals.
+    /// Records the tracked code paths that a control frame shows to have run.
     fn note_frame(&mut self, frame: &ControlFrame) {
         let branch = match frame {
             ControlFrame::Pull(_) => "a node asked for what it missed",

@@ -30,8 +30,8 @@ impl World {
         }
     }
 
-    /// Returns whether the peer's packets reach this end: its process is running and knows the connection,
-    /// and no partition separates them.
+    /// Returns whether the peer's packets reach this end. That requires the peer's process to be running and
+    /// to know the connection, with no partition between the two.
     fn is_receiving(&self, end: EndRef) -> bool {
         let Some(link) = self.links.get(end) else { return false };
         let (ours, theirs) = link.ends(end.side);
@@ -69,9 +69,10 @@ impl World {
         self.expect_reset(end);
     }
 
-    /// Returns when a silent end receives its next packet. Packets to a paused process are handled when it
-    /// resumes, and those lost to a partition are retransmitted at QUIC's next probe. The packet is the
-    /// peer's acknowledgement, or the peer's own probe if its end is silent too.
+    /// Returns when a link end that has been receiving nothing gets its next packet. A paused process handles
+    /// packets when it resumes. Packets lost to a partition are retransmitted at QUIC's next probe timeout.
+    /// The next packet is the peer's acknowledgement, or the peer's own probe if the peer has been receiving
+    /// nothing either.
     fn next_packet_at(&self, end: EndRef) -> u64 {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return now };
@@ -82,7 +83,7 @@ impl World {
         if theirs.silent { answered.min(sent(theirs.first_ack_eliciting()) + link.delay) } else { answered }
     }
 
-    /// Ends the silence of a link end, unless the peer is unreachable again.
+    /// Marks a link end as receiving packets again, unless the peer has become unreachable again.
     pub(super) fn end_silence(&mut self, end: EndRef) {
         let now = self.now;
         if !self.is_receiving(end) {
@@ -95,7 +96,7 @@ impl World {
     }
 
     /// Schedules a stateless reset if the peer's process is running but does not know the connection. The
-    /// next packet triggers it, which is a keep-alive at the latest.
+    /// reset answers this end's next packet, which is a keep-alive if nothing else is sent.
     fn expect_reset(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };
@@ -109,7 +110,8 @@ impl World {
         }
     }
 
-    /// Times out a silent end if its idle timer has expired, and otherwise reschedules the check.
+    /// Handles the idle check of a link end that is receiving nothing. Times the end out if its idle timer
+    /// has expired, and otherwise reschedules the check.
     pub(super) fn idle(&mut self, end: EndRef) {
         let now = self.now;
         let Some(ours) = self.links.end_mut(end).filter(|end| end.open && end.silent) else { return };
@@ -141,7 +143,7 @@ impl World {
         }
     }
 
-    /// Re-evaluates both ends of every link of a node.
+    /// Re-evaluates whether packets arrive at both ends of each of a node's links.
     pub(super) fn check_silence_around(&mut self, node: u32) {
         for (end, _) in self.links_of(node) {
             self.check_silence(end);

@@ -30,7 +30,8 @@ fn plan(name: &str, nodes: usize, duration: u64) -> Plan {
     plan
 }
 
-/// The recovery branches that each run must reach. A branch is assigned to the run that reaches it most often.
+/// The recovery code paths that each run must reach, by run name. Each path is listed under the run that
+/// reaches it most often.
 const BRANCHES: &[(&str, &[&str])] = &[
     (
         "churn",
@@ -106,10 +107,11 @@ enum Size {
     Full,
 }
 
-/// Nodes of a small run: several times a node's neighbors, so that the mesh is partial.
+/// Number of nodes in a small run. It is several times a node's neighbor count, so that the mesh is not fully
+/// connected.
 const SMALL_NODES: usize = 40;
 
-/// Defines a test of each function at both sizes.
+/// Defines two tests for each function, one at the small and one at the full size.
 macro_rules! at_both_sizes {
     ($($check:ident),+ $(,)?) => {
         mod small {$(
@@ -148,7 +150,8 @@ at_both_sizes!(
     flash_crowd_with_few_slots_forms_one_mesh,
 );
 
-/// Runs a plan. It must violate no invariant, and at full size reach its [`BRANCHES`].
+/// Runs a plan and asserts that it violates no invariant. At full size, the run must also reach its
+/// [`BRANCHES`].
 fn run(size: Size, mut plan: Plan) -> Outcome {
     if size == Size::Small {
         plan.nodes = SMALL_NODES;
@@ -190,8 +193,8 @@ fn flash_crowd(size: Size) -> Outcome {
     run(size, Plan { join: Join::AtOnce, ..plan("flash_crowd", 200, 60) })
 }
 
-/// Runs a flash crowd in which dialable nodes have no extra capacity, so each reserves its last slots for
-/// neighbors that it chooses itself.
+/// Has all nodes join at once, with no higher neighbor limit for dialable nodes. Slots are then scarce, so
+/// each node must reserve its last ones for its own outbound links.
 fn few_slots(size: Size) -> Outcome {
     let mut plan = Plan { join: Join::AtOnce, ..plan("few_places", 200, 60) };
     plan.config.dialable_high = plan.config.neighbors_high;
@@ -252,8 +255,11 @@ fn resolver_troubles(size: Size) -> Outcome {
     )
 }
 
-/// Exercises rare paths: link rotation every 20 minutes, audits that detect a node that crashed with all its
-/// neighbors, and crashes while other nodes are paused.
+/// Runs long enough to exercise rare code paths:
+///
+/// - link rotation, which happens every 20 minutes;
+/// - audits that detect a node that crashed together with all its neighbors;
+/// - crashes while other nodes are paused.
 fn half_an_hour(size: Size) -> Outcome {
     let pause = Happening::Pause { who: Who::Share(0.3), stands: seconds(8), every: None, lasts: seconds(9) };
     let crash = Happening::Crash { who: Who::Share(0.8) };

@@ -67,7 +67,8 @@ mod full {
         assert!(besieged.later <= usual.later * 2.0, "{besieged:?}, usually {usual:?}");
     }
 
-    /// Over ten minutes the bound holds for all messages, those of the first half minute included.
+    /// In a ten-minute run, the latency bound holds even when the messages of the first half minute are
+    /// included.
     #[test]
     fn sybils_at_most_double_p99_over_ten_minutes() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
@@ -115,8 +116,8 @@ struct P99Latencies {
     all_soon: bool,
 }
 
-/// The stability invariants that do not hold while sybils keep redialing and members keep replacing
-/// neighbors.
+/// The invariants about link stability that these tests ignore. They cannot hold while sybils keep redialing
+/// and members keep replacing neighbors.
 const STABILITY_RULES: [&str; 4] = [
     "no flapping links",
     "an idle mesh is quiet",
@@ -124,8 +125,8 @@ const STABILITY_RULES: [&str; 4] = [
     "trees do not change for ever",
 ];
 
-/// Runs a publishing mesh and returns its p99 latencies. Messages published more than `late_for` after the
-/// start of traffic must not be missed.
+/// Runs a mesh with traffic and returns its p99 latencies. Members may miss a message only if it was
+/// published within the first `late_for` of the traffic.
 fn measure_p99(sybils: Sybils, Workload { nodes, lasts }: Workload, late_for: Duration) -> P99Latencies {
     let mut plan = surrounded(nodes, sybils);
     plan.sample_every = seconds(30);
@@ -162,7 +163,8 @@ fn measure_p99(sybils: Sybils, Workload { nodes, lasts }: Workload, late_for: Du
     P99Latencies { all, later: worst, all_soon: counts.soon == counts.due }
 }
 
-/// Checks that a mesh settles although these shares of its members have one certificate.
+/// Checks that a mesh stabilizes when many honest members share one certificate. Runs once for each fraction
+/// of the members in `shares`.
 fn check_fleet(nodes: usize, shares: &[f64]) {
     let links_late = |share: f64| {
         let sybils = Sybils { share, one_certificate: true, helpful: true, ..Sybils::default() };

@@ -1,8 +1,8 @@
 //! The steady clock, which determines message age: the wall clock with its steps removed. No I/O.
 //!
-//! While the store is open, a monotonic clock reveals every step. Across a restart, a step looks like
-//! downtime, so a long gap counts only after the wall clock has been stable for [`PROBATION_MS`]. Any
-//! inaccuracy retains messages longer, never shorter.
+//! While the store is open, a monotonic clock reveals every step. Across a restart, a step cannot be told
+//! from downtime. A long apparent downtime therefore counts toward expiry only after the wall clock has been
+//! stable for [`PROBATION_MS`]. Any inaccuracy retains messages longer, never shorter.
 
 use prost::Message;
 
@@ -12,15 +12,16 @@ use crate::changes::ClockReading;
 /// delay.
 const STEP_MIN_MS: i64 = 1000;
 
-/// Time before a long restart gap counts toward expiry, enough for NTP to correct a clock after a boot (a
-/// guess). Shorter gaps count immediately.
+/// How long after a restart a long apparent downtime starts to count toward expiry. It gives NTP time to
+/// correct the clock after a boot (a guess). Shorter downtimes count immediately.
 const PROBATION_MS: u64 = 10 * 60 * 1000;
 
-/// Maximum staleness of the persisted time. It adds to the apparent gap after a restart.
+/// Maximum lag of the persisted time behind the current time. After a restart, this lag looks like additional
+/// downtime.
 const STALE_MAX_MS: u64 = 60 * 1000;
 
-/// Maximum time that a live batch may wait for its commit, and thus by which its wall time can precede its
-/// steady time.
+/// Maximum time that a newly published batch may wait for its commit. Its wall time of storage can precede
+/// its steady time by this much.
 pub(crate) const LIVE_DELAY_MAX_MS: u64 = 2000;
 
 /// The persisted state of the steady clock.
@@ -32,13 +33,14 @@ pub(crate) struct ClockState {
     /// The last steady time; zero in a new store.
     #[prost(uint64, tag = "2")]
     steady_ms: u64,
-    /// A gap that is part of the steady time, but expires nothing before `probation_end_ms`.
+    /// Apparent downtime that may really be a clock step. It is included in the steady time, but expires no
+    /// message before `probation_end_ms`.
     #[prost(uint64, tag = "3")]
     unconfirmed_ms: u64,
     #[prost(uint64, tag = "4")]
     probation_end_ms: u64,
-    /// Sum of the backward steps that no forward step has undone. A later restart gap may be their
-    /// correction.
+    /// Sum of the wall clock's backward steps that no forward step has undone. Apparent downtime at a later
+    /// restart may just be the correction of these steps.
     #[prost(uint64, tag = "5")]
     setback_ms: u64,
 }
@@ -48,13 +50,14 @@ impl ClockState {
         Self { steady_ms, ..Self::default() }
     }
 
-    /// Converts a wall time to steady time, assuming that the clock has not stepped since this state.
+    /// Converts a wall time to steady time, assuming that the wall clock has not stepped since this state was
+    /// recorded.
     pub(crate) const fn steady_of(&self, wall_ms: u64) -> u64 {
         wall_ms.saturating_sub_signed(self.skew_ms)
     }
 
-    /// Returns whether the clock has stepped since `stored`, so that this state must be written even without
-    /// other changes.
+    /// Returns whether the wall clock has stepped since `stored` was saved. If so, this state must be written
+    /// even if nothing else has changed.
     pub(crate) const fn has_stepped(&self, stored: &Self) -> bool {
         self.skew_ms != stored.skew_ms || self.unconfirmed_ms != stored.unconfirmed_ms
     }
@@ -69,9 +72,10 @@ impl ClockState {
 pub(crate) struct Now {
     pub(crate) wall_ms: u64,
     pub(crate) steady_ms: u64,
-    /// The steady time without an unconfirmed gap.
+    /// The time used to expire messages: the steady time, minus any downtime that may still prove to be a
+    /// clock step.
     pub(crate) expiry_ms: u64,
-    /// The wall time without a recent step forward.
+    /// The wall time, minus any recent forward step of the clock.
     cautious_ms: u64,
 }
 
@@ -87,7 +91,7 @@ pub(crate) struct SteadyClock {
     state: ClockState,
     /// The wall clock minus the monotonic one, at the last reading.
     offset_ms: Option<i64>,
-    /// The sum of the recent steps, and the steady time at which it is trusted.
+    /// The sum of the wall clock's recent steps, and the steady time from which the stepped clock is trusted.
     stepped: (i64, u64),
 }
 

@@ -22,11 +22,11 @@ const FILE: &str = "control";
 pub(super) const LOCK_FILE: &str = "control.lock";
 const SLOT_BYTES: usize = 2048;
 
-/// Maximum number of suspect segments in a request: as many as fit in a slot with the other fields.
+/// Maximum number of possibly damaged segments in a request. More would not fit into the control file's slot.
 pub(super) const SUSPECTS_MAX: usize = 128;
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// Maximum number of purge commits between two regular commits. They take well under a second.
+/// Maximum number of purge commits between two regular commits. Together they take well under a second.
 const PURGE_STEPS_MAX: usize = 4;
 
 #[derive(Clone, Message)]
@@ -46,7 +46,8 @@ pub(super) struct Request {
     pub(super) suspects_index: bool,
 }
 
-/// The store's reply, written when it accepts a request and after each step.
+/// The store's reply to a tool. The store writes it when it accepts the request, and updates it after each
+/// step.
 #[derive(Clone, Message)]
 pub(super) struct Reply {
     #[prost(fixed64, tag = "1")]
@@ -132,7 +133,8 @@ impl Mailbox {
         File::options().read(true).write(true).open(folder.join(FILE)).map(Self)
     }
 
-    /// Returns the pending request, if any. Discards a purge whose tool has exited, for example on Ctrl-C.
+    /// Returns the pending request, if any. A purge request is discarded if the tool that sent it has exited,
+    /// for example on Ctrl-C.
     pub(super) fn pending_request(&mut self, folder: &Path) -> Option<Request> {
         let request =
             self.read::<Request>(0).filter(|request| request.id != 0 && self.reply_to(request).is_none())?;

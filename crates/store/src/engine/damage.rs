@@ -22,12 +22,12 @@ use crate::health::{Damage, Loss};
 pub(super) struct Inspection {
     segment: u64,
     frames: Vec<Frame>,
-    /// Bytes that were written but no longer belong to a parsable frame.
+    /// Number of written bytes that can no longer be parsed as frames.
     unreadable_bytes: u64,
     live_bytes: Option<u64>,
 }
 
-/// The records that must be appended before a segment can be deleted.
+/// The records that must be copied to the end of the log before a segment can be deleted.
 pub(super) struct Salvage {
     /// The intact live records, and placeholders for the damaged ones.
     pub(super) records: Vec<(Record, Bytes)>,
@@ -48,8 +48,8 @@ impl Inspection {
         Ok(Self { segment, frames, unreadable_bytes, live_bytes: row.map(|row| row.live_bytes) })
     }
 
-    /// Verifies all checksums. Locks the index only for frames that fail, most of which were erased on
-    /// purpose.
+    /// Returns whether the segment is undamaged, by verifying all checksums. Most frames that fail were
+    /// erased on purpose, so the index is locked and consulted only for those that fail.
     pub(super) fn is_intact(&self, storage: &Storage) -> Result<bool, Fault> {
         for frame in self.frames.iter().filter(|frame| frame.body().is_none()) {
             if storage.index.read(|view| view.is_live(&Record::parse(&frame.header)?, frame.location))? {
@@ -105,8 +105,8 @@ impl Salvage {
     }
 }
 
-/// Returns placeholder records, without bodies, for the rows whose frames are lost. This scans the whole
-/// index, but damage is rare.
+/// Returns a placeholder record, without a body, for each index row whose frame is lost. This scans the whole
+/// index, which is acceptable because damage is rare.
 fn placeholders(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
     let mut records = Vec::new();
     for row in view.range(BATCHES, ..) {

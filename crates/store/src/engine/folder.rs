@@ -17,8 +17,9 @@ const FORMAT_FILE: &str = "format";
 const FORMAT_PREFIX: &str = "peerchannel message store ";
 const FORMAT: u32 = 2;
 
-/// Terminator of the format file. Only format 2 ends with an empty line, so a flipped bit in its number is
-/// not mistaken for a newer format. Earlier releases allow only white space here.
+/// Terminator of the format file. Only format 2 ends with an empty line. This keeps a flipped bit in the
+/// version number from being mistaken for a newer format. Earlier releases accept only white space after the
+/// number.
 const FORMAT_SUFFIX: &str = "\n\n";
 
 /// Maximum number of bytes read from the format file.
@@ -90,7 +91,7 @@ impl Folder {
         fs::remove_file(self.path.join(FORMAT_FILE))
     }
 
-    /// Declares the log complete, and removes the database that it replaces.
+    /// Marks the log as complete, and removes the format 1 database that the log replaces.
     pub(super) fn complete(&mut self) -> io::Result<()> {
         if version(&self.format) != Some(FORMAT) {
             self.format = format!("{FORMAT_PREFIX}{FORMAT}{FORMAT_SUFFIX}").into();
@@ -126,8 +127,8 @@ pub(super) fn lock_file(path: &Path) -> Result<File, Fault> {
     }
 }
 
-/// Classifies a folder, primarily by the files present, so that a damaged `format` does not prevent a store
-/// from opening.
+/// Determines the kind of store in a folder. It relies mainly on which files exist, so that a damaged
+/// `format` file does not prevent the store from opening.
 fn classify(path: &Path, format: &[u8]) -> Result<Content, Fault> {
     let has_log = !Files::new(path, Access::ReadOnly).segments()?.is_empty()
         || path.join(FileName::HEADS[0].to_string()).try_exists()?;

@@ -50,7 +50,7 @@ impl Medium {
         Ok(Self::Disk(blocks))
     }
 
-    /// Recovers the log, or creates one. `mesh` is `None` for a tool.
+    /// Recovers the log, or creates one. `mesh` is `None` when an operator tool opens the store.
     pub(super) fn start(
         &mut self,
         mesh: Option<MeshId>,

@@ -15,7 +15,7 @@ use crate::changes::OutboxEntry;
 use crate::error::{Fault, StoreError};
 use crate::seal::{SealRow, SealedBatch};
 
-/// An outbox id, its entry, and the entry's publish time if it is a value.
+/// An outbox entry as (id, entry, publish time). Only keyed values have a publish time.
 type Stamped = (u64, OutboxEntry, Option<u64>);
 
 impl Store {
@@ -115,8 +115,8 @@ impl Store {
             .collect())
     }
 
-    /// Reads outbox entries. Skips damaged ones only after the damage is confirmed and recorded, because the
-    /// caller will remove them.
+    /// Reads outbox entries. A damaged entry is skipped only after the damage has been confirmed and
+    /// recorded, because the caller removes skipped entries.
     fn read_entries(
         &self,
         read: impl Fn(View<'_>, &Storage) -> Result<Vec<Option<Stamped>>, Fault>,

@@ -18,7 +18,8 @@ use crate::error::{Fault, StoreError};
 use crate::log::{Head, Log, Page, ValueKey, ValueStamp};
 
 impl Store {
-    /// Returns the stored ranges of one stream. Damaged messages are listed as doubtful.
+    /// Returns the sequence ranges stored for one stream. Damaged messages are listed in its `doubtful`
+    /// ranges.
     ///
     /// # Errors
     /// [`StoreError`].

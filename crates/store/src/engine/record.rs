@@ -83,18 +83,19 @@ pub(crate) struct BatchRecord {
     pub(crate) withheld: Vec<u64>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) arrivals: Vec<Arrival>,
-    /// Bytes charged for the publisher's record, if this batch added it.
+    /// Bytes of the publisher's record that count against the limits as part of this batch. Nonzero only if
+    /// this batch added that record.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
-    /// Whether this is a placeholder, the placeholder for a damaged batch. Its body is a [`LackingStores`].
+    /// Whether this record is a placeholder for a damaged batch. Its body is then a [`LackingStores`].
     #[prost(bool, tag = "10")]
     pub(crate) is_damaged: bool,
-    /// Whether the batch was migrated. It is then charged as in format 1, so that the migration evicts
-    /// nothing.
+    /// Whether the batch was migrated from format 1. Its size is then counted as in format 1, so that the
+    /// migration evicts nothing.
     #[prost(bool, tag = "11")]
     pub(crate) is_migrated: bool,
-    /// Whether this placeholder is based on another archive's unsigned report, so that its messages may not
-    /// exist.
+    /// Whether this placeholder is based only on another archive's unsigned damage report. If so, its
+    /// messages may not exist.
     #[prost(bool, tag = "12")]
     pub(crate) is_unverified: bool,
 }
@@ -127,23 +128,24 @@ pub(crate) struct Times {
     pub(crate) steady_ms: u64,
 }
 
-/// An entry of the arrival log: one stream grew in one commit (docs/protocol.md section 9.6).
+/// An entry of the arrival log, which records that one stream got new messages in one commit
+/// (docs/protocol.md section 9.6).
 #[derive(Clone, Copy, Message)]
 pub(crate) struct Arrival {
     #[prost(uint64, tag = "1")]
     pub(crate) offset: u64,
-    /// The end of the stream after the commit.
+    /// The stream's last sequence number after the commit.
     #[prost(uint64, tag = "2")]
     pub(crate) end: u64,
-    /// The first message that arrived live, or zero.
+    /// The first message that arrived as a live broadcast and not as a copy of history, or zero if none did.
     #[prost(uint64, tag = "3")]
     pub(crate) live: u64,
     #[prost(uint64, tag = "4")]
     pub(crate) arrived_ms: u64,
 }
 
-/// Removes a prefix of a stream. The record is retained, so that cursors learn what they missed and expired
-/// batches are not accepted again.
+/// A record that removes a prefix of a stream. The store retains it to report the missed messages to readers
+/// with a cursor, and to reject expired batches that are offered again.
 #[derive(Clone, Message)]
 pub(crate) struct ExpiryRecord {
     #[prost(bytes = "vec", tag = "1")]
@@ -157,13 +159,13 @@ pub(crate) struct ExpiryRecord {
     /// The stream's last publish time, and the time of the expiry.
     #[prost(message, required, tag = "5")]
     pub(crate) times: Times,
-    /// The last arrival that has expired. Earlier ones are removed.
+    /// The stream's last expired entry in the arrival log. Earlier entries are removed.
     #[prost(message, optional, tag = "6")]
     pub(crate) arrival: Option<Arrival>,
 }
 
-/// The header of a latest value. The frame's body is the value's batch, with the hashes of its other
-/// payloads.
+/// The header of a latest value. The frame's body is the batch that contains the value, with its other
+/// payloads replaced by their hashes.
 #[derive(Clone, Message)]
 pub(crate) struct ValueRecord {
     /// A [`value_key`].
@@ -183,13 +185,13 @@ pub(crate) struct ValueRecord {
     pub(crate) publisher_bytes: u64,
     #[prost(bool, tag = "8")]
     pub(crate) is_migrated: bool,
-    /// Whether the stamp comes from another archive's unsigned damage report.
+    /// Whether the value's version stamp comes only from another archive's unsigned damage report.
     #[prost(bool, tag = "9")]
     pub(crate) is_unverified: bool,
 }
 
-/// The state of a latest value. `Damaged` and `Purged` values have no body, but their stamp still supersedes
-/// older values.
+/// The state of a latest value. `Damaged` and `Purged` values have no body, but they keep their version stamp
+/// and so still supersede older values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Enumeration)]
 pub(crate) enum ValueState {
     Set = 0,
@@ -249,11 +251,11 @@ pub(crate) struct PropertyRecord {
 pub(crate) enum Property {
     /// Maps a [`run_key`] to its [`PublisherEntry`].
     Publisher = 1,
-    /// Maps an earlier era of the arrival log to its last offset.
+    /// Maps the id of an earlier run of the store (era) to that run's last offset in the arrival log.
     Era = 2,
     /// Maps a grant id to the ticket's expiry.
     Revocation = 3,
-    /// A single [`RuleList`], which tools read.
+    /// A single [`RuleList`] with the retention rules, stored for operator tools to read.
     Rules = 4,
     /// Maps an encoded [`Selector`] to its [`PurgeEntry`].
     Purge = 5,
@@ -297,14 +299,14 @@ pub(crate) struct Summary {
     /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "4")]
     pub(crate) number: u64,
-    /// The current era of the arrival log. Each run uses a new one, so that offsets are unambiguous after a
-    /// restore.
+    /// A random id for the store's current run (era). Each run gets a new one, so that arrival log offsets
+    /// stay unambiguous after a restore from a backup.
     #[prost(fixed64, tag = "5")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "6")]
     pub(crate) offset: u64,
-    /// The last offset of any fully removed stream, by channel hash.
+    /// For each channel hash bucket, the highest arrival log offset of any fully removed stream.
     #[prost(btree_map = "uint32, uint64", tag = "7")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
     /// Channels whose values were evicted. An empty name stands for all.
@@ -318,7 +320,8 @@ pub(crate) struct Summary {
     /// Number of times that damage was found.
     #[prost(uint64, tag = "11")]
     pub(crate) damage_count: u64,
-    /// If unidentifiable records were lost, the offset and time before which they were written.
+    /// Set if damage destroyed records whose contents are unknown. Holds an arrival log offset and a time
+    /// that are later than all of those records.
     #[prost(message, optional, tag = "12")]
     pub(crate) unidentified_loss: Option<LossBound>,
 }
@@ -331,7 +334,8 @@ pub(crate) struct LossBound {
     pub(crate) time_ms: u64,
 }
 
-/// The earlier segments with their lengths, which distinguish a missing or truncated file from a deleted one.
+/// A list of the earlier segments and their lengths. Recovery uses it to tell a missing or truncated file
+/// from one that was deleted on purpose.
 #[derive(Clone, Message)]
 pub(crate) struct Catalog {
     #[prost(btree_map = "uint64, uint64", tag = "1")]
@@ -385,8 +389,8 @@ impl PublisherEntry {
         Ok(PublisherRecord { record, seen_ms: self.seen_ms })
     }
 
-    /// Returns whether this entry differs from `other` and is newer. A newer record may carry a renewed
-    /// certificate.
+    /// Returns whether this entry should replace `other`, because it is different and newer. A newer record
+    /// may carry a renewed certificate.
     pub(crate) fn supersedes(&self, other: &Self) -> bool {
         self.record != other.record && self.seen_ms > other.seen_ms
     }
@@ -399,7 +403,7 @@ pub(crate) struct ScopeList {
     pub(crate) scopes: Vec<Vec<u8>>,
 }
 
-/// A purge: the selected channels, and the storage time before which their messages are removed.
+/// The record of a purge, which removed the selected channels' messages that were stored before a given time.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PurgeEntry {
     #[prost(message, required, tag = "1")]
@@ -492,7 +496,7 @@ pub(crate) fn sequence(number: u64) -> Result<Sequence, Fault> {
     Sequence::new(number).ok_or_else(|| Fault::invalid("sequence"))
 }
 
-/// Returns the key of one run of a publisher: its origin and epoch.
+/// Returns the key that identifies a publisher within one epoch: the origin followed by the epoch.
 pub(crate) fn run_key(stream: &StreamId) -> Vec<u8> {
     [&stream.origin.as_bytes()[..], &stream.epoch.get().to_be_bytes()].concat()
 }

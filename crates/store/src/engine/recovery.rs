@@ -13,7 +13,8 @@ use super::{Storage, guard, lock};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Marks a loss to which no commit has assigned an offset and time yet. It affects every reader.
+/// The bound of a newly found loss, until a commit assigns it an offset and a time. It is the maximum, so the
+/// loss is reported to every reader.
 pub(super) const NEW_LOSS: LossBound = LossBound { offset: u64::MAX, time_ms: u64::MAX };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub(super) enum IndexState {
 
 pub(super) struct Recovered {
     pub(super) storage: Storage,
-    /// Frames that are dead and not erased yet.
+    /// Frames that the index no longer refers to, but that are not erased yet.
     pub(super) dead: Vec<Location>,
     /// Whether the index on disk was usable or damaged.
     pub(super) index_state: IndexState,
@@ -107,8 +108,8 @@ impl Replay {
         self.finish(0)
     }
 
-    /// Returns the segments to replay. Excludes those whose deletion a crash interrupted, because their
-    /// tombstones may be gone.
+    /// Returns the segments to replay. If a crash interrupted the deletion of a segment, that segment is
+    /// excluded, because the tombstones for its records may already be gone.
     fn cataloged(&self) -> Result<Vec<u64>, Fault> {
         let mut numbers = self.storage.segments.numbers();
         for segment in numbers.clone().into_iter().skip(1).rev() {
@@ -142,8 +143,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Scans the rest of a segment, excluding a torn last commit. Without a head, no commit is treated as
-    /// torn.
+    /// Scans the rest of a segment, excluding a partially written last commit. If there is no head file, no
+    /// commit is treated as partial.
     fn scan(&self, from: LogPosition) -> Result<SegmentScan, Fault> {
         let mut scan = self.storage.segments.scan(from.segment, from.offset..u64::MAX)?;
         let is_last = self.storage.segments.numbers().last() == Some(&from.segment);
@@ -160,7 +161,8 @@ impl Replay {
         Ok(scan)
     }
 
-    /// Checks the segments from `first` on against the head and the catalogs, and records any loss.
+    /// Checks the segments from `first` on against the lengths recorded in the head file and the catalog
+    /// records. Records any loss.
     fn finish(mut self, first: u64) -> Result<Recovered, Fault> {
         let is_end_unknown = self.head.is_none() && self.parsed.values().any(|bytes| *bytes > 0);
         let (head, parsed) = (self.head.take().unwrap_or_default(), std::mem::take(&mut self.parsed));

@@ -1,5 +1,5 @@
-//! A file that reserves disk space, so that a store can still evict, compact and drain its outbox on a full
-//! disk. Each of these has to write before it frees anything.
+//! A file that reserves disk space. The store deletes it when the disk is full, so that it can still evict,
+//! compact and drain its outbox. Each of these operations has to write before it frees anything.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -13,7 +13,7 @@ const STEP_BYTES: u64 = 1 << 20;
 /// Free space at which a full disk counts as usable again.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// The reserve file. The default, used for a custom disk, reserves nothing.
+/// The file that reserves disk space. The default value reserves nothing, and is used for a custom disk.
 #[derive(Debug, Default)]
 pub(super) struct Reserve {
     path: Option<PathBuf>,
@@ -39,7 +39,7 @@ impl Reserve {
         self.bytes = length(path);
     }
 
-    /// Refills the reserve if it was spent.
+    /// Recreates the reserve file if it was deleted to free space.
     pub(super) fn restore(&mut self, segment_bytes: u64) {
         if std::mem::take(&mut self.was_spent) {
             self.fill(segment_bytes);

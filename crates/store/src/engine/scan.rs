@@ -1,4 +1,6 @@
-//! Selects the streams of one page of a scan, at a cost that does not grow with the number of old streams.
+//! Selects the streams for one page of a scan, which lists the streams that have new messages. The cost does
+//! not grow with the number of old streams. A *window* is the requested history range: the last N messages,
+//! or those since a given time.
 //!
 //! | Request | Source |
 //! |---|---|
@@ -19,24 +21,25 @@ use super::index::{View, key, numbers, removed};
 use super::record::{self, LossBound, Property, sequence};
 use crate::error::Fault;
 
-/// Maximum number of index entries read for one page: about a second's worth.
+/// Maximum number of index entries that a scan reads for one page. Reading them takes about a second.
 const STEPS_MAX: usize = 1 << 20;
 
-/// Maximum number of streams of a window that are listed at once: about 8 MiB.
+/// Maximum number of streams in the requested history range that are listed in one page. They take about 8
+/// MiB.
 const WINDOW_STREAMS_MAX: usize = 1 << 16;
 
-/// Maximum number of a stream's arrivals that are searched for its first live message.
+/// Maximum number of a stream's arrival log entries to search for its first message that arrived live.
 const LIVE_SEARCH_MAX: usize = 4096;
 
 /// A set of stream keys.
 type Keys = BTreeSet<Vec<u8>>;
 
-/// The streams that have batches in a window.
+/// The result of searching for the streams that have batches in the requested history range.
 enum Recent {
     Few(Keys),
-    /// Too many streams to list at once. Holds the storage time at which the window begins.
+    /// Too many streams to list at once. Holds the storage time at which the requested history range begins.
     Many(u64),
-    /// The search reached its step limit because of batches in other channels.
+    /// The search reached its step limit while skipping batches of other channels.
     Unknown,
 }
 
@@ -116,7 +119,8 @@ impl<'a> Scanner<'a> {
         Ok(Some(Keys::from_iter(keys)))
     }
 
-    /// Walks the batches from the newest to the oldest, until the window is full.
+    /// Finds the streams in the requested history range, by walking the batches from the newest to the
+    /// oldest.
     fn recent(&mut self) -> Result<Recent, Fault> {
         let (mut wanted, floor_ms) = match self.scan.query.window {
             Window::Last(count @ 1..) if u64::from(count) >= self.view.meta.messages => {
@@ -152,7 +156,8 @@ impl<'a> Scanner<'a> {
         Ok(Recent::Unknown)
     }
 
-    /// Reads up to a page of streams, and moves the watermark of the answer to where it ends.
+    /// Reads up to one page of streams from the arrival log. If more remain, sets the answer's watermark to
+    /// the last entry read.
     fn read_log(&mut self, since_ms: u64) -> Result<Keys, Fault> {
         let (mut keys, mut offset) = (Keys::new(), self.after.map_or(0, |after| after.offset));
         for (step, entry) in self.view.range(ARRIVALS, key([offset + 1])..).enumerate() {
@@ -169,7 +174,8 @@ impl<'a> Scanner<'a> {
         Ok(keys)
     }
 
-    /// Describes a stream's growth. Returns `None` if the stream is unknown, or the request does not need it.
+    /// Describes the messages that a stream has gained. Returns `None` if the stream is unknown, or the
+    /// request does not need it.
     fn describe(&self, name: &[u8]) -> Result<Option<Scanned>, Fault> {
         let Some(row) = self.view.get(STREAMS, name)? else { return Ok(None) };
         let (from, to) = (self.after.map_or(0, |after| after.offset), self.end.watermark.offset);
@@ -195,8 +201,8 @@ impl<'a> Scanner<'a> {
         sequence(self.view.arrivals_back(stream, offset).first()?.map_or(0, |(_, arrival)| arrival.end))
     }
 
-    /// Returns the first message from `lowest` on that was stored within the window. Uses binary search, as
-    /// storage times increase within a stream.
+    /// Returns the first message from `lowest` on that was stored within the requested history range. Uses
+    /// binary search, as storage times increase within a stream.
     fn stored_since(&self, stream: &StreamRow, lowest: u64) -> Result<Option<Sequence>, Fault> {
         let (floor_ms, mut low, mut high, mut probe, mut found) =
             (self.stored_floor_ms(), lowest, stream.end(), lowest, None);
@@ -245,7 +251,7 @@ impl<'a> Scanner<'a> {
         Ok((wall_age_ms > age_ms.saturating_add(LIVE_DELAY_MAX_MS)).then_some(age_ms))
     }
 
-    /// Returns whether the request reaches back far enough to include lost records.
+    /// Returns whether the request reaches back far enough that it could include the lost records.
     fn may_include(&self, loss: LossBound) -> bool {
         match (self.after, self.scan.query.window) {
             (Some(after), _) => after.offset < loss.offset,

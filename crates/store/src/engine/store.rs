@@ -34,7 +34,7 @@ pub struct Store {
     // `None` once closed.
     open: RwLock<Option<Open>>,
     mailbox: Mutex<Option<(Mailbox, Option<Job>)>>,
-    /// The last segment that was scrubbed.
+    /// The number of the last segment whose checksums `scrub` verified.
     scrubbed: AtomicU64,
     health: Mutex<Health>,
 }
@@ -42,7 +42,8 @@ pub struct Store {
 struct Open {
     // Dropped before the folder is unlocked. An error if rebuilding the index failed.
     engine: Result<Engine, StoreError>,
-    /// Number of rebuilds. It ensures that callers that hit the same damage trigger only one.
+    /// Number of index rebuilds so far. Callers that hit the same damage compare it, so that only one of them
+    /// rebuilds the index.
     generation: u64,
     medium: Medium,
 }
@@ -235,7 +236,7 @@ impl Store {
         self.with(|Engine { storage, .. }| storage.index.read(|view| read(view, storage)))
     }
 
-    /// Records the damage that a read has encountered.
+    /// Records the damage that a read has found, and replaces the damaged segments.
     pub(super) fn salvage(&self) -> Result<(), StoreError> {
         self.write(Writer::salvage)
     }

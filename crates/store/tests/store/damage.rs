@@ -31,8 +31,8 @@ fn message(number: u64) -> LoggedBatch {
     batch(&stream(1, "a"), number, number, &[&text(number)])
 }
 
-/// Returns two filled stores: one closed cleanly, and one killed with half of its messages after the last
-/// checkpoint.
+/// Returns two filled stores. The first was closed cleanly. The second was killed, and half of its messages
+/// were written after its last checkpoint.
 fn stores() -> [TempDir; 2] {
     let folder = tempfile::tempdir().unwrap();
     let fill = |numbers: std::ops::RangeInclusive<u64>| {
@@ -80,7 +80,7 @@ mod full {
     }
 }
 
-/// Damages a random file. Returns the messages whose frames this may have hit.
+/// Damages a random file. Returns the numbers of the messages whose frames may be affected.
 fn damage(folder: &TempDir, places: &[(std::path::PathBuf, usize)], rng: &mut ChaCha8Rng) -> Vec<u64> {
     let (mut files, wants_segment) = (files(folder), rng.random_bool(0.5));
     files.retain(|file| file.metadata().unwrap().len() > 0);

@@ -1,4 +1,4 @@
-//! Scans list what grew since a watermark.
+//! Tests of scans, which list the streams that got new messages since a watermark.
 #![allow(clippy::panic)]
 
 use std::time::Duration;
@@ -21,7 +21,8 @@ fn scan(store: &Store, window: Window, after: Option<Watermark>) -> (Vec<Scanned
     panic!("no end")
 }
 
-/// Returns the channel, the end at the watermark and the current end of each stream that grew.
+/// Scans from the watermark `after`. Returns each stream that grew as (channel, last sequence at the
+/// watermark, last sequence now).
 fn grown(store: &Store, after: Watermark) -> Vec<(String, u64, u64)> {
     let row = |Scanned { listed, growth, .. }| {
         (listed.stream.channel.to_string(), growth.before.get(), growth.through.get())

@@ -273,8 +273,8 @@ fn publish_ready_fires_when_a_channel_is_free() {
     assert!(world.saw(0, |event| *event == Event::PublishReady));
 }
 
-/// Returns three unstarted members. The last runs release 0.1.0 and follows at most `channels` channels per
-/// origin.
+/// Returns three unstarted members. The last one emulates release 0.1.0, and tracks at most `channels`
+/// channels per origin.
 fn with_legacy_member(config: &Config, channels: usize) -> World {
     let mut world = World::new(3, config);
     world.features = |index| if index == 2 { !Features::CUSTODY } else { Features::SUPPORTED };

@@ -137,7 +137,7 @@ fn honest(world: &mut World) -> usize {
     world.node(0).neighbors().filter(|neighbor| known.contains(&neighbor.node)).count()
 }
 
-/// Any peer can set `urgent`, repeatedly.
+/// Any peer can set the `urgent` flag in `Connect`, and can do so repeatedly.
 #[test]
 fn urgent_connect_flood_evicts_few_neighbors() {
     for config in [Config::default(), Config::peer_channel()] {
@@ -170,8 +170,8 @@ fn outbound_far(world: &World) -> Vec<NodeId> {
     world.members[0].node.as_ref().expect("it runs").neighbors().filter(own).map(|n| n.node).collect()
 }
 
-/// Breaks the outbound far links of node 0 and blocks its dials until `cut` is cleared. Returns the number of
-/// broken links.
+/// Breaks the outbound far links of node 0, and blocks its dials until the test clears `world.cut`. Returns
+/// the number of broken links.
 fn break_outbound_far(world: &mut World) -> usize {
     let own = outbound_far(world);
     for other in 1..world.members.len() {
@@ -185,7 +185,7 @@ fn break_outbound_far(world: &mut World) -> usize {
     own.len()
 }
 
-/// The dialer decides whether a link is far.
+/// The dialer decides whether a link is far, so inbound links must not count as the node's own far links.
 #[test]
 fn inbound_far_links_leave_outbound_slots_free() {
     let mut world = settled(20, &Config::default());
@@ -241,7 +241,8 @@ fn healing_links_exceed_limit_for_grace_period() {
     assert!(world.neighbors(0) <= max);
 }
 
-/// Each round uses new identities. Their links are accepted above the limit and displace no neighbor.
+/// Each round of the flood uses new identities. The node accepts their links above its limit, so they
+/// displace no neighbor.
 #[test]
 fn healing_connect_flood_evicts_no_neighbors() {
     for (config, kind) in [

@@ -57,7 +57,7 @@ fn reused_probe_nonce_does_not_suppress_answer() {
     assert!(world.sent.contains(&(2, from, answer)), "on {onward:?}");
 }
 
-/// A well-connected member falsely vouches for a crashed member.
+/// A well-connected member answers probes with the false claim that a crashed member is alive.
 #[test]
 fn false_vouching_only_delays_failure_detection() {
     let mut world = grown(20, &Config::default());
@@ -80,7 +80,8 @@ fn false_vouching_only_delays_failure_detection() {
     assert_eq!(failures(&world, |i| i != 7), 0);
 }
 
-/// Two members lose their link permanently and do not update their records for a long time.
+/// Two members lose their link permanently, and neither updates its record for a long time. Other nodes keep
+/// answering the probes, until the suspect is asked to refute the suspicion itself.
 #[test]
 fn repeatedly_vouched_member_refutes_doubt() {
     let mut world = grown(20, &Config::default());
@@ -92,7 +93,8 @@ fn repeatedly_vouched_member_refutes_doubt() {
     assert!(world.node(other).stats().refutations + world.node(0).stats().refutations > 0);
 }
 
-/// The member's process stops just as it is doubted, for slightly less than the link timeout.
+/// The member's process is paused just when it is asked to refute a failure report. The pause is slightly
+/// shorter than the link timeout.
 #[test]
 fn short_pause_during_doubt_is_not_a_failure() {
     for count in [8, 20] {

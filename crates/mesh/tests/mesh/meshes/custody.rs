@@ -101,8 +101,8 @@ fn handoff_between_leaving_custodians_fails() {
     assert_eq!([0, 1, 2].map(|index| handoff_failed(&world, index)), [false, true, true]);
 }
 
-/// Publishes at node 0, starts a member count and runs `meanwhile`. Returns the members reached and the
-/// total.
+/// Publishes at node 0, starts counting the members that have the message, and runs `meanwhile`. Returns the
+/// number of members reached and the total number of members.
 fn reached(world: &mut World, meanwhile: impl FnOnce(&mut World)) -> Option<(usize, usize)> {
     world.publish(0, "x");
     world.with(0, |node, now| {

@@ -9,10 +9,11 @@ use crate::world::{World, channel};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Long enough for member records to expire, but not streams.
+/// A wait after which nodes have expired a departed member's record, but not yet its streams.
 const RECORDS_EXPIRE: Duration = Duration::from_secs(700);
 
-/// Long enough for streams to be reduced to a floor.
+/// A wait after which nodes have expired a departed publisher's streams, and remember only a lower bound for
+/// its epochs.
 const STREAMS_EXPIRE: Duration = Duration::from_secs(4200);
 
 /// Starts another process with the identity of node 0, and returns its index.

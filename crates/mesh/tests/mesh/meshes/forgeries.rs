@@ -110,8 +110,8 @@ fn tampered_message_is_dropped_with_its_forwarder() {
     check("by the relay", &|fields| fields.signer = node_id(FORWARDER));
 }
 
-/// Every node verifies before it forwards, so the sender of a forgery is at fault. A neighbor that sends
-/// another copy of that sequence number during verification is not.
+/// Every node verifies a message before forwarding it, so the sender of a forgery is at fault. Another
+/// neighbor may send the same sequence number while the forgery is being verified, and must not be penalized.
 #[test]
 fn forgery_does_not_suppress_the_genuine_copy() {
     let mut world = mesh();
@@ -183,7 +183,7 @@ fn jump_to_max_sequence_blocks_no_other_stream() {
     assert!(stats.held_back_bytes < 100_000, "{stats:?}");
 }
 
-/// A neighbor grafts and cuts every tree a hundred times per second.
+/// A neighbor joins and leaves every broadcast tree (`Graft` and `Cut`) a hundred times per second.
 #[test]
 fn graft_and_cut_storm_stays_local_and_delays_nothing() {
     let mut world = World::full(8, &Config::default());

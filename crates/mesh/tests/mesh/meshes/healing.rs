@@ -96,7 +96,8 @@ fn evicted_messages_become_gaps_soon_after_healing() {
     }
 }
 
-/// Ended streams soon drop out of digests, because each node expires them at a different time.
+/// The streams of departed publishers are soon omitted from digests, because each node expires them at a
+/// different time. Their messages must still cross a healed partition.
 #[test]
 fn departed_publisher_reaches_other_side_after_healing() {
     for (minutes, certified) in [(1, false), (3, false), (25, false), (3, true), (25, true)] {
@@ -143,7 +144,8 @@ fn departed_publisher_reaches_other_side_after_healing() {
     }
 }
 
-/// The message remains history to the later joiner, whichever node opens a healing link to it.
+/// A message published before a node joined remains history to that node, whichever peer reconnects to it
+/// after a partition.
 #[test]
 fn healing_does_not_deliver_messages_from_before_join() {
     let mut world = grown(12, &Config::default());
@@ -174,7 +176,8 @@ fn streams_of_departed_members_expire_after_an_hour() {
     assert_eq!(world.node(1).stats().streams, 0);
 }
 
-/// The node's former neighbors are dead, its resolver returns nothing, and its dials have long been failing.
+/// The node's former neighbors are dead, its resolver returns nothing, and its dials have been failing for a
+/// long time.
 #[test]
 fn long_isolated_node_rejoins_through_known_members() {
     let mut world = World::new(30, &Config::default());
@@ -211,7 +214,8 @@ fn two_node_mesh_heals_after_long_partition() {
     world.run_until(30 * SECOND, "healed", complete);
 }
 
-/// Any member can report that another left. A partitioned mesh that believed it would never heal.
+/// Any member can report that another member has left. If the sides of a partition believed such reports,
+/// they would never reconnect.
 #[test]
 fn false_leave_reports_do_not_prevent_healing() {
     let mut world = grown(40, &Config::default());
@@ -254,7 +258,8 @@ fn partition_heals_with_half_legacy_nodes() {
     world.run_until(60 * SECOND, "healed", complete);
 }
 
-/// Failure reports are unsigned, so they must not make the whole mesh dial for half an hour.
+/// Failure reports are unsigned, so forged ones must not make every node suspect a partition and dial for
+/// half an hour.
 #[test]
 fn false_failure_reports_cause_no_audit_storm() {
     let mut world = grown(30, &Config::default());
@@ -276,8 +281,9 @@ fn false_failure_reports_cause_no_audit_storm() {
     assert!(audits(&world) - before <= 30 * 4, "{}", audits(&world) - before);
 }
 
-/// The departed members published more than any node retains. While the resulting hole is repaired, the
-/// messages after it fill the hold-back buffer. New in-order messages need no buffer space.
+/// Members published more than any node retains, and then left during a partition. After healing, the
+/// messages behind the missing range fill the hold-back buffer. New in-order messages need no buffer space,
+/// so they must not be delayed.
 #[test]
 fn backlog_repair_does_not_delay_new_messages() {
     const NEWS: usize = 1400;

@@ -291,7 +291,8 @@ fn epoch_updates_of_a_member_are_rate_limited() {
     assert!(frames < 45 * 24 + 600, "{frames} frames");
 }
 
-/// A neighbor repeatedly doubts every member, at every incarnation.
+/// A neighbor repeatedly sends doubts (requests to refute a failure report) about every member, at every
+/// incarnation.
 #[test]
 fn doubts_from_one_neighbor_are_rate_limited() {
     let mut world = World::full(20, &Config::default());
@@ -337,7 +338,8 @@ fn probes_from_one_neighbor_are_rate_limited() {
     assert!((20_000..6200 * 24).contains(&frames), "{frames} frames");
 }
 
-/// A neighbor keeps doubting the receiver itself, despite its refutations.
+/// A neighbor keeps asking the node to refute a report of its own failure, although the node has already done
+/// so.
 #[test]
 fn refutations_are_limited_to_one_per_second() {
     let mut world = World::full(3, &Config::default());

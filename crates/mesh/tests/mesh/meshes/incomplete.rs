@@ -1,4 +1,4 @@
-//! Reports of possible loss that cannot be expressed as an exact gap.
+//! Reports of possible message loss, for cases in which the node cannot name the exact gap.
 
 use std::time::Duration;
 

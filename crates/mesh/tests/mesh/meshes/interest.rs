@@ -38,7 +38,8 @@ fn numbers(world: &World, index: usize) -> Vec<usize> {
     world.texts(index).iter().map(|text| text.parse().unwrap()).collect()
 }
 
-/// Publishes all numbers up to the end of `numbers`, and returns a member that received none in that range.
+/// Publishes one message for each number below `numbers.end`. Returns a member that received none of the
+/// messages in `numbers`.
 fn find_opted_out(world: &mut World, numbers: std::ops::Range<usize>) -> usize {
     publish(world, 0..numbers.start);
     let bytes = |world: &mut World, index| world.node(index).stats().payload_bytes_in;

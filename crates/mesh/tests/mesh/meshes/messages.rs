@@ -83,8 +83,8 @@ fn expired_stream_is_history_to_later_joiners() {
     assert!(world.texts(5).is_empty());
 }
 
-/// Above `members_max`, a node does not learn of most departures. It keeps comparing those members' streams
-/// long after other nodes have expired them.
+/// In a mesh larger than `members_max`, a node does not learn of most departures. It keeps listing the
+/// departed members' streams in its digests long after other nodes have expired them.
 #[test]
 fn expired_stream_is_history_with_sampled_tables() {
     for (gone, length) in (4..9).flat_map(|gone| [(gone, 1), (gone, 9000)]) {
@@ -612,7 +612,8 @@ fn publish_right_after_join_floods_a_large_mesh() {
     }
 }
 
-/// A forwarder that delivers a message sooner than the origin does not become the parent.
+/// A forwarder may deliver a message sooner than the origin's own link does. It still must not replace the
+/// origin as the tree parent.
 #[test]
 fn slow_link_to_origin_is_not_cut() {
     let mut world = World::new(6, &Config::default());

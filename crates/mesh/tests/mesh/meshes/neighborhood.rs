@@ -1,4 +1,5 @@
-//! Far and near links, swaps, shuffles and limits in meshes of a few dozen nodes.
+//! Neighbor selection in meshes of a few dozen nodes: random (far) and low-latency (near) links, swaps,
+//! shuffles and degree limits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -23,7 +23,8 @@ fn stopped_node_rejoins_within_five_seconds() {
     assert_eq!(failures(&world, |i| i != 4), 0, "it accuses nobody for its own sleep");
 }
 
-/// Otherwise a hundred nodes that wake together would flood probes for eight hundred neighbors, twice.
+/// Probing these links would be costly: a hundred nodes that wake together would flood probes for eight
+/// hundred neighbors, twice.
 #[test]
 fn links_lost_during_sleep_are_not_probed() {
     let mut world = grown(30, &Config::default());

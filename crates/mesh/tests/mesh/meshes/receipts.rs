@@ -27,7 +27,7 @@ fn small() -> Config {
     config
 }
 
-/// Returns a settled mesh and the member with the most hops from node 0.
+/// Returns a converged mesh, and the index of the member that is the most hops away from node 0.
 fn settled(count: usize, config: &Config) -> (World, usize) {
     let mut world = World::new(count, config);
     for index in 0..count {
@@ -87,7 +87,8 @@ fn origin_paces_itself_to_slow_distant_member() {
     assert_eq!(left, 0);
 }
 
-/// At first, the children of the slow forwarder cannot distinguish its uplink from their own downlink.
+/// At first, the children of the slow forwarder cannot tell whether its uplink or their own downlink is the
+/// bottleneck.
 #[test]
 fn slow_forwarder_is_replaced_in_the_tree() {
     // Runs are deterministic, so the tree has the same inner nodes in the runs below.
@@ -114,7 +115,7 @@ fn slow_forwarder_is_replaced_in_the_tree() {
     }
 }
 
-/// Each origin alone could fill a large part of the retention.
+/// Each of the origins could fill a large part of a node's retention buffer by itself.
 #[test]
 fn eight_origins_pace_themselves_to_slowest_member() {
     let (mut world, far) = settled(60, &small());
@@ -156,7 +157,8 @@ fn straggler_stalls_origin_briefly_and_alone_has_gaps() {
     assert_eq!(accounted_for, WARM_UP as u64 + 384, "each is delivered or told as missing");
 }
 
-/// The member's backlog is always old, and it stops receiving once for a few seconds.
+/// The member always lags behind, and once stops receiving for a few seconds. The origin must keep waiting
+/// for it.
 #[test]
 fn slow_member_that_pauses_is_not_a_straggler() {
     for count in [50, 62, 66] {
@@ -177,7 +179,8 @@ fn slow_member_that_pauses_is_not_a_straggler() {
     }
 }
 
-/// The straggler moves to faster neighbors, which must not each wait as long as the first did.
+/// A member that is too slow to wait for (a straggler) switches to faster neighbors. They must not each wait
+/// for it as long as its first neighbor did.
 #[test]
 fn straggler_delays_each_new_neighbor_only_briefly() {
     for count in [50, 62, 66] {
@@ -320,7 +323,7 @@ fn member_count_never_exceeds_actual_receivers() {
 mod full {
     use super::*;
 
-    /// The member's bandwidth suffices for one copy of each message and little more.
+    /// The member's bandwidth is barely enough for one copy of each message.
     #[test]
     fn low_bandwidth_member_gets_all_with_few_duplicates() {
         for (count, rate, size, messages) in [

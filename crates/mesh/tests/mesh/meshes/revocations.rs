@@ -9,7 +9,7 @@ use crate::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// An expiry time after the end of the tests, whose wall clocks start a thousand seconds after 1970.
+/// An expiry time that no test reaches. The simulated wall clocks start a thousand seconds after 1970.
 const LATER: u64 = 100_000_000;
 
 fn revocation(number: u128, expires_ms: u64) -> Revocation {

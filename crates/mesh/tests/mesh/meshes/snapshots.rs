@@ -11,7 +11,7 @@ use crate::world::{DELAY, World, address, node_id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Several round trips, and less than any retry timer.
+/// Deadline for a prompt result. It allows several round trips, but is shorter than any retry timer.
 const PROMPT: Duration = Duration::from_millis(400);
 
 #[test]
@@ -138,7 +138,7 @@ fn interlinked_joiners_still_dial_existing_members() {
     (10..18).for_each(|joiner| assert_members_known(&mut world, joiner, 18, 3 * SECOND));
 }
 
-/// Returns one remaining member, after `count` short-lived nodes have joined and left.
+/// Returns a mesh of one member, which `count` short-lived nodes have joined and left.
 fn after_short_joins(count: usize) -> World {
     let mut world = grown(1, &Config::default());
     for _ in 0..count {
@@ -157,7 +157,7 @@ fn add(world: &mut World, bootstrap: Vec<usize>) -> usize {
     index
 }
 
-/// Has a resolver announce `to`, as mDNS does when a node starts.
+/// Makes node `from` dial node `to` by giving it a resolver result, as mDNS does when a node starts.
 fn dial(world: &mut World, from: usize, to: usize) {
     let candidate = Candidate { node: None, addresses: vec![address(to)] };
     world.input(from, Input::Resolved(vec![candidate]));

@@ -195,7 +195,8 @@ fn member_that_crashed_while_suspended_expires() {
     });
 }
 
-/// Resolvers keep returning the suspended member, which would close each link immediately.
+/// Resolvers keep returning the suspended member. Dialing it would be useless, because it closes each link
+/// immediately.
 #[test]
 fn suspended_member_is_not_dialed() {
     let mut world = grown(5, &Config::default());

@@ -8,7 +8,8 @@ use crate::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Links nodes 0 and 1, and starts nodes 2 and up, without peers, between two messages of node 0.
+/// Links nodes 0 and 1, and has node 0 publish "before" and "after". The other nodes start between the two
+/// messages, and have no peers yet.
 fn late_link(count: usize, publisher_clock_ms: u64) -> World {
     let mut world = World::new(count, &Config::default());
     world.members[0].clock_ms = publisher_clock_ms;

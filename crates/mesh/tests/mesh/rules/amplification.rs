@@ -27,8 +27,8 @@ fn bytes_to_others(stage: &Stage) -> usize {
         .sum()
 }
 
-/// Returns the bytes that the attacker sent in a minute, and the bytes that this added to the node's normal
-/// traffic.
+/// Runs an attack for a minute. Returns the bytes that the attacker sent, and the bytes that the node sent in
+/// addition to its normal traffic.
 fn measure_traffic(frames_sent: u32, mut make: impl FnMut(u64) -> ControlFrame) -> (usize, usize) {
     let run = |frames: &mut dyn FnMut(u64) -> Option<ControlFrame>| {
         let mut stage = Stage::without_audits(Config::default());
@@ -118,7 +118,7 @@ fn control_frame_amplification_is_at_most_eightfold() {
     assert!(worst <= LIMIT, "{worst:.2} bytes to others for each of the neighbor's");
 }
 
-/// These frames are broadcasts, which are forwarded like messages.
+/// These control frames are broadcasts, so the node forwards them to every neighbor like messages.
 #[test]
 fn broadcast_frames_are_forwarded_once_per_neighbor() {
     let revoked = factor(1000, "revoked tickets", &mut |number| {

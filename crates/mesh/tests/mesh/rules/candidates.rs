@@ -65,8 +65,8 @@ fn each_dial_failure_has_its_own_backoff() {
     }
 }
 
-/// Section 3.8, rule 2: the backoff doubles from 0.5 s to 60 s, jittered by a quarter. A refusing peer can
-/// lengthen it but not shorten it.
+/// Section 3.8, rule 2: the backoff doubles from 0.5 s to 60 s, jittered by a quarter. A peer that refuses
+/// the dial can ask for a longer backoff, but not for a shorter one.
 #[test]
 fn dial_backoff_doubles_up_to_a_minute() {
     let at_once = Some(Duration::from_millis(1));
@@ -138,7 +138,8 @@ fn never_dialed_node_omits_itself_from_shuffles() {
     assert!(sent.iter().all(|(.., shuffle)| shuffle.nodes().iter().all(|node| node.address.node() != ME)));
 }
 
-/// Section 3.8, rule 4: every 10 s, plus or minus half, and every 30 s after two minutes.
+/// Section 3.8, rule 4: a node shuffles every 10 s, jittered by half. After two minutes it shuffles every 30
+/// s.
 #[test]
 fn shuffle_interval_grows_from_ten_to_thirty_seconds() {
     let mut stage = linked(&no_audits(), 8, |_| ());
@@ -181,7 +182,7 @@ fn shuffle_forwarder_keeps_two_entries_last_hop_all() {
     }
 }
 
-/// Section 3.8, rule 5: each relay chooses a far link.
+/// Section 3.8, rule 5: each node that forwards a shuffle chooses a far link for it.
 #[test]
 fn shuffle_is_forwarded_on_a_far_link() {
     let mut stage = linked(&no_audits(), 6, |_| ());
@@ -280,7 +281,8 @@ fn losing_last_neighbor_resets_resolver_backoff() {
     }
 }
 
-/// Section 3.9: the loss may come just after a query that scheduled the long interval.
+/// Section 3.9: the node may lose neighbors just after it has scheduled its next resolver query with the long
+/// interval.
 #[test]
 fn below_low_limit_node_resolves_within_a_minute() {
     let mut stage = Stage::new(&no_audits());
@@ -296,8 +298,8 @@ fn below_low_limit_node_resolves_within_a_minute() {
     assert!(stage.resolved.iter().any(|at| *at > lost), "{:?}", stage.resolved.last());
 }
 
-/// Section 3.9: the backoff per candidate grows from 0.5 s to 5 s with up to ten candidates, and to 30 s with
-/// sixty or more. Anchors are dialed first.
+/// Section 3.9: the backoff per candidate starts at 0.5 s. Its maximum is 5 s with up to ten candidates, and
+/// 30 s with sixty or more. Anchors (neighbors saved from the last run) are dialed first.
 #[test]
 fn offline_dial_backoff_scales_with_candidate_count() {
     for (candidates, most) in [(1, 5), (10, 5), (20, 10), (60, 30), (100, 30)] {
@@ -314,7 +316,7 @@ fn offline_dial_backoff_scales_with_candidate_count() {
     }
 }
 
-/// Section 3.8: otherwise a peer could make a node dial its own machine.
+/// Section 3.8: if a remote peer could refer a loopback address, it could make a node dial its own machine.
 #[test]
 fn loopback_referral_is_dialed_only_from_loopback() {
     let dialed = |own: [u8; 4], neighbor: [u8; 4]| {

@@ -6,7 +6,8 @@ use peerchannel_wire::{ControlFrame, DisconnectReason};
 
 use crate::stage::{DialResponse, GREATER, SECOND, Stage, disconnect, id};
 
-/// Returns a node that dialed peer 1 and has one unacknowledged message to it, with the link and the nonce.
+/// Returns a node that dialed peer 1 and sent it a direct message, which is not acknowledged yet. Also
+/// returns the link and the message's nonce.
 fn with_message_in_flight() -> (Stage, LinkId, u64) {
     let mut stage = Stage::of(GREATER, &Config::default(), 1);
     stage.answers.insert(1, DialResponse::Welcome);

@@ -1,4 +1,5 @@
-//! Probes, audits and the reservoir of one node: docs/protocol.md sections 3.10 and 3.11.
+//! Failure detection by one node: probes, audits (liveness checks of random members), and the reservoir (a
+//! sample of past members that is dialed to heal partitions). See docs/protocol.md sections 3.10 and 3.11.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::stage::{DialResponse, SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Section 3.10: a suspect is probed again after 12 s and after 5 min. After three answers it must refute a
-/// doubt itself.
+/// Section 3.10: if another node answers the probe for a suspect, the node probes again after 12 s and after
+/// 5 min. After three such answers, the suspect must refute the suspicion itself.
 #[test]
 fn vouched_suspect_is_reprobed_twice_then_doubted() {
     let mut stage = linked(&no_audits(), 8, |_| ());
@@ -36,7 +37,7 @@ fn vouched_suspect_is_reprobed_twice_then_doubted() {
     assert!(stage.reported_failed(8), "it said nothing");
 }
 
-/// Section 3.10: probes are repeated only if nothing else was heard from the suspect.
+/// Section 3.10: the node repeats a probe only if it has received no newer sign of life from the suspect.
 #[test]
 fn suspect_with_new_record_is_not_reprobed() {
     for speaks_after in [5, 100] {
@@ -111,7 +112,8 @@ fn auditing(config: &Config, change: impl FnOnce(&mut Stage)) -> Stage {
     stage
 }
 
-/// Section 3.10: every 5 min, jittered, a random member without a link is audited.
+/// Section 3.10: every 5 min, jittered, the node audits (checks the liveness of) a random member to which it
+/// has no link.
 #[test]
 fn audit_dials_random_member_and_closes_the_link() {
     let mut stage = auditing(&Config::default(), |_| ());
@@ -139,7 +141,8 @@ fn audit_dials_random_member_and_closes_the_link() {
     assert_eq!(stage.neighbors().len(), neighbors.len());
 }
 
-/// Section 3.10: a member that does not answer the audit's dial is probed once.
+/// Section 3.10: if a member does not answer the dial of a liveness audit, the node probes it once through
+/// its neighbors.
 #[test]
 fn unreachable_audited_member_fails_unless_vouched() {
     for vouch in [true, false] {
@@ -155,7 +158,7 @@ fn unreachable_audited_member_fails_unless_vouched() {
     }
 }
 
-/// Section 3.8, rule 1: otherwise the node would dial its own machine.
+/// Section 3.8, rule 1: by dialing a member's loopback address, the node would reach its own machine.
 #[test]
 fn audit_does_not_dial_loopback_addresses() {
     let mut config = Config::default();
@@ -184,8 +187,8 @@ fn with_former_neighbors(neighbors: u16, others: u16, status: MemberStatus) -> S
     stage
 }
 
-/// Section 3.11: a reservoir entry that is not alive is dialed with a backoff from 20 s to an hour, until
-/// nineteen consecutive dials have failed.
+/// Section 3.11: the node redials a past member that is not listed as alive. The backoff grows from 20 s to
+/// an hour, and the node gives up after nineteen consecutive failures.
 #[test]
 fn reservoir_entry_is_dialed_with_limited_retries() {
     let mut stage = with_former_neighbors(2, 1, MemberStatus::Failed);
@@ -200,7 +203,8 @@ fn reservoir_entry_is_dialed_with_limited_retries() {
     }
 }
 
-/// Section 3.11: a reservoir entry is dialed as a far neighbor, with `healing` set.
+/// Section 3.11: the node dials a past member from its reservoir as a far neighbor, and sets `healing` in
+/// `Connect`.
 #[test]
 fn reservoir_entry_reconnects_as_far_healing_link() {
     let mut stage = with_former_neighbors(8, 1, MemberStatus::Failed);
@@ -213,7 +217,8 @@ fn reservoir_entry_reconnects_as_far_healing_link() {
     assert_eq!(healing.len(), 1);
 }
 
-/// Section 3.11: a member's own `LeavingMesh` removes it from the reservoir.
+/// Section 3.11: when a member itself sends `LeavingMesh`, the node removes it from the reservoir of past
+/// members to redial.
 #[test]
 fn member_that_left_is_never_dialed_again() {
     let mut stage = linked(&no_audits(), 2, |stage| stage.dialable_peers.extend([20]));
@@ -223,7 +228,7 @@ fn member_that_left_is_never_dialed_again() {
     assert_eq!(stage.dials_of(20), []);
 }
 
-/// Section 3.11: third-party reports are unsigned.
+/// Section 3.11: a report by a third party is not signed by the member, so it may be false.
 #[test]
 fn member_reported_left_by_others_is_still_dialed() {
     let mut stage = with_former_neighbors(2, 1, MemberStatus::Left);
@@ -231,7 +236,8 @@ fn member_reported_left_by_others_is_still_dialed() {
     assert!(stage.dials_of(20).len() >= 5, "{:?}", stage.dials_of(20));
 }
 
-/// Section 3.11: no reservoir entry is removed while a partition is suspected or the node has no neighbor.
+/// Section 3.11: while the node suspects a partition or has no neighbor, failed dials remove no past member
+/// from its reservoir.
 #[test]
 fn offline_node_dials_reservoir_without_limit() {
     let mut stage = with_former_neighbors(8, 1, MemberStatus::Failed);
@@ -246,8 +252,8 @@ fn offline_node_dials_reservoir_without_limit() {
     }
 }
 
-/// Section 3.11: one dial every 2 s for half an hour, with a backoff of at most 20 s per entry. No entry is
-/// removed.
+/// Section 3.11: for half an hour, the node dials one past member from its reservoir every 2 s. The backoff
+/// per member is at most 20 s, and no member is removed.
 #[test]
 fn suspected_partition_speeds_up_reservoir_dials() {
     let mut stage = with_former_neighbors(8, 8, MemberStatus::Failed);
@@ -276,7 +282,8 @@ fn suspected_partition_speeds_up_reservoir_dials() {
     }
 }
 
-/// Section 5.4: a neighbor outside the sample stays in the table only while it has a link.
+/// Section 5.4: when the member table is a sample, a neighbor outside the sample stays in the table only
+/// while it has a link.
 #[test]
 fn resampling_evicts_former_neighbors_outside_sample() {
     let mut config = Config::default();
@@ -293,8 +300,8 @@ fn resampling_evicts_former_neighbors_outside_sample() {
     assert!(stats.members <= 4 + 1 + 1, "{} members are known, of which 4 may be", stats.members);
 }
 
-/// Feeds the node statements about member 20, each as delay in seconds, status, epoch and incarnation.
-/// Returns the time of each resulting event, with `true` for `MemberUp`.
+/// Sends the node reports about member 20, each given as (delay in seconds, status, epoch, incarnation).
+/// Returns the time of each resulting event, with `true` for `MemberUp` and `false` for `MemberDown`.
 fn member_events(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
     let mut stage = linked(&no_audits(), 8, |_| ());
     let begun = stage.now;

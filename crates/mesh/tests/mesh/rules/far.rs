@@ -14,7 +14,8 @@ use crate::stage::{DialResponse, SECOND, Stage, id, number};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The balance of a peer that can lose the link without falling below its low limit, but has no surplus.
+/// The link balance reported by a peer that is above its low limit but not above its target. Such a peer can
+/// spare the link.
 const SPARE: Balance = Balance { spare: 2, surplus: 0 };
 
 /// Returns a node with `count` inbound near links, from peers 1 and up, in a mesh of forty.
@@ -38,8 +39,8 @@ fn far_dials(stage: &Stage) -> Vec<u16> {
     far.map(|(_, n, _)| n).collect()
 }
 
-/// Section 3.5, rule 2: a quarter of the target is dialed as far links first, and the rest of the far half
-/// one minute after the join.
+/// Section 3.5, rule 2: half of a node's target links are far. The node dials a quarter of its target first,
+/// and the remaining far links one minute after the join.
 #[test]
 fn far_links_are_dialed_in_two_stages() {
     let mut stage = linked(1, |_| ());
@@ -64,7 +65,8 @@ fn far_links_are_dialed_in_two_stages() {
     assert_eq!(stage.outbound_far().len(), 4);
 }
 
-/// Section 3.5, rule 2: inbound far links count toward the far half, but not toward the outbound quarter.
+/// Section 3.5, rule 2: half of a node's target links must be far, and inbound links count toward that. A
+/// quarter of the target must be outbound far links regardless.
 #[test]
 fn inbound_far_links_do_not_replace_outbound_ones() {
     let mut stage = Stage::new(&no_audits());
@@ -106,7 +108,8 @@ fn full_node_swaps_in_far_links_one_by_one() {
     assert!(gone.len() == 2 && gone.iter().all(|n| *n <= 12), "{gone:?}");
 }
 
-/// Returns a settled node with a target of 16, half of it far. Peers 20 to 39 get their IPs from `address`.
+/// Returns a converged node with a target of 16 links, half of which are far. Peers 20 to 39 get their IPs
+/// from `address`.
 fn far_networks(seed: u8, address: impl Fn(u16) -> [u8; 4]) -> Stage {
     let mut config = no_audits();
     (config.neighbors_target, config.neighbors_high) = (16, 20);
@@ -166,8 +169,8 @@ fn far_links_prefer_at_most_two_per_subnet() {
     }
 }
 
-/// Returns a node with outbound far links to 20 and 21, inbound near links and further candidates, before its
-/// first rotation.
+/// Returns a node that has not rotated a far link yet. It has outbound far links to peers 20 and 21, `near`
+/// inbound near links, and further candidates.
 fn before_rotation(seed: u8, near: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let mut stage = linked_by(seed, near, change);
     welcoming(&mut stage, 20..40);
@@ -208,7 +211,8 @@ fn full_node_does_not_rotate_far_links() {
     assert_eq!(stage.dials().len(), before);
 }
 
-/// Section 3.5, rule 4: a sampler slot is reset when its node leaves.
+/// Section 3.5, rule 4: far neighbors are drawn from a random sample of nodes, from which a node is removed
+/// when it leaves.
 #[test]
 fn departed_member_is_not_dialed_as_far_neighbor() {
     let mut stage = linked(3, |stage| stage.dialable_peers.extend(20..24));
@@ -220,8 +224,8 @@ fn departed_member_is_not_dialed_as_far_neighbor() {
     assert_eq!(stage.dials(), []);
 }
 
-/// Returns a node at its target, centered among peers 20 ms away. Only the link to peer 1 is replaceable, and
-/// peer 50 is 5 ms away.
+/// Returns a node that has its target number of links, to peers that are all 20 ms away. Only the link to
+/// peer 1 may be replaced. Peer 50 is a better candidate, 5 ms away.
 fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     let around = [(0, 20), (20, 0), (0, -20), (-20, 0), (14, 14), (-14, 14), (14, -14), (-14, -14)];
     let mut stage = linked(links, |stage| {
@@ -243,7 +247,7 @@ fn trial(links: u16, change: impl FnOnce(&mut Stage)) -> Stage {
     stage
 }
 
-/// Sends a shuffle that lists peer `n` at a predicted distance of `ms`.
+/// Sends the node a shuffle that lists peer `n`, with a coordinate that is `ms` away from the node's.
 fn advertise(stage: &mut Stage, n: u16, ms: i32) {
     let me = stage.ping(1).coordinate.unwrap();
     let coordinate = Some(Coordinate::new(me.x() + ms * 1000, me.y(), 0, 50));
@@ -273,7 +277,7 @@ fn successful_trial_replaces_slowest_spare_link() {
     assert!(stage.is_neighbor(50));
 }
 
-/// Section 3.7, rules 1 and 5: conditions that prevent a trial.
+/// Section 3.7, rules 1 and 5: cases in which the node does not dial a nearer candidate as a trial link.
 #[test]
 fn no_trial_without_gain_or_replaceable_link() {
     let check = |what: &str, links: u16, change: &dyn Fn(&mut Stage), ms: i32| {

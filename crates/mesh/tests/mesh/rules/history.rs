@@ -113,8 +113,9 @@ fn unsolicited_history_batch_is_ignored() {
     assert!(stage.is_neighbor(1), "it may come late");
 }
 
-/// Neighbor 1 lists a long stream and handles pulls with `then`. Neighbor 2 has two messages. Returns the
-/// history and its duration in seconds.
+/// Requests history from two neighbors. Neighbor 1 is the attacker: it advertises a very long stream, and
+/// answers pulls with `then`. Neighbor 2 has two messages. Returns the history and the seconds that the
+/// request took.
 fn history_with_attacker(then: fn(&mut Stage, HistoryPull)) -> (Vec<String>, u64) {
     let mut stage = stage();
     let (now, began) = (stage.now, stage.now);
@@ -177,7 +178,8 @@ fn lying_neighbor_cannot_alter_or_stall_history() {
     assert!(puts_off.1 <= 3, "{} s", puts_off.1);
 }
 
-/// The next cursor is newer than these messages, so they would never be listed again.
+/// The next cursor is newer than these messages, so no neighbor would offer them again. The node must report
+/// them as a gap now.
 #[test]
 fn listed_but_unsent_range_after_cursor_is_a_gap() {
     let mut stage = stage();
@@ -209,8 +211,8 @@ fn only_requested_messages_count_against_history_limit() {
     assert_eq!(stage.histories[0].items.len(), 1);
 }
 
-/// A busy neighbor sends 300 messages, four per second, and defers every second pull. Returns the length of
-/// the history.
+/// Requests history from a busy neighbor, which sends 300 messages at four per second and defers every second
+/// pull. Returns the length of the history.
 fn from_a_busy_neighbor(bytes: usize) -> usize {
     let mut stage = Stage::without_audits(Config::default());
     stage.connect_near([1]);

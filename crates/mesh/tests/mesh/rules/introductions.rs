@@ -38,7 +38,8 @@ fn answer(stage: &mut Stage, by: u16, nonce: u64, node: u16, ports: &[u16]) {
     stage.control(link, ControlFrame::Introduced(Introduced { nonce, node }));
 }
 
-/// Clears the log, and returns the recipient and observed caller address of each `Introduce` in it.
+/// Drains the log, and returns the recipient and the caller's observed address for each `Introduce` that the
+/// node sent.
 fn forwarded(stage: &mut Stage) -> Vec<(u16, SocketAddr)> {
     let log = std::mem::take(&mut stage.log);
     let questions = log.into_iter().filter_map(|(_, to, action)| match action {
@@ -50,7 +51,8 @@ fn forwarded(stage: &mut Stage) -> Vec<(u16, SocketAddr)> {
     forwarded
 }
 
-/// Clears the log, and returns the recipient and target addresses of each `Introduced` in it.
+/// Drains the log, and returns the recipient and the target's addresses for each `Introduced` that the node
+/// sent.
 fn answered(stage: &mut Stage) -> Vec<(u16, Vec<SocketAddr>)> {
     let log = std::mem::take(&mut stage.log);
     let answers = log.into_iter().filter_map(|(_, to, action)| match action {
@@ -137,7 +139,8 @@ fn replies_are_routed_back_with_per_neighbor_limit() {
     assert_eq!(answered(&mut stage), [], "too late");
 }
 
-/// A hole punch costs the host at a spoofed address less than it cost the attacker.
+/// Hole punching must not amplify traffic: the host at a spoofed address receives fewer bytes than the
+/// attacker sent.
 #[test]
 fn target_punches_holes_only_for_known_members() {
     let mut stage = stage();
@@ -248,7 +251,7 @@ fn target_banned_during_introduction_is_not_dialed() {
     assert_eq!(stage.dials(), []);
 }
 
-/// The target may have had no neighbor that could answer for it.
+/// The first introduction may fail because the target had no neighbor that could answer on its behalf.
 #[test]
 fn introduction_is_retried_while_messages_are_pending() {
     let mut stage = stage();
@@ -260,7 +263,7 @@ fn introduction_is_retried_while_messages_are_pending() {
     assert!((5..=7).contains(&asked), "every three seconds for seventeen, not {asked} times");
 }
 
-/// For a byte stream the core has no pending dial whose failure could trigger a retry.
+/// A byte stream has no pending dial in the core, so no dial failure can trigger the retry.
 #[test]
 fn introduction_is_retried_for_a_byte_stream() {
     let mut stage = stage();
@@ -269,7 +272,7 @@ fn introduction_is_retried_for_a_byte_stream() {
     assert!((3..=4).contains(&own_introduce_nonces(&stage).len()), "{:?}", own_introduce_nonces(&stage));
 }
 
-/// An introduction is requested after one second, regardless of the pending dial.
+/// The node requests an introduction after one second, even though its dial is still pending.
 #[test]
 fn hanging_dial_triggers_introduction_after_a_second() {
     let mut stage = stage();

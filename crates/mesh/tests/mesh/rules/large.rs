@@ -212,7 +212,8 @@ fn pull_of_unretained_chunks_is_answered_with_gone() {
     assert!(stage.log.iter().any(gone));
 }
 
-/// Each oversized message is held back as a gap marker until it is next in order.
+/// The node buffers a gap marker for each oversized message until that message is next in order. The markers
+/// count against the hold-back limit.
 #[test]
 fn oversized_messages_are_bounded_by_hold_back_limit() {
     let mut config = Config::default();

@@ -78,7 +78,8 @@ fn record_with_wrong_id_or_epoch_is_a_violation() {
     assert_eq!(closes, [(1, CloseCause::Violation), (2, CloseCause::Violation)]);
 }
 
-/// Section 3.2: of two links that wait for the liveness test of an older one, the first is kept.
+/// Section 3.2: while the node tests whether an old link is alive, the same peer opens two more. The node
+/// keeps the first of these and refuses the second.
 #[test]
 fn third_inbound_link_is_refused_during_liveness_test() {
     let mut stage = Stage::new(&Config::default());
@@ -96,8 +97,8 @@ fn third_inbound_link_is_refused_during_liveness_test() {
     assert_eq!(stage.drops().len(), 1, "the one that was silent");
 }
 
-/// Section 3.2: an outbound third link is compared with the newer inbound one, and the link dialed by the
-/// larger id is closed.
+/// Section 3.2: while the node tests whether an old link is alive, both nodes open another link. Of these
+/// two, the link dialed by the node with the larger id is closed.
 #[test]
 fn third_outbound_link_is_tie_broken_by_node_id() {
     for (me, own_stays) in [(ME, true), (GREATER, false)] {

@@ -33,8 +33,8 @@ fn gone(stage: &Stage) -> Vec<u16> {
     stage.drops().into_iter().map(|(_, n, _)| n).collect()
 }
 
-/// Rule 5 with the preset limits of 2, 3 and 7, in a mesh of nine: at most seven links, regardless of
-/// `lacking`.
+/// Rule 5: the preset has a low limit of 2, a target of 3 and a high limit of 7. In a mesh of nine, a node
+/// accepts at most seven links, even from peers that set `lacking`.
 #[test]
 fn peer_channel_preset_accepts_seven_neighbors() {
     let mut stage = Stage::without_audits(Config::peer_channel());
@@ -45,7 +45,8 @@ fn peer_channel_preset_accepts_seven_neighbors() {
     assert_eq!(stage.refusals(), [(8, RefuseReason::NodeBusy)]);
 }
 
-/// Rule 3: at most 16 dials run in parallel, and one that is unanswered for 2 s no longer counts as pending.
+/// Rule 3: at most 16 dials run in parallel. A dial that is unanswered for 2 s no longer counts as pending,
+/// so the node starts another.
 #[test]
 fn hanging_dials_are_supplemented_up_to_sixteen() {
     let mut stage = Stage::without_audits(Config::default());
@@ -59,8 +60,8 @@ fn hanging_dials_are_supplemented_up_to_sixteen() {
     assert_eq!(stage.dials().len(), 16);
 }
 
-/// Rules 3 and 4: a node dials up to *low* minus one in the first 6 s, then up to *low*, and the rest with
-/// delays.
+/// Rules 3 and 4: in the first 6 s a node dials until it is one link short of its low limit, and then up to
+/// that limit. It delays each further dial.
 #[test]
 fn dials_are_immediate_only_below_low_limit() {
     let mut stage = linked(1);
@@ -86,7 +87,8 @@ fn dials_are_immediate_only_below_low_limit() {
     assert_eq!(dials, [lost]);
 }
 
-/// Rule 4: the delay grows two to eight times after dials that yielded no neighbor.
+/// Rule 4: after dials that yielded no neighbor, the delay before the next dial is two to eight times as
+/// long.
 #[test]
 fn refused_dials_above_low_limit_back_off() {
     let mut stage = linked(6);
@@ -102,7 +104,8 @@ fn refused_dials_above_low_limit_back_off() {
     assert!(dials.len() >= 7, "{dials:?}");
 }
 
-/// Returns a node whose coordinate has converged at the center of peers 20 ms away.
+/// Returns a node with `count` neighbors that surround it at a distance of 20 ms. Its network coordinate has
+/// converged.
 fn centered_node(count: u16) -> Stage {
     let around = [(0, 20), (20, 0), (0, -20), (-20, 0), (14, 14), (-14, 14), (14, -14), (-14, -14)];
     let mut stage = linked_as(count, |mut stage| {
@@ -117,7 +120,7 @@ fn centered_node(count: u16) -> Stage {
     stage
 }
 
-/// Rule 7.
+/// Rule 7: a trial is a link that a peer opens to see whether it is faster than one of its current links.
 #[test]
 fn node_above_target_accepts_only_nearer_trials() {
     // The number of links, the sender's distance in ms and coordinate error, and whether the trial is
@@ -163,7 +166,8 @@ fn excess_link_is_pruned_only_after_minimum_age() {
     }
 }
 
-/// Rule 8: one link is pruned every 10 s (5 s above *high*), divided by the number of excess links.
+/// Rule 8: the interval between prunes is 10 s divided by the number of excess links. Above the high limit,
+/// the base is 5 s.
 #[test]
 fn prune_interval_shrinks_with_more_excess_links() {
     let mut stage = linked_as(20, |mut stage| {
@@ -216,7 +220,8 @@ fn only_replaceable_links_are_pruned_below_high_limit() {
     }
 }
 
-/// Rule 8 (c): a peer that is exactly at its target would dial a replacement.
+/// Rule 8 (c): the peer must have more links than its target, or it would dial a replacement. Above the
+/// node's high limit, it is enough that the peer exceeds its low limit.
 #[test]
 fn prune_requires_peer_surplus_or_spare_above_high() {
     for (links, balance, left) in [
@@ -236,7 +241,7 @@ fn prune_requires_peer_surplus_or_spare_above_high() {
     }
 }
 
-/// Rule 8 (c): the balance is queried by a ping just before pruning.
+/// Rule 8 (c): just before pruning a link, the node pings the peer to ask how many links it can spare.
 #[test]
 fn prune_uses_fresh_balance_not_cached_one() {
     let mut stage = linked_as(10, |mut stage| {
@@ -250,8 +255,8 @@ fn prune_uses_fresh_balance_not_cached_one() {
     assert_eq!(stage.drops(), []);
 }
 
-/// Rule 8: above *high*, a peer that reported no spare link is asked again, once a minute after eight
-/// replies.
+/// Rule 8: above its high limit, the node keeps asking a peer that reported no spare link. After eight
+/// replies it asks only once a minute.
 #[test]
 fn peer_without_spare_is_requeried_above_high_limit() {
     let mut stage = linked(14);
@@ -262,7 +267,8 @@ fn peer_without_spare_is_requeried_above_high_limit() {
     assert_eq!(stage.drops().len(), 2);
 }
 
-/// Returns the peers that are pruned when only 2 and 3 are eligible and `slow` has the longer round trip.
+/// Runs a node that may prune only peers 2 and 3, of which `slow` has the longer round trip. Returns the
+/// peers that it pruned.
 fn pruned_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
     let mut stage = linked_as(9, |mut stage| {
         stage.balance.extend([(2, PLENTY), (3, PLENTY)]);
@@ -274,7 +280,8 @@ fn pruned_of_two(slow: u16, prepare: impl Fn(&mut Stage)) -> Vec<u16> {
     gone(&stage)
 }
 
-/// Rule 9: links with few first copies are pruned first, and among those the slowest.
+/// Rule 9: a link is useful if it is often the first to deliver a message. The node prunes the other links
+/// first, starting with the slowest.
 #[test]
 fn slower_link_is_pruned_unless_it_is_useful() {
     assert_eq!(pruned_of_two(2, |_| ()), [2]);
@@ -309,7 +316,8 @@ fn near_link_is_pruned_before_slower_far_link() {
     assert_eq!(gone(&stage), [21, 20]);
 }
 
-/// Rule 9: peers that reported a spare link are pruned before those that would have to be asked again.
+/// Rule 9: the node prunes a peer that has reported a spare link before a peer that it would have to ask
+/// again.
 #[test]
 fn peer_with_known_spare_is_pruned_before_slower_peer() {
     // Each peer is asked again after 5 s, so try every phase of that interval.
@@ -326,8 +334,9 @@ fn peer_with_known_spare_is_pruned_before_slower_peer() {
     }
 }
 
-/// Rule 9: above the current limit, outbound far links are dropped last, and inbound far links before them.
-/// Within a class, the lowest share of first copies goes first, and the newest link on a tie.
+/// Rule 9: above its current limit, the node drops near links first, then inbound far links, then outbound
+/// far links. Within each class it first drops the link that was least often the first to deliver a message,
+/// or the newest link on a tie.
 #[test]
 fn overflow_drops_least_useful_near_link_first() {
     let mut config = Config::default();
@@ -356,8 +365,8 @@ fn overflow_drops_least_useful_near_link_first() {
     assert!([1, 2, 3, 11, 13, 14].iter().all(|n| stage.is_neighbor(*n)));
 }
 
-/// Rules 8 and 9: inbound healing links are accepted above the limit. After their grace period they are
-/// dropped first, newest first, regardless of usefulness.
+/// Rules 8 and 9: the node accepts inbound links that heal a partition even above its limit. After their
+/// grace period it drops them before all other links, newest first, however useful they are.
 #[test]
 fn healing_links_are_dropped_first_after_grace_period() {
     let mut config = Config::default();
@@ -401,7 +410,7 @@ fn healing_links_do_not_count_toward_low_limit() {
     assert_eq!(stage.sent(20, lacking).len(), 1, "{:?}", stage.connects());
 }
 
-/// Section 3.11: any peer can set `healing`.
+/// Section 3.11: any peer can set `healing` in `Connect`, so the flag must not give it unlimited links.
 #[test]
 fn healing_links_are_rate_limited_per_member() {
     let mut config = Config::default();

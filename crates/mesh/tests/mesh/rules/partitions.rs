@@ -39,7 +39,7 @@ fn dialed(stage: &mut Stage) -> BTreeSet<u16> {
     dialed
 }
 
-/// Section 3.11: a record may list more than four addresses.
+/// Section 3.11: a member record may list more than four addresses, but the node dials only four of them.
 #[test]
 fn reservoir_dial_uses_at_most_four_addresses() {
     let mut stage = Stage::new(&no_audits());
@@ -63,7 +63,8 @@ fn reservoir_dial_uses_at_most_four_addresses() {
     assert_eq!((dialed.node, &dialed.addresses[..]), (Some(id(20)), &addresses[..4]));
 }
 
-/// Section 3.11: in a large mesh, other nodes dial the entries outside the sample.
+/// Section 3.11: in a large mesh, a node redials only the past members within its sampled member table. Other
+/// nodes dial the rest.
 #[test]
 fn only_sampled_entries_are_dialed_unless_offline() {
     let mut config = no_audits();
@@ -110,7 +111,7 @@ fn suspected_partition_queries_resolvers_immediately() {
     }
 }
 
-/// Section 3.11: further healing links would displace neighbors.
+/// Section 3.11: more links for partition healing would displace neighbors.
 #[test]
 fn reservoir_dials_stop_four_links_above_limit() {
     for (above, dials) in [(3, true), (4, false)] {
@@ -130,7 +131,8 @@ fn reservoir_dials_stop_four_links_above_limit() {
     }
 }
 
-/// Section 3.11: a member that is listed as alive was not partitioned from this node.
+/// Section 3.11: if the node lists a member as alive, no partition separated them, so the member's `healing`
+/// flag has no effect.
 #[test]
 fn healing_link_from_live_member_is_refused_when_full() {
     let mut stage = full();

@@ -11,14 +11,14 @@ use crate::stage::{DialResponse, SECOND, Stage, id};
 const MINUTE: Duration = Duration::from_secs(60);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Returns a settled node with `count` neighbors, none of which vouches for a suspect.
+/// Returns a converged node with `count` neighbors, none of which answers a probe positively.
 fn unvouched(count: u16) -> Stage {
     let mut stage = linked(&no_audits(), count, |stage| stage.vouch = false);
     stage.run_for(MINUTE);
     stage
 }
 
-/// Fires the node's next timer late, with a delay of `by`.
+/// Fires the node's next timer `by` after its deadline.
 fn fire_timer_late(stage: &mut Stage, by: Duration) {
     stage.now = stage.node.poll_timeout().unwrap() + by;
     stage.input(Input::Timeout);
@@ -60,7 +60,7 @@ fn new_link_to_suspect_answers_outstanding_probe() {
     assert_eq!(answers(&stage, 2), 1);
 }
 
-/// Section 3.10: this also holds for a node that had no neighbor to probe before.
+/// Section 3.10: the probe is sent even if the node had no neighbor when it began to suspect the member.
 #[test]
 fn outstanding_probe_is_sent_to_new_neighbor() {
     for neighbors in [8, 1] {
@@ -76,8 +76,9 @@ fn outstanding_probe_is_sent_to_new_neighbor() {
     }
 }
 
-/// Section 3.10, local health: a timer that is more than 500 ms late adds one point, plus one per whole
-/// second. Ten quiet seconds subtract one.
+/// Section 3.10, local health: late timers raise a score that lengthens the probe timeout. A timer that is
+/// more than 500 ms late adds one point, plus one per whole second. Ten seconds without a late timer subtract
+/// one point.
 #[test]
 fn late_timers_extend_probe_timeout_up_to_cap() {
     // The number of late timers, their delay in ms, the quiet time in seconds, and the probe timeout in
@@ -118,10 +119,11 @@ fn probe_is_repeated_if_its_timer_fires_late() {
     }
 }
 
-/// Section 3.10: the pause is either detected by a late timer or reported by the driver.
+/// Section 3.10: the node either detects the pause from a late timer, or the driver reports it.
 #[test]
 fn long_pause_defers_probes_by_two_seconds() {
-    /// A label, the way to pause the node, and the seconds for which probes are then suppressed.
+    /// A test case: its label, a function that pauses the node, and the seconds for which probes are then
+    /// suppressed.
     type Case = (&'static str, fn(&mut Stage), u32);
     let cases: [Case; 4] = [
         ("1.9 s", |stage| fire_timer_late(stage, 1900 * MILLISECOND), 0),
@@ -152,7 +154,8 @@ fn wake_or_network_change_queries_resolvers_immediately() {
     }
 }
 
-/// Returns a node one second after the dial of its first audit, which ends in `failure`.
+/// Runs a node until it first dials a member to check its liveness, and returns the node one second later.
+/// The dial ends in `failure`.
 fn audited(failure: &DialFailure) -> Stage {
     let mut stage = linked(&Config::default(), 8, |stage| {
         stage.dialable_peers.extend(101..140);
@@ -183,7 +186,8 @@ fn audit_probes_only_if_unreachable_or_wrong_node() {
     }
 }
 
-/// Section 3.10, audit: a node that loses a link to the member sends its own probes.
+/// Section 3.10, audit: one positive answer is enough, because any node that loses its link to the member
+/// sends its own probes.
 #[test]
 fn vouched_audit_probe_is_not_repeated() {
     let mut stage = audited(&DialFailure::Unreachable(String::new()));
@@ -192,7 +196,8 @@ fn vouched_audit_probe_is_not_repeated() {
     assert_eq!(probe_count(&stage), 1, "who lost a link asks again after twelve seconds");
 }
 
-/// Section 3.10, audit: the interval is multiplied by the ratio of mesh size to sample size.
+/// Section 3.10, audit: if the member table is a sample, the audit interval is multiplied by the mesh size
+/// divided by the sample size.
 #[test]
 fn sampled_table_lengthens_the_audit_interval() {
     let audits = |members_max| {

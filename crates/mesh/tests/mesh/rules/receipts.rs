@@ -1,4 +1,5 @@
-//! The rules of docs/protocol.md section 4.6 about roll calls, seen from one node.
+//! Roll calls, by which an origin collects the aggregated acknowledgements of all members, as seen from one
+//! node: docs/protocol.md section 4.6.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,7 @@ fn push(stage: &mut Stage, by: u16, sequence: u64) {
     stage.input(Input::Data { link, frame: DataFrame::Flood(flood) });
 }
 
-/// Has neighbor `by` forward a roll call.
+/// Has neighbor `by` forward a roll call, which asks for acknowledgements of the messages `first..=last`.
 fn call(stage: &mut Stage, by: u16, nonce: u64, first: u64, last: u64) {
     let messages = StreamRange::new(stream(), seq(first), seq(last)).unwrap();
     let link = stage.link(by);
@@ -59,7 +60,8 @@ fn answer(stage: &mut Stage, by: u16, nonce: u64, position: u64, members: u32, c
     stage.control(link, ControlFrame::Receipt(receipt));
 }
 
-/// Clears the log, and returns its receipts as recipient, nonce, position, members and whether complete.
+/// Drains the log, and returns each receipt that the node sent as (recipient, nonce, position, member count,
+/// whether complete).
 fn answers(stage: &mut Stage) -> Vec<(u16, u64, u64, u32, bool)> {
     let log = std::mem::take(&mut stage.log);
     let receipts = log.into_iter().filter_map(|(_, to, action)| match action {
@@ -71,7 +73,7 @@ fn answers(stage: &mut Stage) -> Vec<(u16, u64, u64, u32, bool)> {
     receipts.collect()
 }
 
-/// Clears the log, and returns the recipient and nonce of each roll call in it.
+/// Drains the log, and returns the recipient and nonce of each roll call that the node sent.
 fn asked(stage: &mut Stage) -> Vec<(u16, u64)> {
     let log = std::mem::take(&mut stage.log);
     let calls = log.into_iter().filter_map(|(_, to, action)| match action {
@@ -100,7 +102,8 @@ fn roll_call_is_forwarded_and_receipts_are_summed() {
     assert_eq!(answers(&mut stage), [], "it is answered for good");
 }
 
-/// Two neighbors that ask each other must not deadlock, and no member is counted twice.
+/// Two neighbors that forward the same roll call to each other must not deadlock, and no member may be
+/// counted twice.
 #[test]
 fn duplicate_roll_call_gets_an_empty_receipt() {
     let mut stage = stage(3);
@@ -130,7 +133,8 @@ fn early_roll_call_waits_for_its_messages() {
     assert_eq!(answers(&mut stage), [(1, 7, 2, 1, true)]);
 }
 
-/// A member that opted out counts once the neighbor that retains the stream for it has the message.
+/// A neighbor that opted out of the channel counts as reached once this node has the message, because this
+/// node retains the stream for it.
 #[test]
 fn unsubscribed_neighbor_counts_once_message_is_here() {
     let mut stage = stage(2);
@@ -144,7 +148,7 @@ fn unsubscribed_neighbor_counts_once_message_is_here() {
     assert_eq!(answers(&mut stage), [(1, 7, 1, 2, true)]);
 }
 
-/// A position advances past gaps, so it does not prove that the node has the messages.
+/// A node's position advances past gaps, so the position alone does not prove that the node has the messages.
 #[test]
 fn gap_advances_position_but_is_not_counted() {
     let mut stage = stage(1);

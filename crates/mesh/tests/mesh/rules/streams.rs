@@ -14,7 +14,8 @@ use peerchannel_wire::{
 
 use crate::stage::{Action, SECOND, Stage, id};
 
-/// Neighbors advertise five messages of a stream and serve none. Returns the number of gaps.
+/// Has neighbors advertise five messages of a stream but serve none of them. Returns the number of gaps that
+/// the node reports.
 fn gaps_for_evicted_stream(members_max: usize, origin: u16, epoch: u64) -> usize {
     let mut config = Config::default();
     config.members_max = members_max;
@@ -59,7 +60,8 @@ fn evicted_stream_is_a_gap_unless_it_predates_join() {
     );
 }
 
-/// Returns a node that joined a second ago and has an empty baseline from the custodians 1 and 2.
+/// Returns a node that joined a second ago. Its neighbors 1 and 2 are custodians, and have sent it an empty
+/// baseline.
 fn newcomer(config: &Config) -> Stage {
     let mut stage = Stage::with(config, 1, |me| me.wall_ms = 10_000_000);
     stage.connect_near([1, 2]);
@@ -75,7 +77,8 @@ fn newcomer(config: &Config) -> Stage {
     stage
 }
 
-/// A pull is answered on a data lane, so it can overtake the timeline that marks its messages as history.
+/// A timeline gives the ages of a stream's messages, and so shows which ones predate the join. The answer to
+/// a pull travels on a data lane, so it could overtake the timeline.
 #[test]
 fn possible_history_is_not_pulled_before_its_timeline() {
     for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
@@ -106,7 +109,8 @@ fn possible_history_is_not_pulled_before_its_timeline() {
     }
 }
 
-/// The first neighbor may have been cut off before the publisher's last messages.
+/// The first neighbor may have been disconnected before the publisher's last messages, so its timeline (the
+/// ages of the messages) may be incomplete.
 #[test]
 fn later_timeline_extends_history_of_ended_stream() {
     for digest_comes_first in [false, true] {
@@ -158,8 +162,8 @@ fn missing_timeline_is_retried_then_stream_is_pulled() {
     }
 }
 
-/// Returns a member of a large mesh, past its first seconds, that pulls a stream whose timeline has not
-/// arrived.
+/// Returns a node in a large mesh that is pulling a message, and the pulled range. The node joined more than
+/// ten seconds ago, and does not know the message's age because it has no timeline for the stream.
 fn pulling_an_undated_stream() -> (Stage, StreamRange) {
     let mut config = Config::default();
     (config.members_max, config.origin_auth) = (16, false);
@@ -200,14 +204,15 @@ enum Offer {
 #[derive(Debug, Clone, Copy)]
 enum Prior {
     Nothing,
-    /// A source was lost before it answered the timeline request.
+    /// The link to a neighbor with the stream was lost before that neighbor reported the messages' ages.
     LostSource,
-    /// A neighbor that was cut off from the publisher dated the first five messages.
+    /// A neighbor that was disconnected from the publisher reported the ages of only the first five messages.
     PartialTimeline,
 }
 
-/// Neighbor 2 offers message 6 of a publisher outside the sampled member table, and answers a timeline request
-/// with `age`. Returns the node, after that neighbor has sent the message once more.
+/// Has neighbor 2 offer message 6 of a publisher that is not in the node's sampled member table. Asked for
+/// the stream's timeline, the neighbor reports `age` for the message, and then sends the message again.
+/// Returns the node.
 fn offered_an_old_message(prior: Prior, offer: Offer, age: Duration) -> Stage {
     let mut config = Config::default();
     (config.members_max, config.origin_auth) = (16, false);
@@ -287,7 +292,7 @@ fn no_timeline_is_served_for_presumed_history() {
     assert_eq!((extensions(&stage), stage.node.stats().gaps), (before, 0));
 }
 
-/// Otherwise a node that stored signed messages could replay them to every joiner.
+/// If such messages were delivered, a node that stored signed messages could replay them to every joiner.
 #[test]
 fn old_epoch_messages_from_before_join_are_history() {
     let joined_ms = 10_000_000;
@@ -316,8 +321,8 @@ fn old_epoch_messages_from_before_join_are_history() {
     assert_eq!(delivered(2, 1000), 1, "of a member whose clock may be wrong");
 }
 
-/// Of neighbors 1 to 4, the first announces each message but ignores pulls. The second sends the message half
-/// a second later. Returns when the first was dropped.
+/// Has neighbor 1 of 4 announce each message but ignore pulls for it. Neighbor 2 sends the message half a
+/// second later. Returns the time at which the node dropped neighbor 1, if it did.
 fn dropped_for_withholding(crowd: u16, speaks: bool) -> Option<Time> {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -382,7 +387,7 @@ fn withholding_neighbor_is_dropped_in_large_mesh() {
     assert_eq!(dropped_for_withholding(60, false), None, "who says nothing at all may sleep");
 }
 
-/// Returns a node whose parent in the tree of a remote origin is neighbor 1.
+/// Returns a node that receives a remote origin's messages from neighbor 1, its parent in the broadcast tree.
 fn child_node() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;
@@ -420,7 +425,8 @@ fn pulls(stage: &Stage) -> usize {
     (1..=3).map(|n| stage.sent(n, |frame| matches!(frame, ControlFrame::Pull(_))).len()).sum()
 }
 
-/// Returns whether a neighbor was sent a pull that ends at `last`, as opposed to a one-message sample.
+/// Returns whether the node sent `neighbor` a pull that ends at `last`. This excludes the one-message pulls
+/// with which the node tests a neighbor.
 fn pulled_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     let reaches = |ranges: &[StreamRange]| ranges.iter().any(|range| range.last().get() == last);
     stage.log.iter().any(|(_, to, action)| {
@@ -428,7 +434,8 @@ fn pulled_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     })
 }
 
-/// A pulled message would arrive twice, because it is already in the parent's queue.
+/// The missing messages are already in the tree parent's send queue, so they would arrive twice if the node
+/// pulled them.
 #[test]
 fn long_tail_is_not_pulled_while_stream_flows() {
     for (ahead, bytes, at_once) in
@@ -447,7 +454,7 @@ fn long_tail_is_not_pulled_while_stream_flows() {
     }
 }
 
-/// Messages that the parent only announced are not in flight.
+/// If the tree parent only announced a message, it is not sending it, so the node has no reason to wait.
 #[test]
 fn messages_announced_by_parent_are_pulled_promptly() {
     let mut stage = child_node();
@@ -460,7 +467,8 @@ fn messages_announced_by_parent_are_pulled_promptly() {
     assert_eq!(pulls(&stage), 1);
 }
 
-/// A withholding parent could otherwise resend old messages forever.
+/// If duplicates counted as progress, a tree parent could withhold new messages forever by resending old
+/// ones.
 #[test]
 fn duplicates_do_not_count_as_stream_progress() {
     let mut stage = child_node();
@@ -473,7 +481,7 @@ fn duplicates_do_not_count_as_stream_progress() {
     assert!(pulled_through(&stage, 2, 99));
 }
 
-/// A parent that forwards an occasional message could otherwise delay all others forever.
+/// Without this pull, a tree parent could delay a stream forever by forwarding only an occasional message.
 #[test]
 fn trickling_parent_triggers_pull_from_faster_neighbor() {
     let mut stage = child_node();
@@ -510,7 +518,7 @@ fn pull_fails_over_if_source_sends_only_duplicates() {
     assert!(pulled_through(&stage, 2, 99));
 }
 
-/// A position is only a neighbor's claim, and is discarded with its link.
+/// A neighbor's advertised position is an unverified claim, so the node discards it when the link ends.
 #[test]
 fn false_position_is_discarded_with_its_link() {
     let mut stage = child_node();
@@ -539,7 +547,8 @@ fn backlogged_parent_sending_duplicates_is_bypassed() {
     assert!(pulled_through(&stage, 2, 99));
 }
 
-/// A child pulls each announcement of a congested parent, every few milliseconds.
+/// A congested node only announces its messages, so its child in the tree sends a pull every few
+/// milliseconds.
 #[test]
 fn deferred_pulls_are_all_served_after_queue_drains() {
     let mut stage = child_node();
@@ -557,8 +566,8 @@ fn deferred_pulls_are_all_served_after_queue_drains() {
     assert_eq!(stage.node.stats().served, 1000);
 }
 
-/// Messages that queue behind a burst lengthen the pull delay. That delay does not apply to a hole, which is
-/// not queued.
+/// When messages queue behind a burst, the node waits longer before pulling them. A message that is missing
+/// between two received ones cannot be in the queue, so the node pulls it without that delay.
 #[test]
 fn hole_is_pulled_promptly_despite_long_pull_delay() {
     let mut config = Config::default();

@@ -1,4 +1,5 @@
-//! The rules of docs/protocol.md section 4.17, seen from one node.
+//! Striping, in which a publisher sends each batch to one neighbor that forwards it to the others, as seen
+//! from one node: docs/protocol.md section 4.17.
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input, Lane};
@@ -9,10 +10,10 @@ use peerchannel_wire::{
 
 use crate::stage::{Action, ME, SECOND, Stage, id};
 
-/// The publisher, among the neighbors 1 to 4.
+/// The neighbor, out of 1 to 4, that is the publisher.
 const PUBLISHER: u16 = 1;
 
-/// A neighbor of the first release.
+/// The neighbor that emulates the first release.
 const LEGACY: u16 = 4;
 
 fn stream_of(origin: NodeId) -> StreamId {
@@ -203,7 +204,7 @@ fn only_the_publisher_assigns_forwarders() {
 
 const BATCHES: u64 = 100;
 
-/// Returns a publisher that has accepted more than its uplink can carry.
+/// Returns a node that has published more messages than its uplink can carry.
 fn publisher() -> Stage {
     let mut stage = mesh();
     for n in 1..=LEGACY {
@@ -223,7 +224,8 @@ fn acknowledge(stage: &mut Stage, by: impl IntoIterator<Item = u16>, through: u6
     by.into_iter().for_each(|n| stage.control(stage.link(n), ControlFrame::Ack(vec![position.clone()])));
 }
 
-/// Returns a publisher that has begun to stripe, and the position that its neighbors have acknowledged.
+/// Returns a publisher that has begun striping (sending each batch through one forwarder), and the position
+/// that its neighbors have acknowledged.
 fn striping() -> (Stage, u64) {
     let mut stage = publisher();
     let through = (1..BATCHES).find(|through| {
@@ -245,7 +247,7 @@ fn legacy_neighbor_gets_every_batch_from_publisher() {
     assert_eq!((1..LEGACY).map(copies_to).sum::<u64>(), 3 * BATCHES - 2 * striped);
 }
 
-/// A forwarder that withholds its stripes is the only one to acknowledge.
+/// If a forwarder withholds the batches assigned to it, it is the only neighbor that acknowledges them.
 #[test]
 fn acks_from_one_forwarder_do_not_sustain_striping() {
     let (mut stage, through) = striping();

@@ -55,7 +55,8 @@ fn push(stage: &mut Stage, by: u16, sequence: u64, route: Route) {
     stage.input(Input::Data { link, frame: flood(ORIGIN, sequence, route) });
 }
 
-/// Clears the log, and returns the recipient and value of each sent frame that `which` selects.
+/// Drains the log, and applies `which` to each sent frame. Returns the recipient and result for each frame
+/// that `which` accepts.
 fn sent<T>(stage: &mut Stage, which: impl Fn(&ControlFrame) -> Option<T>) -> Vec<(u16, T)> {
     let log = std::mem::take(&mut stage.log);
     let frames = log.into_iter().filter_map(|(_, to, action)| match action {
@@ -120,8 +121,8 @@ fn tree_messages_go_only_to_grafted_neighbors() {
     assert_eq!(pushed(&mut stage), [2, 3, 4]);
 }
 
-/// On a busy tree, the next message shows which parent is faster. Resending what the old parent delivered
-/// would bias that race in its favor.
+/// On a busy tree, the node keeps both parents until the next message shows which is faster. If the node
+/// resent what the old parent had delivered, that comparison would favor the old parent.
 #[test]
 fn busy_tree_keeps_old_parent_until_next_message() {
     for (messages, left, sent_after) in [(63, vec![1], vec![3]), (64, vec![], vec![])] {
@@ -141,7 +142,8 @@ fn busy_tree_keeps_old_parent_until_next_message() {
     }
 }
 
-/// The node has expired the tree or never saw its probe, but still receives its messages.
+/// A neighbor grafts to a tree that the node has expired or never saw a probe for. The node still receives
+/// that tree's messages.
 #[test]
 fn graft_is_served_without_a_prior_probe() {
     let mut stage = stage(4);
@@ -189,7 +191,8 @@ fn duplicate_cuts_its_link_from_the_tree() {
     assert_eq!(cuts(&mut stage), [], "what goes over every link comes more than once");
 }
 
-/// A neighbor that is nearer to the root, or on another branch, cannot depend on this node.
+/// A backup parent must be nearer to the root or on another branch. Such a neighbor cannot be a descendant of
+/// this node, so no loop forms.
 #[test]
 fn lost_parent_is_replaced_by_loop_free_backup() {
     let mut stage = stage(5);
@@ -212,7 +215,8 @@ fn lost_parent_is_replaced_by_loop_free_backup() {
     assert_eq!(cuts(&mut stage), [2], "the first to bring a message is the parent");
 }
 
-/// A node without a backup parent also grafts to its children, which may have one.
+/// A parent that lost its own parent and has no backup grafts to its children, because they may have a backup
+/// parent.
 #[test]
 fn graft_from_parent_triggers_a_parent_switch() {
     let mut stage = stage(4);
@@ -254,7 +258,8 @@ fn lower_root_id_wins_and_is_advertised() {
     assert_eq!(answers, [(3, low)]);
 }
 
-/// A shared tree carries few messages, so the old parent is cut immediately instead of after a duplicate.
+/// A shared tree carries few messages, so the node leaves the old parent immediately instead of waiting for a
+/// duplicate.
 #[test]
 fn shared_tree_cuts_old_parent_on_switch() {
     let mut stage = stage(3);
@@ -372,7 +377,8 @@ fn origin_that_published_offline_still_builds_tree() {
     );
 }
 
-/// Otherwise the first forwarder could suppress a message by routing it on a tree that does not exist.
+/// Without this flood, the first forwarder could suppress a message by routing it on a tree that does not
+/// exist.
 #[test]
 fn message_on_unknown_tree_floods_all_links() {
     let mut stage = stage(4);
@@ -434,7 +440,7 @@ fn announcer_of_missed_message_becomes_parent() {
     assert_eq!(said, [(4, "pull"), (4, "graft")]);
 }
 
-/// A parent that skips a message but keeps pushing is still faster than any replacement.
+/// A tree parent that skips a few messages but keeps pushing later ones is still faster than any replacement.
 #[test]
 fn parent_is_kept_if_it_continues_past_a_hole() {
     let mut stage = stage(4);
@@ -457,7 +463,7 @@ fn parent_is_kept_if_it_continues_past_a_hole() {
     assert_eq!(said, [(1, "pull")]);
 }
 
-/// Otherwise the parent could omit messages forever.
+/// If the node kept such a parent, the parent could omit messages forever.
 #[test]
 fn parent_with_many_holes_is_replaced() {
     let mut stage = stage(4);
@@ -553,7 +559,7 @@ fn tree_frames_are_not_sent_on_legacy_links() {
     assert_eq!(said, []);
 }
 
-/// Section 4.12: an unwanted stream is suppressed only on the origin's own tree.
+/// Section 4.12: a neighbor's `Unwanted` frame suppresses only unkeyed messages on the origin's own tree.
 #[test]
 fn shared_tree_and_keyed_messages_ignore_unwanted() {
     let mut stage = stage(2);

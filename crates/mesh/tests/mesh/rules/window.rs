@@ -1,4 +1,5 @@
-//! The publish window, bursts and channel fairness: docs/protocol.md section 4.6.
+//! The publish window (the limit on unacknowledged messages), bursts and channel fairness: docs/protocol.md
+//! section 4.6.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -40,7 +41,7 @@ fn take_publish_ready(stage: &mut Stage) -> bool {
     std::mem::take(&mut stage.events).contains(&Event::PublishReady)
 }
 
-/// Background channels may use half of the window, and other channels all of it.
+/// Background channels may fill half of the publish window. Other channels may fill all of it.
 #[test]
 fn background_channel_uses_half_of_the_window() {
     let config = Config::default();
@@ -58,7 +59,8 @@ fn background_channel_uses_half_of_the_window() {
     assert_eq!(fill(&mut stage, "logs"), 0);
 }
 
-/// The split also applies before the first neighbor connects, and the error names the effective limit.
+/// Background channels are also limited to half of the buffer before the first neighbor connects. The error
+/// states the halved limit.
 #[test]
 fn background_channel_uses_half_of_offline_buffer() {
     let config = Config::default();
@@ -113,7 +115,7 @@ fn execute_outputs(stage: &mut Stage, jobs: &mut Vec<JobId>) -> usize {
     execute_outputs(stage, jobs)
 }
 
-/// A burst is sent in portions, each too small to overflow a half-full queue.
+/// The node sends a burst in portions. Each portion is small enough to fit into a half-full queue.
 #[test]
 fn burst_does_not_overflow_neighbor_queues() {
     const QUEUE: usize = 1 << 20;

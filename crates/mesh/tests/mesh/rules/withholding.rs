@@ -1,4 +1,5 @@
-//! Withholding neighbors and the eager-push fallback, as seen from one node: docs/protocol.md section 4.5.
+//! Neighbors that withhold messages, and the fallback in which a node then pushes messages eagerly instead of
+//! announcing them: docs/protocol.md section 4.5.
 
 use std::sync::Arc;
 
@@ -95,7 +96,7 @@ fn withholding_enables_eager_push_of_small_messages() {
     assert_eq!(pushed(&mut fallback), [], "a minute later all is as before");
 }
 
-/// Otherwise a fabricated announcement would make nodes send each other duplicates.
+/// If it did, a fabricated announcement would make nodes send each other duplicates.
 #[test]
 fn fabricated_announcement_does_not_trigger_fallback() {
     let mut stage = after_pull(true);
@@ -149,7 +150,8 @@ fn neighbor_that_ignores_test_pulls_is_dropped() {
     assert!(stage.is_neighbor(2) && stage.is_neighbor(3));
 }
 
-/// Section 4.5: the one delivering neighbor may be the only honest one.
+/// Section 4.5: if only one neighbor delivers messages, it may be the only honest one, so the node tests the
+/// others with pulls.
 #[test]
 fn node_with_few_sources_tests_other_neighbors() {
     let mut config = Config::default();
@@ -228,8 +230,8 @@ fn scoring_shuffles_only_among_delivering_neighbors() {
     }
 }
 
-/// Section 4.4, rule 11: on a shared tree an origin pushes to few neighbors, which could withhold its message
-/// from the whole mesh.
+/// Section 4.4, rule 11: on a shared tree, an origin pushes a message to only a few neighbors. Those
+/// neighbors could withhold it from the whole mesh.
 #[test]
 fn shared_tree_origin_announces_to_unacked_neighbors() {
     let mut config = Config::default();

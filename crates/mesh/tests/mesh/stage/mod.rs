@@ -88,7 +88,8 @@ pub struct Stage {
     pub large: Vec<(u16, DataFrame)>,
     /// Round-trip times to peers. The default is 10 ms.
     pub rtt: BTreeMap<u16, Duration>,
-    /// Balances that peers report in pongs. The default is no spare link.
+    /// The link balance (how many links it can spare) that each peer reports in its pongs. The default is no
+    /// spare link.
     pub balance: BTreeMap<u16, Balance>,
     pub coordinates: BTreeMap<u16, Coordinate>,
     /// Responses of peers to dials. By default a dial fails.
@@ -394,7 +395,7 @@ impl Stage {
         pong.unwrap()
     }
 
-    /// Has neighbor `n` report its balance in an unsolicited pong.
+    /// Has neighbor `n` send an unsolicited pong that reports how many links it can spare.
     pub fn pong(&mut self, n: u16, balance: Balance) {
         let link = self.link(n);
         let pong = Pong { nonce: 0, coordinate: None, balance: Some(balance) };

@@ -1,4 +1,4 @@
-//! Control lanes with the queue of a real driver, which ends a link when it overflows.
+//! Simulated control lanes. Like a real driver's, each has a bounded queue, and an overflow ends the link.
 
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// Makes all further signatures invalid.
+    /// Makes every signature that a node creates from now on invalid.
     pub fn forge(&mut self) {
         self.forged = true;
     }

@@ -101,7 +101,8 @@ pub struct Member {
     pub events: Vec<Event>,
     /// Results of history requests, by token.
     pub histories: BTreeMap<u64, Past>,
-    /// Nodes that this member's resolver returns. A repeated entry is returned under another address.
+    /// Nodes that this member's resolver returns. A node that is listed twice is returned with a second
+    /// address.
     pub bootstrap: Vec<usize>,
     /// Wall-clock time at virtual time zero, in ms.
     pub clock_ms: u64,
@@ -131,11 +132,11 @@ pub struct World {
     pub sent: Vec<(usize, LinkId, ControlFrame)>,
     /// Nodes that answer but have not joined the mesh yet.
     pub unjoined: BTreeSet<usize>,
-    /// Additional delay per wire, indexed by order of creation.
+    /// Additional delay of individual links, keyed by the order in which the links were created.
     pub slow: BTreeMap<usize, Duration>,
     /// Additional one-way delay between pairs of nodes.
     pub distance: BTreeMap<(usize, usize), Duration>,
-    /// Returns the features that a node offers.
+    /// Maps a node's index to the protocol features that it offers.
     pub features: fn(usize) -> Features,
     /// Whether a frame or field of the *neighborhood* feature was sent on a link without it.
     pub sent_without_feature: bool,
@@ -150,11 +151,12 @@ pub struct World {
     stopped: BTreeMap<usize, Vec<Scheduled>>,
     /// Whether the mesh requires certificates.
     pub certified: bool,
-    /// Pairs of verifier and member whose certificate that verifier rejects.
+    /// Pairs of (verifier, member) for which the verifier rejects the member's certificate.
     pub revoked: BTreeSet<(usize, usize)>,
-    /// Pairs of verifier and member for which verification of the record never completes.
+    /// Pairs of (verifier, member) for which the verifier never finishes verifying the member's record.
     pub unverified: BTreeSet<(usize, usize)>,
-    /// Nodes that ban others. They skip those publishers' messages, so their order is not checked.
+    /// Nodes that ban other members. They skip the messages of banned publishers, so the harness does not
+    /// check their delivery order.
     pub banning: BTreeSet<usize>,
     pub transcript: TranscriptHash,
 }
@@ -171,7 +173,8 @@ pub fn node_id(index: usize) -> NodeId {
     NodeId::from_bytes([u8::try_from(index + 1).unwrap(); 32])
 }
 
-/// A stand-in for Ed25519: bound to signer and content, which is all the core relies on.
+/// Returns a fake signature in place of Ed25519. It is bound to the signer and the content, which is all that
+/// the core relies on.
 pub fn sign(signer: NodeId, transcript: &Transcript) -> Signature {
     let mut bytes = [0u8; 64];
     for (index, byte) in transcript.as_bytes().iter().enumerate() {

@@ -203,7 +203,8 @@ impl World {
         self.send_or_queue(index, link, wire, Scheduled::Data { wire, to, lane, bytes });
     }
 
-    /// Records a delivery, and checks that it is in order and not a duplicate, or follows an exact gap.
+    /// Records a delivery. Asserts that it is no duplicate, and that it follows the previous message or a
+    /// reported gap.
     pub(super) fn deliver(&mut self, index: usize, delivery: Delivery) {
         let takes = self.interests.get(&index).is_none_or(|takes| takes.contains(&delivery.stream.channel));
         if !takes {

@@ -1,4 +1,5 @@
-//! Typed tables in one ordered key space, read through layers of changes that are not in the tree yet.
+//! The index's typed tables, which share one ordered key space. Reads see the on-disk tree overlaid with
+//! in-memory layers of newer changes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -75,7 +76,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Returns a row that another row refers to. Its absence is an index error.
+    /// Returns a row that must exist because another row refers to it. A missing row is an index error.
     pub(crate) fn require<V: Message + Default>(self, table: &Table<V>, key: &[u8]) -> Result<V, Fault> {
         self.get(table, key)?.ok_or_else(|| Fault::Index(format!("table {} lacks a row", table.0)))
     }

@@ -27,11 +27,11 @@ use super::log::{Location, LogPosition, unless_missing};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Number of changed entries that triggers a checkpoint: about 8 MiB of memory, and a replay of well under a
-/// second.
+/// Number of changed entries that triggers a checkpoint. They take about 8 MiB of memory, and replaying them
+/// after a crash takes well under a second.
 const CHANGED_MAX: usize = 1 << 16;
 
-/// Bytes by which the tree may exceed its budget before it is rewritten.
+/// Bytes by which the on-disk tree may exceed the space reserved for it before it is rewritten.
 const SLACK_BYTES: u64 = 512 << 10;
 
 /// The index of the log. It allows concurrent readers, but only one writer at a time.
@@ -48,7 +48,7 @@ struct State {
     changed: Layer,
     /// The log position at which a replay would start.
     checkpoint: LogPosition,
-    /// Bytes by which the tree exceeded its budget after its last rewrite.
+    /// Bytes by which the on-disk tree still exceeded its reserved space after its last rewrite.
     excess_bytes: u64,
 }
 
@@ -69,13 +69,14 @@ impl Index {
         }))
     }
 
-    /// Calls `read` with a view of the index. No change is merged during the call, so the frames that it
-    /// finds are not reclaimed.
+    /// Calls `read` with a view of the index. The index cannot change during the call, so the log frames that
+    /// `read` looks up are not erased meanwhile.
     pub(crate) fn read<T>(&self, read: impl FnOnce(View<'_>) -> T) -> T {
         read(self.state().view())
     }
 
-    /// Makes a change that needs no new records. Returns the frames that are no longer live.
+    /// Changes the index without appending records to the log. Returns the frames that the index no longer
+    /// refers to.
     pub(crate) fn update(
         &self,
         rules: &Rules,
@@ -101,7 +102,8 @@ impl Index {
         }
     }
 
-    /// Makes the index durable. `salt` is that of the log's last segment.
+    /// Makes the index durable. `salt` is the checksum key of the log's last segment, which ties the
+    /// checkpoint to this log.
     pub(crate) fn checkpoint(&self, salt: u64) -> Result<(), Fault> {
         let meta = Meta { version: VERSION, salt, ..self.state().meta.clone() };
         self.state_mut().changed.insert(META.key(&[]), Some(meta.encode_to_vec().into()));

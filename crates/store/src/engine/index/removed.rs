@@ -1,14 +1,16 @@
-//! A bounded summary of the streams removed from the arrival log, used to notify readers that missed one.
+//! A bounded summary of the streams that were removed from the arrival log, which lists stream growth in
+//! commit order. The store uses the summary to notify readers that may have missed a stream.
 
 use peerchannel_wire::{ChannelName, Channels};
 
 use crate::engine::record::Summary;
 
-/// Number of hash buckets for the channel names of removed streams, and separately for the names' first
-/// levels.
+/// Number of hash buckets for the channel names of removed streams. The first level of each name is hashed
+/// into a second set of as many buckets.
 const BUCKETS: u8 = 64;
 
-/// Records the removal of a stream or placeholder whose last arrival was at `offset`.
+/// Records that a stream, or the placeholder of a damaged batch, was removed. `offset` is its last entry in
+/// the arrival log.
 pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     for bucket in [name_bucket(channel.as_str()), level_bucket(channel.as_str())] {
         let removed = summary.removed_offsets.entry(bucket).or_default();
@@ -16,7 +18,8 @@ pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     }
 }
 
-/// Returns whether a stream in `channels` that grew after `offset` may have been removed.
+/// Returns whether the store may have removed a stream in `channels` that got new messages after the arrival
+/// log offset `offset`.
 pub(crate) fn any_after(summary: &Summary, channels: &Channels, offset: u64) -> bool {
     let bucket = match channels {
         Channels::One(channel) => Some(name_bucket(channel.as_str())),

@@ -27,13 +27,16 @@ pub(crate) const STREAMS: &Table<StreamRow> = &Table::new(2);
 pub(crate) const STREAM_KEYS: &Table<Vec<u8>> = &Table::new(3);
 /// Batches by stream number and last sequence.
 pub(crate) const BATCHES: &Table<BatchRow> = &Table::new(4);
-/// The eviction queue, keyed by pool, steady time, number and last sequence. A value's row holds its key.
+/// The eviction queue, keyed by (pool, steady time, stream or value number, last sequence). The row of a
+/// latest value holds that value's key.
 pub(crate) const EVICTION: &Table<Vec<u8>> = &Table::new(5);
-/// Message counts by storage time, stream number and last sequence. An emptied stream has sequence zero.
+/// The message count of each batch, keyed by (storage time, stream number, last sequence). A stream whose
+/// batches have all expired has one entry with sequence zero.
 pub(crate) const BY_TIME: &Table<u64> = &Table::new(6);
-/// Stream numbers by offset in the arrival log.
+/// The arrival log, which lists stream growth in commit order. Maps each offset to the number of the stream
+/// that grew.
 pub(crate) const ARRIVALS: &Table<u64> = &Table::new(7);
-/// Arrivals by stream number and offset.
+/// The entries of the arrival log, keyed by stream number and offset.
 pub(crate) const STREAM_ARRIVALS: &Table<Arrival> = &Table::new(8);
 /// Latest values by [`record::value_key`].
 pub(crate) const VALUES: &Table<ValueRow> = &Table::new(9);
@@ -43,11 +46,10 @@ pub(crate) const DAMAGED_VALUES: &Table<()> = &Table::new(10);
 pub(crate) const OUTBOX: &Table<OutboxRow> = &Table::new(11);
 /// Properties by [`Property::key`].
 pub(crate) const PROPERTIES: &Table<PropertyRow> = &Table::new(12);
-/// Reference counts of publisher records by [`record::run_key`]: the number of streams and values that need
-/// each.
+/// The number of streams and values that need each publisher record, keyed by [`record::run_key`].
 pub(crate) const PUBLISHER_USES: &Table<u64> = &Table::new(13);
 
-/// Totals, and how far the log was applied.
+/// The index's totals, and the position up to which it reflects the log.
 #[derive(Clone, Message)]
 pub(crate) struct Meta {
     #[prost(uint32, tag = "1")]
@@ -56,19 +58,19 @@ pub(crate) struct Meta {
     pub(crate) summary: Summary,
     #[prost(message, required, tag = "3")]
     pub(crate) end: LogPosition,
-    /// The salt of the last segment, which ties a checkpoint to its log.
+    /// The checksum key of the last segment, which ties a checkpoint to its log.
     #[prost(fixed64, tag = "4")]
     pub(crate) salt: u64,
-    /// Fingerprint of the rules by which all entries are assigned to pools. Empty if no single rule set
-    /// applies to all.
+    /// Fingerprint of the retention rules that were used to assign entries to eviction pools. Empty if the
+    /// entries were assigned under different rules.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) fingerprint: Vec<u8>,
     #[prost(btree_map = "uint64, message", tag = "6")]
     pub(crate) pools: BTreeMap<u64, PoolRow>,
-    /// The sum of all segments.
+    /// The sizes of all segments, summed.
     #[prost(message, required, tag = "7")]
     pub(crate) log: SegmentRow,
-    /// Bytes that the pools have reserved for the index.
+    /// Disk bytes that the retention limits have set aside for the index, summed over all pools.
     #[prost(uint64, tag = "8")]
     pub(crate) index_budget: u64,
     #[prost(uint64, tag = "9")]
@@ -114,7 +116,7 @@ pub(crate) struct PoolRow {
     pub(crate) floor: Vec<u8>,
 }
 
-/// The bytes charged against a limit.
+/// The size of stored data, as counted against a retention limit.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Cost {
     /// Bytes of encoded batches, plus a fixed overhead for each.
@@ -186,7 +188,7 @@ pub(crate) struct StreamRow {
     pub(super) held: Vec<u64>,
     #[prost(uint64, repeated, tag = "5")]
     pub(super) doubtful: Vec<u64>,
-    /// The times of the stream's last batch, or of its expiry if no batch is left.
+    /// The timestamps of the stream's last batch. If no batch is left, those of the stream's expiry record.
     #[prost(message, required, tag = "6")]
     pub(crate) times: Times,
     /// When a batch last expired.
@@ -194,7 +196,7 @@ pub(crate) struct StreamRow {
     pub(crate) expired_ms: u64,
     #[prost(message, optional, tag = "8")]
     pub(crate) expiry: Option<Location>,
-    /// Lower bound of the stream's arrival offsets.
+    /// Lower bound of the stream's offsets in the arrival log.
     #[prost(uint64, tag = "9")]
     pub(crate) offset_floor: u64,
     #[prost(uint64, tag = "10")]
@@ -204,13 +206,14 @@ pub(crate) struct StreamRow {
     pub(crate) messages: u64,
     #[prost(uint64, tag = "12")]
     pub(crate) damaged_messages: u64,
-    /// The nominal cost of its batches.
+    /// The size of the stream's batches, counted as in `Cost::nominal`.
     #[prost(uint64, tag = "13")]
     pub(crate) bytes: u64,
-    /// Offset of the stream's last arrival.
+    /// Offset of the stream's last entry in the arrival log.
     #[prost(uint64, tag = "14")]
     pub(super) last_offset: u64,
-    /// The last message that is known to exist. Only unverified placeholders follow it.
+    /// The last message that is known to exist. Any later ones are known only from other archives' unsigned
+    /// damage reports.
     #[prost(uint64, tag = "15")]
     pub(crate) verified_end: u64,
 }
@@ -225,7 +228,8 @@ impl StreamRow {
         Ok(Listed { stream, expired, held, doubtful, last_ms: self.times.published_ms, start: None })
     }
 
-    /// Returns the held and the doubtful sequence ranges.
+    /// Returns two sets of sequence ranges: those that the store lists as held, and those among them that may
+    /// be incomplete or damaged (doubtful).
     pub(crate) fn ranges(&self) -> Result<(SequenceSet, SequenceSet), Fault> {
         let set = |bounds| SequenceSet::from_bounds(bounds).ok_or_else(|| Fault::invalid("ranges"));
         Ok((set(&self.held)?, set(&self.doubtful)?))
@@ -250,14 +254,14 @@ pub(crate) struct BatchRow {
     pub(crate) times: Times,
     #[prost(uint64, tag = "4")]
     pub(super) pool: u64,
-    /// Offset of the batch's first arrival.
+    /// Offset of the batch's first entry in the arrival log.
     #[prost(uint64, tag = "5")]
     pub(crate) offset: u64,
     #[prost(uint64, tag = "6")]
     pub(crate) publisher_bytes: u64,
     #[prost(bool, tag = "7")]
     pub(crate) is_damaged: bool,
-    /// Whether the batch has withheld bodies.
+    /// Whether a filter withheld some of the batch's message bodies.
     #[prost(bool, tag = "8")]
     pub(crate) is_partial: bool,
     #[prost(bool, tag = "9")]
@@ -265,13 +269,14 @@ pub(crate) struct BatchRow {
     /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
     #[prost(bool, tag = "10")]
     pub(crate) is_unverified: bool,
-    /// Offset of the second arrival of an unverified placeholder whose list of stores was extended, or zero.
+    /// Offset of a second entry in the arrival log, or zero. An unverified placeholder gets one when another
+    /// store is added to its list of stores that lack the batch.
     #[prost(uint64, tag = "11")]
     pub(super) later_offset: u64,
 }
 
 impl BatchRow {
-    /// Returns the offsets of the arrivals that a copy of this batch's record inherits.
+    /// Returns the batch's offsets in the arrival log. A copy of its record must keep them.
     pub(crate) fn offsets(&self) -> impl Iterator<Item = u64> + use<> {
         [self.offset, self.later_offset].into_iter().filter(|offset| *offset > 0)
     }
@@ -382,7 +387,7 @@ impl<'a> View<'a> {
         )
     }
 
-    /// Returns a stream's arrivals up to `offset`, newest first.
+    /// Returns a stream's entries in the arrival log up to `offset`, newest first.
     pub(crate) fn arrivals_back(self, stream: &StreamRow, offset: u64) -> Rows<'a, Arrival> {
         self.range_back(
             STREAM_ARRIVALS,
@@ -433,7 +438,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Replaces the key of a batch by its last sequence.
+/// Converts a batch's `(key, row)` into `(last sequence, row)`.
 pub(crate) fn with_last((key, row): (Vec<u8>, BatchRow)) -> (u64, BatchRow) {
     (numbers::<2>(&key)[1], row)
 }

@@ -21,7 +21,8 @@ use crate::error::Fault;
 const CACHE_BYTES: u64 = 16 << 20;
 const OPEN_TABLES_MAX: usize = 64;
 
-/// Small tables keep each compaction short, and the write amplification of slow ingestion low.
+/// Target size of a table file. Small tables keep each compaction short, and keep write amplification low
+/// when data arrives slowly.
 const TABLE_BYTES: u64 = 4 << 20;
 
 /// Compaction steps per checkpoint: about one for each level.
@@ -84,7 +85,7 @@ impl Tree {
         fs::read(folder.join("current"))
     }
 
-    /// Adds a layer atomically and durably.
+    /// Writes a layer of changes to the tree, atomically and durably.
     pub(super) fn ingest(&self, layer: &Layer) -> Result<(), Fault> {
         let mut ingestion = self.0.ingestion()?;
         for (key, value) in layer {

@@ -34,11 +34,12 @@ pub(crate) struct Update<'a> {
     unused_publishers: Vec<Vec<u8>>,
 }
 
-/// Frames that are no longer live.
+/// The frames that the index no longer refers to.
 #[derive(Default)]
 pub(crate) struct Dead {
     pub(crate) frames: Vec<Location>,
-    /// The segments in which a message or a value was removed, rather than merely superseded.
+    /// The segments to erase soon, because a message or a value in them was removed and not merely
+    /// superseded.
     pub(crate) urgent: BTreeSet<u64>,
 }
 
@@ -48,7 +49,8 @@ pub(crate) struct Delta {
     pub(super) layer: Layer,
 }
 
-/// Whether a row enters or leaves the index. One function does both for each kind, so the two cannot disagree.
+/// Whether a row is being inserted into the index or removed from it. One function handles both cases for
+/// each kind of row, so that their accounting cannot diverge.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     Insert,
@@ -97,8 +99,8 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Accounts for a record's space and counters without indexing it, so that an erased record's numbers are
-    /// not reused.
+    /// Updates the space accounting and counters for an erased record, without indexing it. This keeps the
+    /// record's numbers from being reused.
     pub(crate) fn skip(&mut self, record: &Record, location: Location) -> Result<(), Fault> {
         let (number, revision, arrivals) = match record {
             Record::Batch(batch) => (batch.number, batch.revision, &batch.arrivals[..]),
@@ -122,7 +124,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Moves a stream to the pool that the rules assign to it. Its batches are moved separately.
+    /// Moves a stream to the eviction pool of the rule that now matches it. Its batches are moved separately.
     pub(crate) fn reassign_stream(&mut self, name: &[u8], row: StreamRow) -> Result<(), Fault> {
         if !row.is_emptied() && row.pool != self.pool_of(Pool::Messages, name)? {
             self.replace_stream(name, Some(&row.clone()), row)?;
@@ -148,7 +150,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Takes the run keys whose publisher records may no longer be needed.
+    /// Takes the keys (origin and epoch) of the publisher records that may no longer be needed.
     pub(crate) fn take_unused_publishers(&mut self) -> Vec<Vec<u8>> {
         std::mem::take(&mut self.unused_publishers)
     }
@@ -290,8 +292,8 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// Removes a batch. An unverified placeholder's arrivals are removed too, so that no watermark covers the
-    /// messages that it claimed.
+    /// Removes a batch. For an unverified placeholder, also removes its entries in the arrival log. Otherwise
+    /// a reader's watermark would cover messages that may not have existed yet.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
         for offset in row.offsets().filter(|_| row.is_unverified) {
             self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, offset]), &Arrival::default());
@@ -320,8 +322,8 @@ impl<'a> Update<'a> {
         self.view().get(PROPERTIES, name)?.map_or(Ok(()), |row| self.property(Change::Remove, name, &row))
     }
 
-    /// Inserts or updates an arrival. The batches of one commit share an arrival, and the last batch carries
-    /// its final state.
+    /// Inserts or updates an entry of the arrival log. A stream's batches in one commit share one entry, and
+    /// the last batch carries its final state.
     fn add_arrival(&mut self, stream: &mut StreamRow, arrival: Arrival) -> Result<(), Fault> {
         let (row_key, rank) =
             (key([stream.number, arrival.offset]), |arrival: Arrival| (arrival.end, arrival.live));
@@ -337,7 +339,7 @@ impl<'a> Update<'a> {
         Ok(())
     }
 
-    /// Removes a stream's arrivals up to `through`, and returns the highest removed offset.
+    /// Removes a stream's entries in the arrival log up to `through`, and returns the highest removed offset.
     fn remove_arrivals(&mut self, stream: &StreamRow, through: u64) -> Result<u64, Fault> {
         let arrivals = self.view().arrivals_back(stream, through).into_vec()?;
         for (row_key, arrival) in &arrivals {
@@ -492,8 +494,9 @@ fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fa
     Ok(())
 }
 
-/// Trims a stream's ranges to its first and last batch. A removed placeholder between them stays doubtful,
-/// like a coalesced hole, so the number of ranges never grows.
+/// Trims a stream's sequence ranges to the span from its first to its last batch. A placeholder that was
+/// removed from the middle stays listed as doubtful, like a coalesced hole. This keeps the number of ranges
+/// from growing.
 fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     let (first, last, end) =
         (view.batch_from(stream, 0)?, view.batch_before(stream, stream.end() + 1)?, stream.end());
@@ -503,8 +506,8 @@ fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     if last < end { remove_ranges(stream, last + 1, end) } else { Ok(()) }
 }
 
-/// Adds a batch to its stream's ranges. A damaged batch is listed as doubtful, so that readers prefer another
-/// source and it is fetched again.
+/// Adds a batch to its stream's sequence ranges. A damaged batch is listed as doubtful (possibly
+/// unavailable), so that readers prefer another source and the archive fetches it again.
 fn add_ranges(stream: &mut StreamRow, record: &BatchRecord) -> Result<(), Fault> {
     let ((mut held, mut doubtful), first, last) =
         (stream.ranges()?, sequence(record.first)?, sequence(record.last)?);

@@ -20,8 +20,8 @@ use super::volume::{FileName, Volume, zeros};
 use crate::disk::Disk;
 use crate::engine::{lock, random_id};
 
-/// Size of the superblock: one page, so that a disk with a half-migrated database still has a length that
-/// redb accepts.
+/// Size of the superblock. It is one redb page, so that redb still accepts the length of a disk whose
+/// migration was interrupted.
 const SUPERBLOCK_BYTES: u64 = 4096;
 const BLOCK_BYTES: u64 = 64 << 10;
 const LABEL_BYTES: usize = 64;
@@ -80,12 +80,12 @@ impl Blocks {
         Ok(Self { disk, volume: random_id(), map: Mutex::new(map) })
     }
 
-    /// Returns whether the disk ends before the first block.
+    /// Returns whether the volume has no blocks yet.
     pub(crate) fn is_empty(&self) -> bool {
         lock(&self.map).count == 0
     }
 
-    /// Writes the superblock, and erases the former content.
+    /// Writes the superblock, which makes the volume valid, and erases the disk's former content.
     pub(crate) fn activate(&self) -> io::Result<()> {
         let map = &mut *lock(&self.map);
         self.disk.resize(start(map.count))?;

@@ -20,7 +20,8 @@ const CHECKSUM_BYTES: usize = 8;
 /// Offset of the first byte that the header checksum covers.
 const CHECKED_FROM: usize = 12;
 
-/// Flags the first frame of a commit. Its presence proves that all earlier commits were synced.
+/// The flag for the first frame of a commit. Finding such a frame proves that all earlier commits were
+/// synced.
 pub(super) const BEGINS_COMMIT: u8 = 1;
 pub(super) const ENDS_COMMIT: u8 = 2;
 
@@ -63,7 +64,7 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Parses the frame at the beginning of `bytes`, which are from `offset` in the segment.
+    /// Parses the frame at the beginning of `bytes`. `offset` is the position of `bytes` in the segment.
     pub(super) fn parse(name: FileName, offset: u64, bytes: &Bytes) -> Option<Self> {
         let prefix =
             bytes.first_chunk::<PREFIX_BYTES>().filter(|prefix| prefix.starts_with(&marker(name)))?;

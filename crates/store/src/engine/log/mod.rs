@@ -28,10 +28,10 @@ use crate::error::Fault;
 
 const HEAD_BYTES: usize = 128;
 
-/// Minimum length for hole punching: the shortest range that always includes a whole file system block.
+/// Minimum length for hole punching. A range of this length always includes a whole file system block.
 pub(super) const HOLE_BYTES_MIN: u64 = 8192;
 
-/// The unit in which a file with unreadable sectors is salvaged.
+/// Size of each read when salvaging a file that has unreadable sectors.
 const PAGE_BYTES: usize = 4096;
 
 /// A position between two frames.
@@ -101,8 +101,8 @@ impl Segments {
         self.volume.write(name, at.offset, &buffer).map(|()| at.offset + buffer.len() as u64)
     }
 
-    /// Writes zeros after the end of the log. A commit that overwrites them changes no file metadata, so its sync
-    /// need not wait for the file system's journal.
+    /// Preallocates space by writing zeros after the end of the log. A commit that overwrites them changes no
+    /// file metadata, so its sync need not wait for the file system's journal.
     pub(crate) fn preallocate(&self, segment: u64, range: Range<u64>) -> io::Result<()> {
         let Some(name) = self.name(segment) else { return Ok(()) };
         self.volume.write(name, range.start, &zeros(range.end - range.start)?)
@@ -175,8 +175,8 @@ impl Segments {
         Ok(SegmentScan { frames, unparsed_end: (!frame::is_zero(&bytes[parsed as usize..])).then_some(end) })
     }
 
-    /// Reads a range, skipping bad sectors. Fails if no page is readable and the device cannot sync either,
-    /// since the device has then failed and the data may be intact.
+    /// Reads a range, skipping bad sectors. Fails if no page is readable and a test write cannot be synced
+    /// either. In that case the whole device has failed, and the data may still be intact.
     fn salvage(&self, name: FileName, range: Range<u64>) -> io::Result<Bytes> {
         let mut buffer = zeros(range.end - range.start)?;
         let mut result = self.volume.read(name, range.start, &mut buffer);
@@ -189,8 +189,8 @@ impl Segments {
         result.map(|()| buffer.into())
     }
 
-    /// Tests the device by rewriting and syncing a padding byte of the head. A read alone could be served
-    /// from the cache.
+    /// Tests whether the device works by rewriting and syncing a padding byte of the head file. A read would
+    /// not do, because it could be served from the cache.
     fn probe(&self) -> io::Result<()> {
         let mut buffer = [0; 1];
         self.volume.read(FileName::HEADS[0], HEAD_BYTES as u64 - 1, &mut buffer)?;

@@ -1,4 +1,5 @@
-//! A checksummed message in a fixed number of bytes, which is overwritten in place and so needs no free space.
+//! A fixed-size slot that holds one checksummed message. A slot is overwritten in place, so updating it needs
+//! no free disk space.
 
 use prost::Message;
 

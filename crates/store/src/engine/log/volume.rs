@@ -12,7 +12,8 @@ pub(crate) struct FileName {
 }
 
 impl FileName {
-    /// The two copies of the head file, so that damage to one cannot hide a truncation of the log.
+    /// The names of the two copies of the head file. With two copies, damage to one cannot hide a truncation
+    /// of the log.
     pub(crate) const HEADS: [Self; 2] = [Self { number: 0, salt: 1 }, Self { number: 0, salt: 2 }];
 
     /// Parses the name of a segment.

@@ -26,15 +26,15 @@ pub(crate) const EXPIRY: TableDefinition<'_, ExpiryKey, (u64, &[u8])> = TableDef
 pub(crate) const REVOCATIONS: TableDefinition<'_, [u8; 16], u64> = TableDefinition::new("revocations");
 /// Maps an outbox id to its [`OutboxRow`].
 pub(crate) const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
-/// Maps a channel to the [`MessageId`] of the last message that left the outbox. Release 0.2.0 lacks this
-/// table, `SEALS`, `ENDS` and `ERAS`.
+/// Maps a channel to the [`MessageId`] of the last message that left the outbox. Release 0.2.0 has neither
+/// this table nor `SEALS`, `ENDS` and `ERAS`.
 pub(crate) const TAILS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("outbox tails");
-/// Maps the lowest outbox id of a batch to its seal.
+/// Maps the lowest outbox id of a sent batch to the batch's seal (its header and signature).
 pub(crate) const SEALS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox seals");
-/// Maps a stream number and offset to the end of the stream, its first live message, and the time of the
-/// commit.
+/// The arrival log. Maps (stream number, offset) to (the stream's last sequence, its first message that
+/// arrived live, the commit time).
 pub(crate) const ENDS: TableDefinition<'_, (u64, u64), (u64, u64, u64)> = TableDefinition::new("ends");
-/// Maps each earlier era to its last offset.
+/// Maps the id of each earlier run of the store (era) to that run's last offset in the arrival log.
 pub(crate) const ERAS: TableDefinition<'_, u64, u64> = TableDefinition::new("eras");
 
 /// First sequence, publish time and storage time.
@@ -57,13 +57,13 @@ pub(crate) struct Meta {
     /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
-    /// Fingerprint of the rules by which entries are assigned to pools.
+    /// Fingerprint of the retention rules that were used to assign entries to eviction pools.
     #[prost(bytes = "vec", tag = "6")]
     pub(crate) fingerprint: Vec<u8>,
-    /// Bytes by pool.
+    /// Stored bytes by eviction pool number.
     #[prost(btree_map = "uint64, uint64", tag = "7")]
     pub(crate) pools: BTreeMap<u64, u64>,
-    /// Channels that lost values. An empty name stands for all.
+    /// The channels from which latest values were evicted. An empty name stands for all channels.
     #[prost(string, repeated, tag = "8")]
     pub(crate) lost_values: Vec<String>,
     #[prost(uint64, tag = "9")]
@@ -74,14 +74,14 @@ pub(crate) struct Meta {
     /// The highest epoch in which the outbox has sent a message.
     #[prost(uint64, tag = "11")]
     pub(crate) outbox_epoch: u64,
-    /// The era of the arrival log. Releases without an arrival log drop this field, which causes the log to
-    /// be rebuilt.
+    /// The id of the store's current run (era) in the arrival log. Releases without an arrival log drop this
+    /// field, which causes the arrival log to be rebuilt.
     #[prost(fixed64, tag = "20")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "21")]
     pub(crate) offset: u64,
-    /// The last offset of any fully removed stream, by channel hash.
+    /// For each channel hash bucket, the highest arrival log offset of any fully removed stream.
     #[prost(btree_map = "uint32, uint64", tag = "22")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
     /// Upper bound on the number of stored messages.
@@ -103,7 +103,7 @@ pub(crate) struct StreamRow {
     pub(crate) doubtful: Vec<u64>,
     #[prost(uint64, tag = "6")]
     pub(crate) last_ms: u64,
-    /// When its last batch expired, if none is left.
+    /// The time at which the stream's last batch expired, if no batch is left.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) emptied_ms: Option<u64>,
     /// When a batch last expired.
@@ -123,7 +123,7 @@ pub(crate) struct ValueRow {
     pub(crate) published_ms: u64,
     #[prost(uint64, tag = "5")]
     pub(crate) stored_ms: u64,
-    /// The batch with the hashes of its other bodies.
+    /// The batch that contains the value. Its other message bodies are replaced by their hashes.
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) batch: Bytes,
     #[prost(message, optional, tag = "7")]

@@ -34,7 +34,8 @@ use crate::rules::Pool;
 
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Generous estimate of the bytes per entry that the log and its index need beyond what format 1 has counted.
+/// A generous estimate of the additional bytes that each entry needs in the log and its index, compared with
+/// format 1.
 const ENTRY_BYTES: u64 = 256;
 const STREAM_BYTES: u64 = 1024;
 const FIXED_BYTES: u64 = 2 << 20;
@@ -141,7 +142,8 @@ impl Migration {
         })
     }
 
-    /// Copies batches and values in the order of eviction, so that their segments are deleted whole.
+    /// Copies batches and values in the order in which they will be evicted, so that eviction can later
+    /// delete whole segments.
     fn copy_archive(&self, import: &mut Import) -> Result<(), Fault> {
         let expiry = self.source.open_table(EXPIRY)?;
         let mut entries = expiry.range((Pool::Expired.number() + 1, 0, 0, 0)..)?;
@@ -200,8 +202,8 @@ impl Migration {
         Ok((Record::Value(record), row.batch))
     }
 
-    /// Returns a stream's arrivals that are not copied yet, up to and including the one that contains message
-    /// `last`. A store without an arrival log gets one arrival for each stream.
+    /// Returns a stream's arrival log entries that have not been copied yet, up to and including the entry
+    /// that contains message `last`. If the old store has no arrival log, each stream gets one entry.
     fn arrivals(
         &self,
         copied: View<'_>,
@@ -230,7 +232,8 @@ impl Migration {
         Ok(arrivals)
     }
 
-    /// Copies the newest publisher record of each run. Format 1 stores one with every stream and value.
+    /// Copies the newest record of each publisher and epoch. Format 1 stores such a record with every stream
+    /// and value.
     fn copy_publishers(&self, import: &mut Import) -> Result<(), Fault> {
         let (streams, values) = (self.source.open_table(STREAMS)?, self.source.open_table(VALUES)?);
         let publishers = self.source.open_table(PUBLISHERS)?;

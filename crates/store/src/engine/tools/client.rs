@@ -15,7 +15,8 @@ use crate::rules::Rules;
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Timeout for a running store to respond. It polls once a second, but may be busy with a compaction.
+/// Timeout for a running store to respond. The store polls for requests once a second, but may be busy with a
+/// compaction.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn execute(
@@ -93,7 +94,8 @@ fn execute_locally(
     result
 }
 
-/// Transfers root-owned files to the folder's owner, whose archive must be able to write them.
+/// Gives the files that root has created back to the folder's owner, so that the owner's archive process can
+/// write them.
 #[cfg(unix)]
 fn restore_owner(folder: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, lchown};

@@ -15,7 +15,8 @@ use crate::engine::write::Import;
 use crate::error::Fault;
 
 /// The properties that a backup copies. Outbox state is excluded, because a backup that ran beside its
-/// original would send the messages twice. Eras are excluded, because a backup gets a new id.
+/// original would send the messages twice. The ids of earlier runs (eras) are excluded, because a backup gets
+/// a new store id.
 const BACKED_UP: [Property; 4] =
     [Property::Publisher, Property::Revocation, Property::Rules, Property::Purge];
 
@@ -45,7 +46,7 @@ pub(super) enum Source {
     Values(Walk<ValueRow>),
 }
 
-/// Yields and counts the records of the selected channels.
+/// An iterator over the records of the selected channels, which also counts them.
 pub(super) struct Records<'a> {
     snapshot: Snapshot,
     channels: &'a Channels,
@@ -104,8 +105,8 @@ impl<'a> Records<'a> {
         Ok(self.tally)
     }
 
-    /// Copies the snapshot into a new log. Expiries and properties come last, so that they cover what the
-    /// store has evicted or added meanwhile.
+    /// Copies the snapshot into a new log. Expiry records and properties are copied last, so that they
+    /// reflect what the running store has evicted or added during the copy.
     pub(super) fn back_up(
         mut self,
         mut import: Import,

@@ -109,7 +109,7 @@ fn channels(view: View<'_>) -> Result<BTreeMap<ChannelName, ChannelUsage>, Fault
     Ok(channels)
 }
 
-/// Verifies a snapshot. Returns the findings, and a request for the store to repair them.
+/// Verifies a snapshot. Returns the findings, and a request that asks the store to repair the damage.
 pub(super) fn verify(
     snapshot: &mut Snapshot,
     now_ms: u64,

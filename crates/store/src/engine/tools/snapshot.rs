@@ -22,11 +22,12 @@ use crate::engine::{Storage, damage, guard};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Number of views in which an operation must fail before the failure is attributed to damage rather than a
-/// race.
+/// Number of times that an operation must fail, each time in a fresh view, before the failure counts as
+/// damage. Fewer failures may be a race with the running store.
 pub(super) const ATTEMPTS: usize = 3;
 
-/// Maximum attempts to load a view. A busy store can delete a segment during any of them.
+/// Maximum number of attempts to load a view. An attempt can fail because the running store deletes a
+/// segment.
 const LOADS_MAX: usize = 16;
 
 const PAGE_ROWS: usize = 1024;
@@ -38,7 +39,7 @@ pub(super) struct Snapshot {
     _scratch: Option<TempDir>,
 }
 
-/// Walks a table page by page, also across reloads.
+/// A paged iterator over an index table, which keeps its position when the snapshot is reloaded.
 pub(super) struct Walk<V: 'static> {
     table: &'static Table<V>,
     keys: Range<Vec<u8>>,
@@ -50,7 +51,8 @@ impl Snapshot {
         Self::load(folder, &Rules::default(), IndexState::Trusted)
     }
 
-    /// Reloads the view with the rules that the store last ran with, so that bytes are attributed to them.
+    /// Reloads the view with the retention rules that the store last ran with, so that usage can be reported
+    /// per rule.
     pub(super) fn adopt_rules(&mut self) -> Result<(), Fault> {
         self.storage.rules = self.rules()?;
         self.reload()
@@ -61,8 +63,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Runs `call`, retrying in a newer view after an index error, and finally with a privately rebuilt
-    /// index.
+    /// Runs `call`. After an index error, retries in a newer view. If the error persists, rebuilds a private
+    /// copy of the index and retries with that.
     pub(super) fn with<T>(&mut self, mut call: impl FnMut(&Storage) -> Result<T, Fault>) -> Result<T, Fault> {
         for attempt in 1..=ATTEMPTS {
             match guard(|| call(&self.storage)) {
@@ -79,8 +81,8 @@ impl Snapshot {
         self.with(|storage| storage.index.read(&mut read))
     }
 
-    /// Returns the record of a batch by stream number and last sequence, a placeholder if it is damaged, or
-    /// `None` if it has expired.
+    /// Returns the record of the batch with this stream number and last sequence. Returns a placeholder if
+    /// the batch is damaged, or `None` if it has expired.
     pub(super) fn batch(&mut self, row_key: [u64; 2]) -> Result<Option<(Record, Bytes)>, Fault> {
         self.record(
             BATCHES,

@@ -1,4 +1,5 @@
-//! Makes transactions durable, and erases and deletes what they have replaced, in an order that survives a crash.
+//! Commits transactions to the log, then erases the frames and deletes the segments that they made obsolete.
+//! The steps are ordered to be crash safe.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +13,8 @@ use crate::engine::log::{Frame, HOLE_BYTES_MIN, Location, LogHead, LogPosition};
 use crate::engine::record::Record;
 use crate::error::Fault;
 
-/// Ratio of the log's live bytes to the segment size. Small segments limit the space wasted by a half-dead
-/// one and by the compaction reserve.
+/// The log's live bytes are divided by this number to get the segment size. Small segments waste less space,
+/// both in a partly obsolete segment and in the reserve for compaction.
 const SEGMENT_SHARE: u64 = 128;
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
 
@@ -23,14 +24,15 @@ const SEGMENT_BYTES_MAX: u64 = 32 << 20;
 /// Maximum bytes replayed after a crash, regardless of the store's size.
 const REPLAY_BYTES_MAX: u64 = 16 << 20;
 
-/// How far ahead of small commits a segment is preallocated.
+/// Number of bytes to preallocate after the end of the log while commits are small.
 const PREALLOCATED_BYTES: u64 = 64 << 10;
 
 /// Maximum size of a commit that counts as small. Larger ones would use up the preallocated space too soon to
 /// benefit.
 const SMALL_COMMIT_BYTES: u64 = PREALLOCATED_BYTES / 16;
 
-/// Preallocation begins after this many small commits in a row, which a short-lived process does not reach.
+/// Number of consecutive small commits after which preallocation begins. A short-lived process does not reach
+/// it.
 const SMALL_COMMITS_MIN: u32 = 16;
 
 pub(crate) struct Appender {
@@ -45,14 +47,14 @@ pub(crate) struct Appender {
     preallocated: Option<u64>,
     /// Consecutive commits of at most [`SMALL_COMMIT_BYTES`].
     small_commits: u32,
-    /// The highest segment that accepts no more appends.
+    /// The number of the last closed segment. It and all earlier segments accept no more appends.
     sealed: u64,
     replay_bytes: u64,
     syncs: u64,
 }
 
 impl Appender {
-    /// Takes over a recovered log. It needs no free space.
+    /// Creates the appender for a recovered log. This works even on a full disk.
     pub(crate) fn new(storage: Arc<Storage>, dead: Vec<Location>) -> Result<Self, Fault> {
         let (end, known) = storage.index.read(|view| view.segments().map(|known| (view.meta.end, known)))?;
         let from = storage.index.last_checkpoint().unwrap_or(end);
@@ -113,11 +115,11 @@ impl Appender {
         Ok(result)
     }
 
-    /// Frees space as a last resort on a full disk, by punching holes over the frames that a transaction
-    /// would make dead, before it is committed.
+    /// Frees space as a last resort on a full disk. It punches holes over the frames that a transaction would
+    /// make obsolete, before that transaction is committed.
     ///
-    /// Returns the affected segments, which must be compacted afterwards. After a crash in between, they
-    /// count as damaged.
+    /// Returns the affected segments, which the caller must compact afterwards. If the process crashes before
+    /// that, they count as damaged.
     pub(super) fn punch_before_commit<T>(
         &mut self,
         build: impl FnOnce(&mut Transaction<'_>) -> Result<T, Fault>,
@@ -183,14 +185,16 @@ impl Appender {
         self.erase_in(|_| true)
     }
 
-    /// Erases dead frames, except in segments where they were only superseded. Such frames are scattered, and
-    /// each would cost a page write.
+    /// Erases obsolete frames in the segments from which a message or value was removed. Segments whose
+    /// frames were merely superseded are skipped, because such frames are scattered and each would cost a
+    /// page write.
     pub(super) fn erase_urgent(&mut self) -> Result<(), Fault> {
         let urgent = self.urgent.clone();
         self.erase_in(|segment| urgent.contains(segment))
     }
 
-    /// Makes the index durable. Dead frames are erased first, because only a replay would find them again.
+    /// Makes the index durable. Obsolete frames are erased first: after a crash only the log replay could
+    /// find them again, and the replay starts at this checkpoint.
     pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
         self.erase()?;
         let salt = self.storage.segments.name(self.end().segment).map_or(0, |name| name.salt);
@@ -277,7 +281,7 @@ impl Appender {
     }
 }
 
-/// Returns the byte ranges of adjacent data frames that are dead in this view.
+/// Returns the byte ranges that are covered by adjacent data frames to which `view` no longer refers.
 fn dead_runs(view: View<'_>, frames: Vec<Frame>) -> Result<Vec<Range<u64>>, Fault> {
     let mut runs = Vec::<Range<u64>>::new();
     for Frame { location, header, .. } in frames {

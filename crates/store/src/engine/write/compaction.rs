@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::engine::index::schema::SegmentRow;
 
-/// Garbage may reach the live bytes divided by this number, so that garbage and reserve together stay within
-/// a tenth of the limits.
+/// The live bytes are divided by this number to get the garbage allowed before compaction. It keeps the
+/// garbage and the reserve file together within a tenth of the byte limits.
 const GARBAGE_SHARE: u64 = 25;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 
@@ -16,8 +16,9 @@ pub(super) const fn is_due(log: SegmentRow) -> bool {
     log.garbage() > garbage_max(log)
 }
 
-/// Returns the segments to delete: the empty ones before `active`, then the emptiest others if too much
-/// garbage remains. Their live bytes total at most `copy_max`, unless a single segment has more.
+/// Returns the segments to compact and delete. These are the empty segments before `active` and, if too much
+/// garbage remains, the emptiest others. Their live bytes total at most `copy_max`, unless a single segment
+/// has more.
 pub(super) fn choose(
     log: SegmentRow,
     segments: BTreeMap<u64, SegmentRow>,
@@ -48,7 +49,8 @@ const fn garbage_max(log: SegmentRow) -> u64 {
 mod tests {
     use super::*;
 
-    /// Runs `choose` on 1 MiB segments with the given KiB of live data each. The last segment is active.
+    /// Runs `choose` on segments of 1 MiB. `live` holds each segment's live data in KiB. The last segment is
+    /// active.
     fn chosen(live: &[u64]) -> Vec<u64> {
         let segments = (1..)
             .zip(live)

@@ -13,22 +13,23 @@ use crate::engine::record::{self, ExpiryRecord, PlaceholderKey, Record, Times, V
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
 
-/// Maximum number of channels that are individually recorded as having lost values (a guess).
+/// Maximum number of channels that the store lists by name as having had latest values evicted (a guess).
 const LOST_VALUES_MAX: usize = 16;
 
 /// The oldest entries of one pool, selected for eviction.
 #[derive(Default)]
 struct Victims {
-    /// Each stream's key, row and last message to evict, by stream number.
+    /// The streams that lose batches, by stream number. Each entry is (key, row, last message to evict).
     streams: BTreeMap<u64, (Vec<u8>, StreamRow, u64)>,
-    /// Unverified placeholders, as stream key and last sequence.
+    /// The unverified placeholders to remove, each as (stream key, last sequence).
     placeholders: Vec<(Vec<u8>, u64)>,
     values: Vec<ValueRow>,
-    /// The key of the oldest entry that stays.
+    /// The eviction queue key of the oldest entry that is not evicted.
     floor: Option<Vec<u8>>,
 }
 
-/// Evicts at most `count` entries of each pool. Returns the keys of the streams that lost batches.
+/// Enforces the limits, evicting at most `count` entries from each pool. Returns the keys of the streams that
+/// lost batches.
 pub(super) fn enforce(
     transaction: &mut Transaction<'_>,
     rules: &Rules,
@@ -94,8 +95,8 @@ pub(super) fn expire(
     }))
 }
 
-/// Removes an unverified placeholder because of a limit or a purge. Readers that have not seen it yet get a
-/// truncation report.
+/// Removes an unverified placeholder because of a limit or a purge. Readers that have not seen the
+/// placeholder yet are notified that their history is truncated.
 pub(super) fn evict_placeholder(
     transaction: &mut Transaction<'_>,
     name: &[u8],
@@ -110,8 +111,8 @@ pub(super) fn evict_placeholder(
     remove_placeholder(transaction, name, last)
 }
 
-/// Removes an unverified placeholder. Expiring it instead would let a false report remove earlier batches,
-/// and make the store reject later ones.
+/// Removes an unverified placeholder without expiring the stream up to it. The damage report behind it may be
+/// false, and an expiry would remove earlier batches and reject the real ones.
 pub(super) fn remove_placeholder(
     transaction: &mut Transaction<'_>,
     name: &[u8],
@@ -127,7 +128,8 @@ pub(super) fn remove_placeholder(
     }
 }
 
-/// Returns the time in ms until the `oldest` entry of a pool with this cost must be evicted.
+/// Returns the time in ms until the `oldest` entry of a pool must be evicted, given the pool's limits and its
+/// current size `cost`.
 fn wait_ms(budget: &Budget, cost: Cost, oldest: &[u8], now: Now) -> Option<u64> {
     if cost.nominal == 0 {
         return None;

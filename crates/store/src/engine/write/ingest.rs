@@ -21,7 +21,8 @@ use crate::engine::record::{
 use crate::error::Fault;
 use crate::log::ValueStamp;
 
-/// How far in the future the timestamp of a value reported as damaged may be: the usual clock skew tolerance.
+/// Maximum time by which the timestamp of a value in a damage report may lie in the future. It is the usual
+/// tolerance for clock skew.
 const FUTURE_MAX_MS: u64 = 60_000;
 
 pub(super) struct Ingest<'a, 'b> {
@@ -29,9 +30,9 @@ pub(super) struct Ingest<'a, 'b> {
     changes: &'a Changes,
     era: u64,
     now: Now,
-    /// The streams that have grown in this commit.
+    /// The arrival log entry of each stream that got new messages in this commit.
     arrivals: HashMap<&'a StreamId, Arrival>,
-    /// The recorded purges, loaded lazily for the first copy from another archive.
+    /// The recorded purges. They are loaded when the commit first handles a copy from another archive.
     purges: Option<Vec<(Channels, u64)>>,
 }
 
@@ -73,8 +74,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(self.arrivals.into_keys().map(record::stream_key).collect())
     }
 
-    /// Stores a batch unless it is a duplicate or has expired. `live` is its first sequence if it arrived
-    /// live, or zero.
+    /// Stores a batch unless it is a duplicate or has expired. `live` is the batch's first sequence if it was
+    /// just published, and zero if it is a copy of history.
     fn add_batch(
         &mut self,
         LoggedBatch { stream, batch, .. }: &'a LoggedBatch,
@@ -127,8 +128,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), batch.encoded().clone())
     }
 
-    /// Stores a placeholder for another archive's damaged batch, or extends an existing placeholder's list of
-    /// stores.
+    /// Stores a placeholder for a batch that another archive reports as damaged. If a placeholder exists,
+    /// adds that archive to its list of stores that lack the batch.
     fn add_placeholder(&mut self, damaged: &DamagedBatch, storage: &Storage) -> Result<(), Fault> {
         let (stream, first, last) =
             (damaged.range.stream(), damaged.range.first().get(), damaged.range.last().get());
@@ -187,8 +188,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         self.transaction.add_with_body(Record::Batch(record), body.encode_to_vec().into())
     }
 
-    /// Removes the unverified placeholders at the end of a stream that lie beyond `newest`, which was just
-    /// published.
+    /// Removes a stream's unverified placeholders after `newest`. That message was just published, so later
+    /// ones cannot exist.
     fn remove_placeholders_after(&mut self, stream: &StreamId, newest: u64) -> Result<(), Fault> {
         let name = record::stream_key(stream);
         loop {
@@ -205,7 +206,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         }
     }
 
-    /// Replaces an older value with the record of another archive's loss, so that it is not served as current.
+    /// Replaces a stored value if another archive reports that a newer one was lost. This keeps the older
+    /// value from being served as current.
     fn add_damaged_value(&mut self, damaged: &DamagedValue) -> Result<(), Fault> {
         let DamagedValue { stream, sequence, published_ms, stored_ms, .. } = damaged;
         let key = record::value_key(&stream.channel, &damaged.key);
@@ -233,7 +235,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         }))
     }
 
-    /// Returns the arrival that a record inherits from the batch that it replaces, if any.
+    /// Returns the arrival log entry that a new record takes over from the batch that it replaces, if any.
     fn inherited_arrival(
         &self,
         stream: &StreamRow,
@@ -243,7 +245,7 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(Vec::from_iter(self.transaction.view().get(STREAM_ARRIVALS, &key([stream.number, old.offset]))?))
     }
 
-    /// Returns an empty arrival with the next offset of the arrival log.
+    /// Returns an empty entry for the arrival log, with the next offset.
     fn new_arrival(&mut self) -> Result<Arrival, Fault> {
         self.transaction.enter_era(self.era)?;
         Ok(Arrival { offset: self.transaction.view().meta.summary.offset + 1, ..Arrival::default() })
@@ -307,15 +309,15 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(publisher_bytes(&entry))
     }
 
-    /// Returns the bytes of the publisher's record to charge to a value. A stream's first message is charged
-    /// in full, because it may be the publisher's only one.
+    /// Returns how many bytes of the publisher's record to count against the limits as part of a value. A
+    /// stream's first message bears the full size, because it may be the publisher's only message.
     fn publisher_share(&self, stream: &StreamId, sequence: u64) -> u64 {
         let publisher = self.changes.publishers.get(&stream.origin).filter(|_| sequence == 1);
         publisher.map_or(0, |publisher| publisher_bytes(&PublisherEntry::new(publisher)))
     }
 
-    /// Returns whether a recorded purge covers a copy from another archive. Purge records outlast the
-    /// positions of the purged streams.
+    /// Returns whether a copy from another archive falls under a recorded purge. This check is needed because
+    /// the store remembers purges longer than the positions of the purged streams.
     fn is_purged(
         &mut self,
         stream: &StreamId,
@@ -366,7 +368,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(view.get(STREAMS, name)?.unwrap_or_else(|| StreamRow::new(view.meta.summary.number + 1)))
     }
 
-    /// Makes storage times monotonic within a stream, so that evicting a batch never removes a newer one.
+    /// Adjusts `times` so that storage times never decrease within a stream. Otherwise evicting a batch could
+    /// remove a newer one.
     fn after_previous(&self, stream: &StreamRow, first: u64, mut times: Times) -> Result<Times, Fault> {
         if let Some(previous) = self.times_before(stream, first)? {
             times.stored_ms = times.stored_ms.max(previous.stored_ms);
@@ -389,8 +392,8 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Times { published_ms: logged.batch.published_ms(), stored_ms, steady_ms }
     }
 
-    /// Returns the times for a copy from another archive. It keeps its storage time, but no earlier than its
-    /// signed publish time.
+    /// Returns the timestamps for a batch or value copied from another archive. The copy keeps its claimed
+    /// storage time, clamped between its signed publish time and now.
     fn copy_times(&self, Dates { published_ms, stored_ms }: Dates) -> Times {
         let stored_ms = match stored_ms {
             0 => self.now.wall_ms,

@@ -41,15 +41,16 @@ use crate::error::Fault;
 use crate::health::Damage;
 use crate::rules::Rules;
 
-/// Maximum evictions per pool and commit beyond the records that the commit adds, so that a lowered limit
-/// does not stall writers.
+/// Maximum number of entries that a commit evicts from each pool, in addition to one per record that it adds.
+/// The cap keeps a lowered limit from stalling writers.
 const EVICTIONS_MAX: usize = 4096;
 
-/// Maximum evictions when the disk has no space even for their records: enough to empty a segment of the
-/// smallest messages.
+/// Maximum number of entries to evict when the disk is too full even to record the eviction. It is enough to
+/// empty a segment of the smallest messages.
 const FORCED_EVICTIONS_MAX: usize = 1 << 18;
 
-/// Interval for erasing dead frames in bulk. By then, many of their segments can be deleted instead.
+/// Interval between bulk erasures of obsolete frames. Waiting lets the writer delete many of their segments
+/// whole instead.
 const ERASE_INTERVAL_MS: u64 = 5000;
 
 /// Interval for erasing superseded frames, unless an age limit is shorter.
@@ -58,7 +59,8 @@ const SWEEP_INTERVAL_MS: u64 = 10 * 60 * 1000;
 /// Maximum rounds of compaction after one commit. Each copies about one segment.
 const COMPACTION_ROUNDS_MAX: usize = 16;
 
-/// Replay size up to which an outbox closes without a checkpoint, which keeps one-shot commands fast.
+/// Maximum size of the log after the last checkpoint for which an outbox skips the checkpoint on close. This
+/// keeps one-shot commands fast.
 const SHORT_REPLAY_BYTES: u64 = 256 << 10;
 
 pub(super) struct Writer {
@@ -68,14 +70,15 @@ pub(super) struct Writer {
     clock: SteadyClock,
     now: Now,
     era: u64,
-    /// Steady time of the last erasure. `swept_ms` is that of the last one that included superseded frames.
+    /// Steady time of the last erasure of obsolete frames. `swept_ms` is the time of the last erasure that
+    /// also covered superseded frames.
     erased_ms: u64,
     swept_ms: u64,
     /// Segments with deliberately punched holes, which are not reported as damage.
     punched: BTreeSet<u64>,
     /// Whether the last commit found the disk full.
     is_full: bool,
-    /// Whether compaction has failed, in which case it is retried only at the next erasure.
+    /// Whether the last compaction failed. If so, it is not retried until the next periodic erasure.
     is_reclaim_paused: bool,
     index_state: IndexState,
     /// Damage recorded since the last [`take_damage`](Self::take_damage).
@@ -83,8 +86,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Starts a writer on a recovered log. `mesh` is `None` for a tool, which neither checks nor creates the
-    /// store's identity.
+    /// Starts a writer on a recovered log. `mesh` is `None` for an operator tool, in which case the store's
+    /// identity is neither checked nor created.
     pub(super) fn start(recovered: Recovered, reserve: Reserve, mesh: Option<MeshId>) -> Result<Self, Fault> {
         let storage = Arc::new(recovered.storage);
         let summary = storage.index.read(|view| view.meta.summary.clone());
@@ -181,7 +184,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits the next part of a purge. After the last one, the purged bytes are gone.
+    /// Commits the next part of a purge. Once the last part is committed, the purged bytes have been erased
+    /// from disk.
     pub(super) fn purge(&mut self, purge: &Purge, reading: ClockReading) -> Result<Purge, Fault> {
         let now = self.clock.read(reading);
         let step = |transaction: &mut Transaction<'_>| purge.clone().step(transaction, now);
@@ -196,7 +200,8 @@ impl Writer {
         self.appender.repair()
     }
 
-    /// Erases all dead payloads, and checkpoints the index unless the remaining replay is short.
+    /// Erases all obsolete payloads and checkpoints the index. The checkpoint is skipped if the next start
+    /// has little to replay.
     pub(super) fn close(&mut self) -> Result<(), Fault> {
         self.erase()?;
         let (clock, is_archive) = (self.clock.state(), !self.storage.rules.is_empty());
@@ -253,8 +258,8 @@ impl Writer {
         })
     }
 
-    /// Frees space on a full disk by evicting what the limits require. Only eviction, draining the outbox and
-    /// acknowledging a loss may spend the reserve here.
+    /// Frees space on a full disk by evicting what the limits require. The reserved space may be used only to
+    /// evict, to drain the outbox and to acknowledge a loss.
     fn free_space(&mut self, changes: &Changes) -> Result<(), Fault> {
         if changes.only_drains_outbox() || changes.acknowledges_loss {
             self.reserve.spend();
@@ -364,7 +369,8 @@ impl Writer {
         self.storage.index.read(|view| eviction::due_in_ms(view.meta, &self.storage.rules, self.now))
     }
 
-    /// After a change of patterns, moves every entry to the pool of the rule that now matches its channel.
+    /// Moves every entry to the eviction pool of the rule that now matches its channel, if the rules'
+    /// patterns have changed.
     fn apply_rules(&mut self) -> Result<(), Fault> {
         let fingerprint = self.storage.rules.fingerprint();
         if self.storage.rules.is_empty()
@@ -402,8 +408,8 @@ impl Writer {
     }
 }
 
-/// Records or acknowledges an unidentified loss. A new loss gets its own arrival offset, so that a watermark
-/// shows whether its reader has been notified.
+/// Records or acknowledges a loss of records whose contents are unknown. A new loss gets its own offset in
+/// the arrival log, so that a reader's watermark shows whether that reader has been notified.
 fn write_loss(
     transaction: &mut Transaction<'_>,
     changes: &Changes,

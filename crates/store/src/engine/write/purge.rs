@@ -1,6 +1,7 @@
-//! Decides what a purge removes, one commit's worth at a time.
+//! Decides what a purge removes, in steps of one commit each.
 //!
-//! Purged streams keep their position and purged values their stamp, so no copy of either is accepted again.
+//! Purged streams keep their position, and purged values keep their version stamp. The store therefore
+//! rejects later copies of both.
 
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ use crate::engine::index::schema::{STREAMS, VALUES, with_last};
 use crate::engine::record::{self, Property, PurgeEntry, Record, Times, ValueState};
 use crate::error::Fault;
 
-/// Maximum rows per commit, chosen so that their records fit in the reserve on a full disk.
+/// Maximum number of rows purged per commit. On a full disk, their records must fit into the reserved space.
 const ROWS_MAX: usize = 1024;
 const BATCHES_MAX: usize = 16_384;
 
@@ -136,8 +137,8 @@ impl Purge {
     }
 }
 
-/// Returns whether an entry was stored before `before_ms`. A storage time in the future results from a clock
-/// step, so the steady time is used then.
+/// Returns whether an entry was stored before `before_ms`. If its storage time lies in the future, the wall
+/// clock has stepped, so the entry's steady time decides instead.
 const fn is_before(times: Times, before_ms: u64, now: Now) -> bool {
     times.stored_ms < before_ms
         || (times.stored_ms > now.wall_ms && times.steady_ms < now.steady_at(before_ms))

@@ -1,4 +1,5 @@
-//! The records of one commit. Each is applied to a private view of the index as it is added, so later decisions see it.
+//! A transaction, which collects the records of one commit. Each record is applied to a private view of the
+//! index as it is added, so later decisions in the commit see it.
 
 use bytes::Bytes;
 
@@ -44,7 +45,8 @@ impl<'a> Transaction<'a> {
         self.push(record, body)
     }
 
-    /// Adds a catalog of the earlier segments, excluding those in `deleted`.
+    /// Adds a catalog record, which lists the earlier segments and their lengths. Those in `deleted` are
+    /// omitted.
     pub(super) fn add_catalog(&mut self, deleted: &[u64]) -> Result<(), Fault> {
         let segments = self.view().segments()?;
         let kept = segments.range(..self.end.segment).filter(|(number, _)| !deleted.contains(number));
@@ -65,7 +67,8 @@ impl<'a> Transaction<'a> {
         self.view().get(PROPERTIES, &key)?.map_or(Ok(()), |_| self.add(Record::RemoveProperty(key)))
     }
 
-    /// Switches the arrival log to `era`. Watermarks of the previous era stay valid up to its current end.
+    /// Starts a new era (run of the store) in the arrival log. Watermarks from the previous era stay valid up
+    /// to the log's current end.
     pub(super) fn enter_era(&mut self, era: u64) -> Result<(), Fault> {
         let Summary { era: former, offset, .. } = self.view().meta.summary;
         if former != era {
@@ -81,7 +84,8 @@ impl<'a> Transaction<'a> {
         &mut self.update.meta_mut().summary
     }
 
-    /// Returns the index metadata, for hints that are not written to the log.
+    /// Returns the index metadata for modification. Use it only for hints, because these changes are not
+    /// written to the log.
     pub(super) const fn meta_mut(&mut self) -> &mut Meta {
         self.update.meta_mut()
     }
@@ -107,7 +111,7 @@ impl<'a> Transaction<'a> {
         self.revision
     }
 
-    /// Returns whether a frame belongs to an earlier commit, and thus can be read.
+    /// Returns whether a frame belongs to an earlier commit. Only such frames can be read from the log.
     pub(super) fn is_committed(&self, Location { segment, offset, .. }: Location) -> bool {
         LogPosition { segment, offset } < self.start
     }
