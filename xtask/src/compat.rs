@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_checks_run_against_all_releases_by_default() {
+    fn api_and_mesh_checks_cover_all_releases_by_default() {
         let options = |api, mesh, pins, old_binary| Ok(Options { api, mesh, pins, old_binary });
         assert_eq!(Options::parse(&[]), options(true, true, PINS, None));
         assert_eq!(Options::parse(&["api", "--release", "0.2.0"]), options(true, false, &PINS[1..2], None));

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_final_statuses_are_results() {
+    fn only_final_status_lines_are_parsed_as_results() {
         let check = |line: &str, passed: Option<bool>| {
             assert_eq!(parse_status(line), passed.map(|passed| Finished { name: "a::b", passed }), "{line}");
         };
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn listing_has_ignored_tests_matching_filter() {
+    fn listing_includes_ignored_tests_that_match_the_filter() {
         let cases = json!({ "a": { "ignored": true }, "b": { "ignored": true }, "c": { "ignored": false } });
         let list = json!({ "rust-suites": { "one": { "testcases": cases }, "two": { "testcases": {} } } });
         assert_eq!(parse_listing(&list, &[]).unwrap().ignored, ["a", "b"]);

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn medians_and_quantiles() {
+    fn median_and_quantile_pick_the_expected_value() {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(Vec::new()), None);
         let delays: Vec<Duration> = (1..=100).rev().map(Duration::from_millis).collect();

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn medians_are_compared_within_the_run() {
+    fn targets_compare_medians_from_the_same_run() {
         let (mut report, rate) = (Report::default(), Metric::DeliveriesPerSecond);
         add(&mut report, "flood-64k-10", System::Raw, rate, &[10.0, 30.0, 20.0]);
         add(&mut report, "flood-64k-10", System::Zenoh, rate, &[8.0]);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lossy_run_of_ours_is_a_fault() {
+    fn one_lossy_run_of_this_library_is_reported() {
         let mut report = Report::default();
         add(&mut report, "blast-10", System::Iroh, Metric::DeliveredShare, &[0.5]);
         add(&mut report, "blast-10", System::Ours, Metric::DeliveredShare, &[1.0, 0.99, 1.0]);

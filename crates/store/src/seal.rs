@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seal_opens_only_with_its_original_entries() {
+    fn batch_is_rebuilt_only_from_the_entries_that_were_signed() {
         let (origin, epoch) = (NodeId::from_bytes([1; 32]), Epoch::new(1).unwrap());
         let (channel, first) = (ChannelName::new("c").unwrap(), Sequence::ZERO.next());
         let batch = UnsignedBatch::new(first, 7, vec!["a".into(), "".into()]).unwrap();

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_packages_with_other_features_are_reported() {
+    fn only_packages_with_differing_features_are_reported() {
         let findings = compare("f", "a v1|x\nb v1|x\n", "a v1|x\na v1|y\nb v1|x,y\nc v1|\n");
         let advice: Vec<_> = findings.iter().map(|finding| finding.advice.as_str()).collect();
         assert_eq!(advice, ["b v1 has [x] here and [x,y] in tests: enable the same"]);

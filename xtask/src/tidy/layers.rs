@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn confined_type_is_found_outside_its_module() {
+    fn restricted_type_used_outside_its_module_is_reported() {
         for code in [
             "impl Node {}",
             "impl fmt::Debug for Node {}",
@@ -441,14 +441,14 @@ mod tests {
     }
 
     #[test]
-    fn variant_may_share_the_name_of_a_confined_type() {
+    fn variant_may_share_the_name_of_a_restricted_type() {
         check("overlay/mod.rs", "enum Key<T> { A, Node(T) } fn f() { Key::Node(1); Self::Node(2); }", &[]);
         check("overlay/mod.rs", "enum Key { Core(Node) }", &["confined type"]);
         check("overlay/mod.rs", "enum Key {} struct A { core: Node }", &["confined type"]);
     }
 
     #[test]
-    fn parts_of_a_module_are_ordered_too() {
+    fn layer_order_also_applies_to_submodules() {
         const PARTS: Layout = Layout {
             src: "src/",
             root: &["overlay"],
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_loose_files_are_found() {
+    fn too_many_top_level_files_are_reported() {
         let rules = |beside_lib: usize| {
             let names: Vec<_> = (0..beside_lib).map(|index| format!("m{index}.rs")).collect();
             let mut files = vec![("links/mod.rs", ""), ("notes.md", "")];

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn words_out_of_scope_or_in_longer_words_pass() {
+    fn forbidden_word_is_allowed_in_other_files_or_longer_words() {
         let cases = [
             ("crates/transport/src/a.rs", "use std::collections::HashMap;"),
             ("crates/transport/tests/a.rs", concat!("mpsc::unbounded_", "channel()")),

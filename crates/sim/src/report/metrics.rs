@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn giant_of_members_ignores_joining_nodes() {
+    fn largest_component_of_members_ignores_joining_nodes() {
         // Of ten running nodes, one is still joining and one has lost its last neighbor.
         let sample =
             Sample { up: 10, online: 8, isolated: 1, components: 3, giant_share: 0.8, ..Sample::default() };
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_metric_is_worst_mark_or_none_if_unhealed() {
+    fn recovery_metric_takes_worst_event_or_none_if_unhealed() {
         let mark = |what: &str, at, one| Mark {
             at,
             what: what.into(),

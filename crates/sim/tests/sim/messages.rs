@@ -53,7 +53,7 @@ fn flood_takes_shortest_path_and_tree_stays_close() {
 }
 
 #[test]
-fn fixed_pair_delay_gives_latency_per_hop() {
+fn latency_equals_hop_count_times_fixed_link_delay() {
     let mut plan = plan();
     plan.map = Map { pair_ms: Some(20.0..20.0), handling: Duration::ZERO, ..Map::default() };
     let outcome = run(plan);
@@ -64,7 +64,7 @@ fn fixed_pair_delay_gives_latency_per_hop() {
 }
 
 #[test]
-fn late_deliveries_lower_soon_share() {
+fn late_deliveries_lower_the_share_delivered_on_time() {
     let mut plan = Plan { duration: seconds(180), ..plan() };
     plan.events =
         vec![Scripted { at: seconds(40), what: Happening::Partition { groups: 2, lasts: seconds(40) } }];

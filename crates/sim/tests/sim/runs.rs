@@ -69,7 +69,7 @@ fn exceeded_neighbor_limit_is_a_violation() {
 }
 
 #[test]
-fn exceeded_settled_mesh_limits_are_violations() {
+fn exceeding_limits_of_a_settled_mesh_is_a_violation() {
     let mut plan = Plan { nodes: 30, duration: seconds(150), ..Plan::default() };
     let rules = |plan: &Plan| -> Vec<String> {
         run(plan).violations.into_iter().map(|violation| violation.rule).collect()

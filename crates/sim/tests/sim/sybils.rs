@@ -49,7 +49,7 @@ mod full {
     }
 
     #[test]
-    fn one_certificate_sybils_at_20_to_1_cause_no_loss() {
+    fn sybils_sharing_a_certificate_cause_no_loss_at_20_to_1() {
         let soon = run(
             300,
             Sybils { share: 20.0 / 21.0, surround: true, one_certificate: true, ..Sybils::default() },
@@ -60,7 +60,7 @@ mod full {
     /// The first messages expose the withholding nodes. After half a minute, hardly any member depends on
     /// them.
     #[test]
-    fn one_certificate_sybils_at_4_to_1_at_most_double_p99() {
+    fn sybils_sharing_a_certificate_at_most_double_p99_at_4_to_1() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
             [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, Duration::ZERO));
@@ -79,7 +79,7 @@ mod full {
 
     /// Without certificates, sybils can be recognized only by their withholding.
     #[test]
-    fn password_sybils_delay_messages_only_for_30_s() {
+    fn sybils_in_password_mesh_delay_messages_only_for_30_s() {
         let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
         let [usual, besieged] =
             [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, seconds(30)));
@@ -116,8 +116,8 @@ struct P99Latencies {
     all_soon: bool,
 }
 
-/// The invariants about link stability that these tests ignore. They cannot hold while sybils keep redialing
-/// and members keep replacing neighbors.
+/// The invariants about link stability that long runs with sybils ignore. They cannot hold while sybils keep
+/// redialing and members keep replacing neighbors.
 const STABILITY_RULES: [&str; 4] = [
     "no flapping links",
     "an idle mesh is quiet",

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserve_persists_across_runs_and_is_spent_once() {
+    fn reserve_file_survives_restart_and_is_released_once() {
         let folder = tempfile::tempdir().unwrap();
         (0..2).for_each(|_| Reserve::new(folder.path()).fill(1));
         assert_eq!(length(&folder.path().join(FILE)), STEP_BYTES);

@@ -49,7 +49,7 @@ fn is_truncated(store: &Store) -> bool {
 }
 
 #[test]
-fn small_commits_use_harmless_preallocated_space() {
+fn small_commits_fill_preallocated_space_without_damage() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     let commit = |number| store.commit(&changes([batch(&stream(1, "a"), number, number, &["text"])]), number);
@@ -75,7 +75,7 @@ fn random_damage_is_reported_and_intact_data_served() {
 
 mod full {
     #[test]
-    fn more_random_damage_is_survived() {
+    fn store_survives_further_rounds_of_random_damage() {
         super::check_random_damage(60..400);
     }
 }
@@ -247,7 +247,7 @@ fn expired_damage_reports_leave_no_ranges_behind() {
 }
 
 #[test]
-fn expired_damage_report_truncates_older_watermarks() {
+fn expired_damage_report_marks_older_scans_as_truncated() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     store.commit(&changes([batch(&stream(2, "a"), 1, 1, &["other"])]), 1).unwrap();
@@ -282,7 +282,7 @@ fn watermark_still_covers_updated_placeholder() {
 }
 
 #[test]
-fn already_expired_damage_report_truncates_no_scan() {
+fn damage_report_expired_on_arrival_truncates_no_scan() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     store.commit(&changes([batch(&stream(2, "a"), 1, 50_000, &["new"])]), 50_000).unwrap();
@@ -328,7 +328,7 @@ fn purge_removes_stream_with_only_placeholders() {
 }
 
 #[test]
-fn value_damage_report_ignored_if_older_or_future() {
+fn damage_report_for_older_or_future_value_is_ignored() {
     let remaining = |published_ms| {
         let (folder, mut reports) = (tempfile::tempdir().unwrap(), Changes::default());
         let store = open(&folder, everything());

@@ -40,7 +40,7 @@ fn batches_of_any_size_come_back_verbatim() {
 }
 
 #[test]
-fn a_window_selects_the_start_of_each_stream() {
+fn requested_history_range_sets_the_start_of_each_stream() {
     let store = on(&SimulatedDisk::default(), everything());
     // Ann has a hole from 21 to 30. Message n is published at 10 n, rounded down to its batch.
     let ann = (0..25)
@@ -81,7 +81,7 @@ fn a_listing_pages_through_the_selected_streams() {
 }
 
 #[test]
-fn withheld_body_is_doubtful_until_full_batch_arrives() {
+fn batch_with_withheld_body_is_incomplete_until_replaced() {
     let store = on(&SimulatedDisk::default(), everything());
     let whole = batch(&stream(1, "a"), 1, 1, &["x", "y"]);
     let part =

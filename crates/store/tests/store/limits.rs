@@ -40,7 +40,7 @@ fn age_limit_expires_messages_but_not_values() {
 }
 
 #[test]
-fn copied_batch_keeps_age_but_expires_no_predecessor() {
+fn backdated_copy_does_not_expire_earlier_batches() {
     let store = on(&SimulatedDisk::default(), keep("#", Limits::default().age(Duration::from_secs(1))));
     let copied = |logged| LoggedBatch { stored_ms: 1, ..logged };
     let batches = [
@@ -157,7 +157,7 @@ fn clock_step_neither_causes_nor_prevents_expiry() {
 }
 
 #[test]
-fn long_downtime_counts_only_after_clock_probation() {
+fn long_downtime_expires_messages_only_once_clock_is_stable() {
     for (boot_day, later_day, left) in [(140, 140, 3), (140, 100, 4), (0, 100, 4)] {
         let disk = SimulatedDisk::default();
         stored_count_after(&monthly(&disk), 100, 0);

@@ -53,7 +53,7 @@ fn scan_lists_grown_streams_even_after_expiry() {
 }
 
 #[test]
-fn watermark_survives_restart_but_not_older_restore() {
+fn watermark_survives_restart_but_not_restore_of_older_backup() {
     let disk = SimulatedDisk::default();
     let store = on(&disk, everything());
     store.commit(&changes([batch(&stream(1, "a"), 1, 1, &["x"])]), 0).unwrap();
@@ -69,7 +69,7 @@ fn watermark_survives_restart_but_not_older_restore() {
 }
 
 #[test]
-fn scan_is_paged_unless_window_has_few_streams() {
+fn scan_is_paged_unless_few_streams_are_in_requested_range() {
     let store = on(&SimulatedDisk::default(), everything());
     let one = |number: u64| {
         let logged = batch(&stream(1, &format!("{number:04}")), 1, number, &["x"]);

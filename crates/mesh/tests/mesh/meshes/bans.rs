@@ -44,7 +44,7 @@ fn ban_closes_links_but_keeps_membership() {
 }
 
 #[test]
-fn banned_messages_are_forwarded_not_delivered() {
+fn messages_of_banned_member_are_forwarded_not_delivered() {
     // The banning node is the only path to the far end of the line.
     let mut world = World::line(4, false);
     world.run_for(3 * SECOND);
@@ -88,7 +88,7 @@ fn link_returns_after_ban_expiry_or_unban() {
 }
 
 #[test]
-fn ban_of_self_or_above_limit_fails() {
+fn banning_self_or_too_many_nodes_fails() {
     let mut world = five();
     world.with(0, |node, now| {
         assert_eq!(node.ban(now, node_id(0), MINUTE), Err(BanError::Oneself));

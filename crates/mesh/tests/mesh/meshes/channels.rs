@@ -89,7 +89,7 @@ fn leave(world: &mut World, index: usize) {
 }
 
 #[test]
-fn offline_channels_reach_the_first_neighbor() {
+fn many_channels_published_offline_reach_first_neighbor() {
     let mut world = settled(World::full(1, &Config::default()));
     world.add(&Config::default(), vec![0]);
     publish(&mut world, 0, 0..MANY, 8);
@@ -185,7 +185,7 @@ fn released_channel_restarts_in_new_epoch() {
 }
 
 #[test]
-fn missing_too_many_channels_is_reported_and_repaired() {
+fn member_missing_many_channels_is_warned_and_catches_up() {
     let mut world = settled(World::full(3, &limited(4, 64)));
     world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
     (0..2).for_each(|index| world.break_link(index, 2));
@@ -216,7 +216,7 @@ fn channel_errors_name_the_exceeded_limit() {
 }
 
 #[test]
-fn legacy_channel_limit_does_not_stall_publisher() {
+fn channel_limit_of_legacy_peer_does_not_stall_publisher() {
     let mut world = World::new(3, &Config::default());
     world.features = |index| if index == 2 { !Features::CUSTODY } else { Features::SUPPORTED };
     world.members[2].config = limited(256, 512);
@@ -309,7 +309,7 @@ fn channel_refused_by_legacy_peer_blocks_no_other() {
 }
 
 #[test]
-fn legacy_member_with_raised_limit_repairs_all() {
+fn legacy_member_with_raised_limit_recovers_all_channels() {
     let mut world = started(with_legacy_member(&Config::default(), 4000));
     world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
     (0..2).for_each(|index| world.break_link(index, 2));
@@ -321,7 +321,7 @@ fn legacy_member_with_raised_limit_repairs_all() {
 }
 
 #[test]
-fn count_latency_is_independent_of_channel_count() {
+fn counting_receivers_is_as_fast_with_many_channels() {
     let time = |channels| {
         let mut world = settled(World::full(2, &Config::default()));
         publish(&mut world, 0, 0..channels, 8);
@@ -343,7 +343,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn partitioned_member_repairs_all_over_slow_link() {
+    fn partitioned_member_recovers_all_channels_over_slow_link() {
         let mut world = settled(World::full(3, &Config::default()));
         world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
         (0..2).for_each(|index| world.break_link(index, 2));
@@ -361,7 +361,7 @@ mod full {
     }
 
     #[test]
-    fn three_publishers_have_ten_thousand_channels_each() {
+    fn three_publishers_can_use_ten_thousand_channels_each() {
         let mut world = settled(World::full(3, &Config::default()));
         let links = world.links_made();
         (0..3).for_each(|index| publish(&mut world, index, 0..MANY, 8));

@@ -24,7 +24,7 @@ fn crash_is_reported_promptly_without_false_positives() {
 }
 
 #[test]
-fn staggered_crash_detection_reaches_all_promptly() {
+fn crash_is_reported_promptly_despite_staggered_timeouts() {
     for apart in [SECOND / 10, SECOND / 4, SECOND / 2] {
         let mut world = grown(60, &Config::default());
         let links = u32::try_from(world.neighbors(7)).unwrap();
@@ -83,7 +83,7 @@ fn false_vouching_only_delays_failure_detection() {
 /// Two members lose their link permanently, and neither updates its record for a long time. Other nodes keep
 /// answering the probes, until the suspect is asked to refute the suspicion itself.
 #[test]
-fn repeatedly_vouched_member_refutes_doubt() {
+fn repeatedly_suspected_member_proves_itself_alive() {
     let mut world = grown(20, &Config::default());
     let other = (1..20).find(|other| world.linked(0, *other)).unwrap();
     world.cut.extend([(0, other), (other, 0)]);
@@ -96,7 +96,7 @@ fn repeatedly_vouched_member_refutes_doubt() {
 /// The member's process is paused just when it is asked to refute a failure report. The pause is slightly
 /// shorter than the link timeout.
 #[test]
-fn short_pause_during_doubt_is_not_a_failure() {
+fn short_pause_while_suspected_is_not_a_failure() {
     for count in [8, 20] {
         let mut world = grown(count, &Config::default());
         let other = (1..count).find(|other| world.linked(0, *other)).unwrap();
@@ -173,7 +173,7 @@ fn crash_with_all_neighbors_is_still_detected() {
 }
 
 #[test]
-fn undialable_members_do_not_fail_audits() {
+fn liveness_audit_does_not_fail_undialable_members() {
     let mut config = Config::default();
     config.audit_interval = 10 * SECOND;
     let mut world = World::new(40, &config);

@@ -28,7 +28,7 @@ fn leave(world: &mut World, nodes: &[usize]) {
 }
 
 #[test]
-fn transient_publishers_wait_for_a_custodian() {
+fn short_lived_publishers_wait_for_a_custodian() {
     for (count, role) in [(2, Role::Transient), (2, Role::Auto), (20, Role::Transient)] {
         let mut world = World::full(count, &Config::default());
         set_role(&mut world, 0..count, role);
@@ -44,7 +44,7 @@ fn transient_publishers_wait_for_a_custodian() {
 }
 
 #[test]
-fn commit_propagates_through_transient_nodes() {
+fn commit_propagates_through_non_custodians() {
     let legacy = |index| if index == 3 { !Features::CUSTODY } else { Features::SUPPORTED };
     for features in [|_| Features::SUPPORTED, legacy] {
         let mut world = World::line(4, false);
@@ -118,7 +118,7 @@ fn reached(world: &mut World, meanwhile: impl FnOnce(&mut World)) -> Option<(usi
 }
 
 #[test]
-fn uncommitted_message_counts_as_reaching_none() {
+fn uncommitted_message_counts_as_reaching_no_member() {
     let mut world = World::full(2, &Config::default());
     set_role(&mut world, 0..2, Role::Transient);
     world.run_for(3 * SECOND);
@@ -126,7 +126,7 @@ fn uncommitted_message_counts_as_reaching_none() {
 }
 
 #[test]
-fn reached_count_excludes_departed_member() {
+fn count_of_reached_members_excludes_departed_member() {
     let mut world = World::full(4, &Config::default());
     world.run_for(3 * SECOND);
     world.stop(3);
@@ -159,7 +159,7 @@ fn new_custodian_gets_messages_of_live_publisher() {
 }
 
 #[test]
-fn transient_node_commits_only_custody_channels() {
+fn non_custodian_commits_only_channels_in_its_custody() {
     for kept in ["c", "other"] {
         let mut world = World::full(2, &Config::default());
         set_role(&mut world, 1..2, Role::Transient);

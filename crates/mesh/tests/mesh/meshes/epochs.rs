@@ -89,7 +89,7 @@ fn restored_node_raises_epoch_and_keeps_messages() {
 }
 
 #[test]
-fn restored_node_leaving_immediately_delivers_value() {
+fn value_of_restored_node_survives_its_immediate_leave() {
     let mut world = mesh();
     leave(&mut world, 0);
     let node = copy(&mut world, 50, 1);
@@ -147,7 +147,7 @@ fn restored_node_with_only_inbound_links_rejoins() {
 }
 
 #[test]
-fn epoch_floor_does_not_mute_restored_legacy_node() {
+fn restored_legacy_node_can_publish_after_streams_expire() {
     let mut world = mesh();
     leave(&mut world, 0);
     world.run_for(STREAMS_EXPIRE);
@@ -186,7 +186,7 @@ fn clones_report_the_conflict_and_the_survivor_recovers() {
 }
 
 #[test]
-fn clones_that_start_together_settle() {
+fn clones_that_start_together_stop_raising_their_epochs() {
     let mut world = mesh();
     leave(&mut world, 0);
     let clones = [1, 2, 1, 2].map(|seed| copy(&mut world, 200, seed));

@@ -185,7 +185,7 @@ fn jump_to_max_sequence_blocks_no_other_stream() {
 
 /// A neighbor joins and leaves every broadcast tree (`Graft` and `Cut`) a hundred times per second.
 #[test]
-fn graft_and_cut_storm_stays_local_and_delays_nothing() {
+fn flood_of_tree_changes_stays_local_and_delays_nothing() {
     let mut world = World::full(8, &Config::default());
     world.run_for(20 * SECOND);
     let trees: Vec<Tree> =

@@ -86,7 +86,7 @@ fn fake_member(number: u32) -> Member {
 }
 
 #[test]
-fn sync_between_different_sample_levels_terminates() {
+fn member_sync_ends_between_tables_of_different_size() {
     let (big, mut small) = (Config::default(), Config::default());
     small.members_max = 128;
     let mut world = World::new(2, &big);
@@ -114,7 +114,7 @@ fn sync_between_different_sample_levels_terminates() {
 }
 
 #[test]
-fn forged_sample_level_does_not_shrink_table() {
+fn forged_sampling_rate_does_not_shrink_member_table() {
     let mut world = mass_join(30, |_| Features::SUPPORTED);
     world.run_for(30 * SECOND);
     let other = (1..30).find(|other| world.linked(0, *other)).expect("a neighbor");

@@ -99,7 +99,7 @@ fn evicted_messages_become_gaps_soon_after_healing() {
 /// The streams of departed publishers are soon omitted from digests, because each node expires them at a
 /// different time. Their messages must still cross a healed partition.
 #[test]
-fn departed_publisher_reaches_other_side_after_healing() {
+fn messages_of_departed_publisher_cross_healed_partition() {
     for (minutes, certified) in [(1, false), (3, false), (25, false), (3, true), (25, true)] {
         let mut world = World::new(12, &Config::default());
         world.certified = certified;
@@ -239,7 +239,7 @@ fn false_leave_reports_do_not_prevent_healing() {
 }
 
 #[test]
-fn partition_heals_with_half_legacy_nodes() {
+fn partition_heals_when_half_of_the_nodes_are_legacy() {
     let mut world = World::new(20, &Config::default());
     world.features = |index| if index % 2 == 0 { Features::SUPPORTED } else { Features::NONE };
     for index in 0..20 {

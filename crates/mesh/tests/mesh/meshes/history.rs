@@ -73,7 +73,7 @@ fn world(members: usize, config: &Config) -> World {
 }
 
 #[test]
-fn history_joins_live_stream_without_gap_or_duplicate() {
+fn history_continues_into_live_messages_seamlessly() {
     for members in [2, 5] {
         let mut world = world(members, &Config::default());
         let mut published = 0;
@@ -213,7 +213,7 @@ fn cursor_before_crash(world: &mut World) -> Cursor {
 }
 
 #[test]
-fn evicted_start_of_stream_not_in_cursor_is_a_gap() {
+fn evicted_messages_of_stream_unknown_to_cursor_are_a_gap() {
     for (member_for, leaves) in [(0, true), (300, true), (300, false), (0, false)] {
         let mut world = world(2, &small_retention());
         world.run_for(member_for * SECOND);
@@ -237,7 +237,7 @@ fn evicted_start_of_stream_not_in_cursor_is_a_gap() {
 
 /// A cursor with too many streams omits the oldest.
 #[test]
-fn unlisted_messages_older_than_cursor_count_as_read() {
+fn old_messages_of_streams_omitted_from_cursor_count_as_read() {
     let mut world = world(2, &Config::default());
     world.publish(0, "old");
     world.run_for(300 * SECOND);

@@ -294,7 +294,7 @@ fn epoch_updates_of_a_member_are_rate_limited() {
 /// A neighbor repeatedly sends doubts (requests to refute a failure report) about every member, at every
 /// incarnation.
 #[test]
-fn doubts_from_one_neighbor_are_rate_limited() {
+fn refutation_requests_from_one_neighbor_are_rate_limited() {
     let mut world = World::full(20, &Config::default());
     world.run_for(60 * SECOND);
     let link = (1..20).find(|other| world.linked(0, *other)).map(|other| world.link(0, other)).unwrap();
@@ -449,7 +449,7 @@ fn random_frames_do_not_disturb_honest_neighbors() {
 
 /// A neighbor announces messages that were never published, and then reports them as gone.
 #[test]
-fn false_gone_claim_does_not_suppress_later_messages() {
+fn falsely_reported_eviction_suppresses_no_later_message() {
     let mut world = World::full(4, &Config::default());
     world.run_for(10 * SECOND);
     world.publish(1, "before");

@@ -24,7 +24,7 @@ fn mesh(count: usize, config: &Config) -> World {
 }
 
 #[test]
-fn stream_above_limit_is_reported_to_its_channel() {
+fn exceeding_stream_limit_is_reported_on_that_channel() {
     let mut config = Config::default();
     (config.channels_per_origin_max, config.streams_max) = (1, 16);
     let mut world = mesh(1, &config);
@@ -144,7 +144,7 @@ fn fully_evicted_stream_after_cursor_is_a_gap() {
 }
 
 #[test]
-fn empty_history_from_transient_node_is_not_final() {
+fn empty_history_from_non_custodian_is_not_final() {
     for custodian_found in [false, true] {
         let mut world = mesh(1, &Config::default());
         world.add(&Config::default(), vec![0]);

@@ -173,7 +173,7 @@ mod full {
     use super::*;
 
     #[test]
-    fn sparse_subscription_halves_channel_traffic() {
+    fn channel_with_few_subscribers_needs_half_the_traffic() {
         let cost = |features: fn(usize) -> Features| {
             let mut world = mesh(100, features);
             publish(&mut world, 0..100);

@@ -81,7 +81,7 @@ fn parallel_dials_leave_one_link_despite_stalls() {
 }
 
 #[test]
-fn unanswered_link_delays_next_only_until_timeout() {
+fn unanswered_link_delays_next_link_only_until_timeout() {
     let config = Config::default();
     let mut world = World::new(2, &config);
     world.slow.insert(0, 3600 * SECOND);

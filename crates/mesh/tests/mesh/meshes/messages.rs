@@ -38,7 +38,7 @@ fn messages_arrive_once_in_order_and_are_committed() {
 }
 
 #[test]
-fn joiners_that_meet_first_get_no_old_messages() {
+fn joiners_that_link_to_each_other_get_no_old_messages() {
     let mut world = World::full(2, &Config::default());
     world.run_for(5 * SECOND);
     world.publish(0, "before you came");
@@ -116,7 +116,7 @@ fn expired_stream_is_history_with_sampled_tables() {
 }
 
 #[test]
-fn offline_messages_reach_the_first_neighbor() {
+fn messages_published_offline_reach_the_first_neighbor() {
     let mut world = World::new(3, &Config::default());
     world.start(0);
     world.run_for(3 * SECOND);
@@ -208,7 +208,7 @@ fn messages_lost_on_dead_link_arrive_once_in_order() {
 }
 
 #[test]
-fn lost_tail_is_repaired_by_the_digest() {
+fn digest_triggers_repair_of_lost_last_messages() {
     let mut world = World::line(3, false);
     world.run_until(10 * SECOND, "a line", |w| w.linked(0, 1) && w.linked(1, 2));
     world.run_for(2 * SECOND);
@@ -615,7 +615,7 @@ fn publish_right_after_join_floods_a_large_mesh() {
 /// A forwarder may deliver a message sooner than the origin's own link does. It still must not replace the
 /// origin as the tree parent.
 #[test]
-fn slow_link_to_origin_is_not_cut() {
+fn origin_stays_tree_parent_despite_slow_link() {
     let mut world = World::new(6, &Config::default());
     for pair in [(0, 5), (5, 0)] {
         world.distance.insert(pair, 150 * MILLISECOND);
@@ -652,7 +652,7 @@ mod full {
 
     /// In a large mesh, most members know an origin only from its messages.
     #[test]
-    fn unsampled_origin_is_delivered_after_an_idle_day() {
+    fn messages_of_unknown_member_arrive_after_an_idle_day() {
         let mut config = Config::default();
         config.members_max = 4;
         let mut world = World::full(12, &config);

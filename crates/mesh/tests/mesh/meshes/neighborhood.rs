@@ -182,7 +182,7 @@ fn undialable_node_gets_enough_outbound_links() {
 }
 
 #[test]
-fn above_high_limit_only_lacking_peers_are_accepted() {
+fn above_high_limit_only_peers_short_of_links_are_accepted() {
     let config = Config::default();
     let mut world = World::new(40, &config);
     // One node in four is dialable. These carry the links of all others.
@@ -268,7 +268,7 @@ fn survivors_regain_neighbors_after_half_crash() {
 /// Rule 2 of docs/protocol.md section 3.4: below ten members, no node prunes, swaps, rotates, shuffles or
 /// distinguishes far from near links. The high limit still applies.
 #[test]
-fn small_preset_mesh_only_enforces_degree_limits() {
+fn small_mesh_with_preset_only_enforces_degree_limits() {
     let config = Config::peer_channel();
     for count in 4..=9 {
         let mut world = World::full(count, &config);

@@ -142,7 +142,7 @@ fn eight_origins_pace_themselves_to_slowest_member() {
 }
 
 #[test]
-fn straggler_stalls_origin_briefly_and_alone_has_gaps() {
+fn straggler_gets_gaps_and_stalls_origin_only_briefly() {
     let (mut world, far) = settled(60, &small());
     world.throttle(far, 1 << 10);
     let took = publish_all(&mut world, SIZE, 384);
@@ -202,7 +202,7 @@ fn five(config: &Config) -> World {
 }
 
 #[test]
-fn frozen_neighbor_does_not_block_within_retention() {
+fn frozen_neighbor_blocks_nothing_until_retention_is_full() {
     let mut config = small();
     config.retention_bytes = 8 << 20;
     let usual = publish_all(&mut five(&config), SIZE, 850);

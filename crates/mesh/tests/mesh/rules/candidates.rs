@@ -89,7 +89,7 @@ fn dial_backoff_doubles_up_to_a_minute() {
 
 /// Section 3.8, rule 4.
 #[test]
-fn shuffle_lists_self_two_neighbors_three_candidates() {
+fn shuffle_lists_self_two_neighbors_and_three_candidates() {
     let mut stage = linked(&no_audits(), 2, |_| ());
     // Four dialed neighbors, six candidates from a shuffle, and six members not known to be dialable.
     stage.answers.extend((20..24).map(|n| (n, DialResponse::Welcome)));
@@ -157,7 +157,7 @@ fn shuffle_interval_grows_from_ten_to_thirty_seconds() {
 
 /// Section 3.8, rule 5.
 #[test]
-fn shuffle_forwarder_keeps_two_entries_last_hop_all() {
+fn shuffle_forwarders_keep_two_entries_and_last_hop_keeps_all() {
     // Remaining hops, number of links, and the expected number of new candidates.
     for (hops_left, links, taken) in [(3, 4, 2), (1, 4, 2), (0, 4, 6), (3, 1, 6)] {
         let mut stage = linked(&no_audits(), links, |_| ());
@@ -284,7 +284,7 @@ fn losing_last_neighbor_resets_resolver_backoff() {
 /// Section 3.9: the node may lose neighbors just after it has scheduled its next resolver query with the long
 /// interval.
 #[test]
-fn below_low_limit_node_resolves_within_a_minute() {
+fn node_below_low_limit_queries_resolvers_within_a_minute() {
     let mut stage = Stage::new(&no_audits());
     stage.connect_near(1..=6);
     stage.report_alive(1, 101..134);

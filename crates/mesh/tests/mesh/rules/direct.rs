@@ -151,7 +151,7 @@ fn direct_message_is_sent_at_most_three_times() {
 }
 
 #[test]
-fn expired_messages_do_not_free_the_window() {
+fn timed_out_direct_messages_do_not_free_the_send_window() {
     let (mut stage, ..) = with_message_in_flight();
     let large = Bytes::from(vec![1; 32 * 1024]);
     for _ in 0..10 {

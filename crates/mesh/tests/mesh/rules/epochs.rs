@@ -24,7 +24,7 @@ fn raises(stage: &Stage) -> usize {
 }
 
 #[test]
-fn unsigned_claim_counts_only_at_startup_below_cap() {
+fn unsigned_epoch_claim_counts_only_if_early_and_plausible() {
     for (uptime, epoch, expected) in [(0, 5, 1), (31, 5, 0), (0, (1 << 48) + 1, 0), (0, SEQUENCE_MAX, 0)] {
         let mut stage = linked();
         stage.run_for(uptime * SECOND);
@@ -34,7 +34,7 @@ fn unsigned_claim_counts_only_at_startup_below_cap() {
 }
 
 #[test]
-fn repeated_unsigned_claims_are_limited() {
+fn repeated_unsigned_epoch_claims_are_limited() {
     let mut stage = linked();
     for round in 1..10 {
         stage.control(stage.link(1), claim(ME, 10 * round));
@@ -63,7 +63,7 @@ fn forged_epoch_notice_has_no_effect() {
 }
 
 #[test]
-fn notices_are_forwarded_once_and_limited_per_link() {
+fn epoch_notices_are_forwarded_once_and_limited_per_link() {
     let mut stage = linked();
     stage.log.clear();
     for n in 0..1000 {

@@ -16,7 +16,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Section 3.10: if another node answers the probe for a suspect, the node probes again after 12 s and after
 /// 5 min. After three such answers, the suspect must refute the suspicion itself.
 #[test]
-fn vouched_suspect_is_reprobed_twice_then_doubted() {
+fn suspect_is_reprobed_twice_then_must_answer_itself() {
     let mut stage = linked(&no_audits(), 8, |_| ());
     stage.run_for(MINUTE);
     let lost = stage.now;
@@ -144,7 +144,7 @@ fn audit_dials_random_member_and_closes_the_link() {
 /// Section 3.10: if a member does not answer the dial of a liveness audit, the node probes it once through
 /// its neighbors.
 #[test]
-fn unreachable_audited_member_fails_unless_vouched() {
+fn unreachable_member_fails_audit_unless_a_peer_vouches() {
     for vouch in [true, false] {
         let mut stage = auditing(&Config::default(), |_| ());
         stage.answers.clear();
@@ -190,7 +190,7 @@ fn with_former_neighbors(neighbors: u16, others: u16, status: MemberStatus) -> S
 /// Section 3.11: the node redials a past member that is not listed as alive. The backoff grows from 20 s to
 /// an hour, and the node gives up after nineteen consecutive failures.
 #[test]
-fn reservoir_entry_is_dialed_with_limited_retries() {
+fn failed_member_is_redialed_with_limited_retries() {
     let mut stage = with_former_neighbors(2, 1, MemberStatus::Failed);
     stage.run_for(20 * 60 * MINUTE);
     let dials = stage.dials_of(20);
@@ -206,7 +206,7 @@ fn reservoir_entry_is_dialed_with_limited_retries() {
 /// Section 3.11: the node dials a past member from its reservoir as a far neighbor, and sets `healing` in
 /// `Connect`.
 #[test]
-fn reservoir_entry_reconnects_as_far_healing_link() {
+fn failed_member_is_redialed_as_far_healing_link() {
     let mut stage = with_former_neighbors(8, 1, MemberStatus::Failed);
     stage.answers.insert(20, DialResponse::Welcome);
     stage.run_for(2 * MINUTE);
@@ -239,7 +239,7 @@ fn member_reported_left_by_others_is_still_dialed() {
 /// Section 3.11: while the node suspects a partition or has no neighbor, failed dials remove no past member
 /// from its reservoir.
 #[test]
-fn offline_node_dials_reservoir_without_limit() {
+fn offline_node_redials_past_members_without_limit() {
     let mut stage = with_former_neighbors(8, 1, MemberStatus::Failed);
     for n in 1..=8 {
         stage.peer_disconnects(n, DisconnectReason::LeavingMesh);
@@ -255,7 +255,7 @@ fn offline_node_dials_reservoir_without_limit() {
 /// Section 3.11: for half an hour, the node dials one past member from its reservoir every 2 s. The backoff
 /// per member is at most 20 s, and no member is removed.
 #[test]
-fn suspected_partition_speeds_up_reservoir_dials() {
+fn suspected_partition_speeds_up_dials_of_past_members() {
     let mut stage = with_former_neighbors(8, 8, MemberStatus::Failed);
     stage.vouch = false;
     stage.run_for(10 * MINUTE);

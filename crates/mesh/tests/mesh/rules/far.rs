@@ -279,7 +279,7 @@ fn successful_trial_replaces_slowest_spare_link() {
 
 /// Section 3.7, rules 1 and 5: cases in which the node does not dial a nearer candidate as a trial link.
 #[test]
-fn no_trial_without_gain_or_replaceable_link() {
+fn trial_needs_a_faster_candidate_and_a_replaceable_link() {
     let check = |what: &str, links: u16, change: &dyn Fn(&mut Stage), ms: i32| {
         let mut stage = trial(links, change);
         advertise(&mut stage, 50, ms);

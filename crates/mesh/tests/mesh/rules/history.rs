@@ -181,7 +181,7 @@ fn lying_neighbor_cannot_alter_or_stall_history() {
 /// The next cursor is newer than these messages, so no neighbor would offer them again. The node must report
 /// them as a gap now.
 #[test]
-fn listed_but_unsent_range_after_cursor_is_a_gap() {
+fn messages_offered_after_cursor_but_never_sent_are_a_gap() {
     let mut stage = stage();
     let cursor = Cursor { channel: channel(), since_ms: 0, positions: [].into() };
     let nonce = stage.node.history(stage.now, &channel(), History::From(cursor), 8 << 20);
@@ -237,7 +237,7 @@ fn from_a_busy_neighbor(bytes: usize) -> usize {
 }
 
 #[test]
-fn history_timeout_extends_while_above_minimum_rate() {
+fn history_timeout_is_extended_while_data_arrives_fast_enough() {
     assert_eq!(from_a_busy_neighbor(20_000), 300, "75 s at 80 kB/s");
     let trickled = from_a_busy_neighbor(10);
     assert!((115..125).contains(&trickled), "{trickled}: those of 30 s");
@@ -259,7 +259,7 @@ fn lists(stage: &mut Stage, neighbor: u16, nonce: u64, ranges: Vec<StreamRange>)
 }
 
 #[test]
-fn late_list_is_used_for_cursor_and_latest_history() {
+fn late_history_offer_is_used_for_cursor_and_latest_values() {
     for wanted in [from_the_start(), History::Latest] {
         let mut stage = stage();
         let nonce = begin(&mut stage, wanted.clone());
@@ -293,7 +293,7 @@ fn unanswered_history_does_not_advance_cursor_time() {
 }
 
 #[test]
-fn cursor_history_waits_for_its_only_busy_source() {
+fn history_after_cursor_waits_if_its_only_source_is_busy() {
     let mut stage = Stage::without_audits(Config::default());
     stage.connect_near([1]);
     stage.run_for(10 * SECOND);
@@ -311,7 +311,7 @@ fn cursor_history_waits_for_its_only_busy_source() {
 }
 
 #[test]
-fn missing_value_is_a_gap_unless_its_source_retracts() {
+fn offered_value_is_a_gap_unless_its_source_retracts_it() {
     for (refuses, gaps) in [(1, 1), (2, 0)] {
         let mut stage = stage();
         let nonce = begin(&mut stage, History::Latest);
@@ -365,7 +365,7 @@ fn concurrent_histories_send_one_request_each() {
 }
 
 #[test]
-fn values_are_pulled_early_and_from_replacement_source() {
+fn value_is_pulled_again_from_new_source_after_link_loss() {
     let mut stage = stage();
     let nonce = begin(&mut stage, History::Latest);
     lists(&mut stage, 1, nonce, vec![range(60, 1, 1)]);

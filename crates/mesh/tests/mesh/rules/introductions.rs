@@ -139,8 +139,8 @@ fn replies_are_routed_back_with_per_neighbor_limit() {
     assert_eq!(answered(&mut stage), [], "too late");
 }
 
-/// Hole punching must not amplify traffic: the host at a spoofed address receives fewer bytes than the
-/// attacker sent.
+/// Hole punching must not amplify traffic: it costs the host at a spoofed address less than it costs the
+/// attacker.
 #[test]
 fn target_punches_holes_only_for_known_members() {
     let mut stage = stage();

@@ -36,7 +36,7 @@ fn gone(stage: &Stage) -> Vec<u16> {
 /// Rule 5: the preset has a low limit of 2, a target of 3 and a high limit of 7. In a mesh of nine, a node
 /// accepts at most seven links, even from peers that set `lacking`.
 #[test]
-fn peer_channel_preset_accepts_seven_neighbors() {
+fn peer_channel_preset_accepts_at_most_seven_neighbors() {
     let mut stage = Stage::without_audits(Config::peer_channel());
     for n in 1..=8 {
         stage.peer_connects(n, |connect| connect.lacking = n % 2 == 0);
@@ -48,7 +48,7 @@ fn peer_channel_preset_accepts_seven_neighbors() {
 /// Rule 3: at most 16 dials run in parallel. A dial that is unanswered for 2 s no longer counts as pending,
 /// so the node starts another.
 #[test]
-fn hanging_dials_are_supplemented_up_to_sixteen() {
+fn hanging_dials_trigger_more_dials_up_to_sixteen() {
     let mut stage = Stage::without_audits(Config::default());
     stage.answers.extend((20..60).map(|n| (n, DialResponse::Hang)));
     stage.resolve(20..60);
@@ -223,7 +223,7 @@ fn only_replaceable_links_are_pruned_below_high_limit() {
 /// Rule 8 (c): the peer must have more links than its target, or it would dial a replacement. Above the
 /// node's high limit, it is enough that the peer exceeds its low limit.
 #[test]
-fn prune_requires_peer_surplus_or_spare_above_high() {
+fn link_is_pruned_only_if_the_peer_can_spare_it() {
     for (links, balance, left) in [
         (10, PLENTY, 8),
         (10, SPARE_ONLY, 10),
@@ -243,7 +243,7 @@ fn prune_requires_peer_surplus_or_spare_above_high() {
 
 /// Rule 8 (c): just before pruning a link, the node pings the peer to ask how many links it can spare.
 #[test]
-fn prune_uses_fresh_balance_not_cached_one() {
+fn prune_asks_peer_again_whether_it_can_spare_the_link() {
     let mut stage = linked_as(10, |mut stage| {
         stage.balance.extend((1..=10).map(|n| (n, PLENTY)));
         stage
@@ -258,7 +258,7 @@ fn prune_uses_fresh_balance_not_cached_one() {
 /// Rule 8: above its high limit, the node keeps asking a peer that reported no spare link. After eight
 /// replies it asks only once a minute.
 #[test]
-fn peer_without_spare_is_requeried_above_high_limit() {
+fn peer_without_spare_link_is_asked_again_above_high_limit() {
     let mut stage = linked(14);
     stage.run_for(600 * SECOND);
     assert_eq!(stage.drops(), []);
@@ -319,7 +319,7 @@ fn near_link_is_pruned_before_slower_far_link() {
 /// Rule 9: the node prunes a peer that has reported a spare link before a peer that it would have to ask
 /// again.
 #[test]
-fn peer_with_known_spare_is_pruned_before_slower_peer() {
+fn peer_with_known_spare_link_is_pruned_before_slower_peer() {
     // Each peer is asked again after 5 s, so try every phase of that interval.
     for seconds in 60..70 {
         let mut stage = linked_as(13, |mut stage| {
@@ -444,7 +444,7 @@ fn healing_links_are_rate_limited_per_member() {
 
 /// Rule 10: the backoff after a prune or a disconnect.
 #[test]
-fn redial_after_prune_is_sooner_below_low_limit() {
+fn node_below_low_limit_redials_pruned_peer_sooner() {
     let drops = |stage: &mut Stage| {
         // The ninth link exceeds the target and is pruned.
         stage.balance.insert(20, PLENTY);
@@ -480,7 +480,7 @@ fn redial_after_prune_is_sooner_below_low_limit() {
 
 /// Rule 10: the backoff after a refusal as busy.
 #[test]
-fn redial_after_busy_is_sooner_below_low_limit() {
+fn node_below_low_limit_redials_busy_peer_sooner() {
     for (links, earliest, latest) in [(6, 60, 140), (5, 10, 12)] {
         let mut stage = linked(links);
         stage.run_for(10 * SECOND);

@@ -41,7 +41,7 @@ fn dialed(stage: &mut Stage) -> BTreeSet<u16> {
 
 /// Section 3.11: a member record may list more than four addresses, but the node dials only four of them.
 #[test]
-fn reservoir_dial_uses_at_most_four_addresses() {
+fn dial_of_past_member_uses_at_most_four_addresses() {
     let mut stage = Stage::new(&no_audits());
     stage.connect_near([1]);
     stage.report_alive(1, 101..140);
@@ -66,7 +66,7 @@ fn reservoir_dial_uses_at_most_four_addresses() {
 /// Section 3.11: in a large mesh, a node redials only the past members within its sampled member table. Other
 /// nodes dial the rest.
 #[test]
-fn only_sampled_entries_are_dialed_unless_offline() {
+fn online_node_redials_only_members_in_its_sample() {
     let mut config = no_audits();
     config.members_max = 16;
     let mut stage = Stage::new(&config);
@@ -113,7 +113,7 @@ fn suspected_partition_queries_resolvers_immediately() {
 
 /// Section 3.11: more links for partition healing would displace neighbors.
 #[test]
-fn reservoir_dials_stop_four_links_above_limit() {
+fn healing_dials_stop_at_four_links_above_the_limit() {
     for (above, dials) in [(3, true), (4, false)] {
         let mut stage = full();
         stage.dialable_peers.extend(20..30);

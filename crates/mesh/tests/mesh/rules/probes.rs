@@ -173,7 +173,7 @@ fn probe_count(stage: &Stage) -> usize {
 
 /// Section 3.10, audit: a refusal proves that the member is alive.
 #[test]
-fn audit_probes_only_if_unreachable_or_wrong_node() {
+fn audit_probes_only_if_dial_finds_no_node_or_the_wrong_one() {
     let refused = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: None };
     let cases = [
         (DialFailure::Unreachable(String::new()), 1),
@@ -189,7 +189,7 @@ fn audit_probes_only_if_unreachable_or_wrong_node() {
 /// Section 3.10, audit: one positive answer is enough, because any node that loses its link to the member
 /// sends its own probes.
 #[test]
-fn vouched_audit_probe_is_not_repeated() {
+fn answered_audit_probe_is_not_repeated() {
     let mut stage = audited(&DialFailure::Unreachable(String::new()));
     assert_eq!(stage.node.stats().suspects_vouched, 1);
     stage.run_for(20 * SECOND);

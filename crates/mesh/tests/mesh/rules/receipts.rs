@@ -136,7 +136,7 @@ fn early_roll_call_waits_for_its_messages() {
 /// A neighbor that opted out of the channel counts as reached once this node has the message, because this
 /// node retains the stream for it.
 #[test]
-fn unsubscribed_neighbor_counts_once_message_is_here() {
+fn unsubscribed_neighbor_counts_once_this_node_has_message() {
     let mut stage = stage(2);
     let link = stage.link(2);
     stage.control(link, ControlFrame::Unwanted(vec![stream()]));
@@ -150,7 +150,7 @@ fn unsubscribed_neighbor_counts_once_message_is_here() {
 
 /// A node's position advances past gaps, so the position alone does not prove that the node has the messages.
 #[test]
-fn gap_advances_position_but_is_not_counted() {
+fn node_with_a_gap_is_not_counted_as_a_receiver() {
     let mut stage = stage(1);
     push(&mut stage, 1, 3);
     stage.run_for(40 * SECOND);

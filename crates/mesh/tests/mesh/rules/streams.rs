@@ -14,8 +14,7 @@ use peerchannel_wire::{
 
 use crate::stage::{Action, SECOND, Stage, id};
 
-/// Has neighbors advertise five messages of a stream but serve none of them. Returns the number of gaps that
-/// the node reports.
+/// Has neighbors advertise five messages but serve none. Returns the number of reported gaps.
 fn gaps_for_evicted_stream(members_max: usize, origin: u16, epoch: u64) -> usize {
     let mut config = Config::default();
     config.members_max = members_max;
@@ -60,8 +59,7 @@ fn evicted_stream_is_a_gap_unless_it_predates_join() {
     );
 }
 
-/// Returns a node that joined a second ago. Its neighbors 1 and 2 are custodians, and have sent it an empty
-/// baseline.
+/// Returns a node that joined a second ago and got an empty baseline from custodians 1 and 2.
 fn newcomer(config: &Config) -> Stage {
     let mut stage = Stage::with(config, 1, |me| me.wall_ms = 10_000_000);
     stage.connect_near([1, 2]);
@@ -80,7 +78,7 @@ fn newcomer(config: &Config) -> Stage {
 /// A timeline gives the ages of a stream's messages, and so shows which ones predate the join. The answer to
 /// a pull travels on a data lane, so it could overtake the timeline.
 #[test]
-fn possible_history_is_not_pulled_before_its_timeline() {
+fn joiner_does_not_pull_messages_until_it_knows_their_age() {
     for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
         let mut config = Config::default();
         config.members_max = members_max;
@@ -109,8 +107,7 @@ fn possible_history_is_not_pulled_before_its_timeline() {
     }
 }
 
-/// The first neighbor may have been disconnected before the publisher's last messages, so its timeline (the
-/// ages of the messages) may be incomplete.
+/// The first neighbor may have missed the publisher's last messages, and so not know their ages.
 #[test]
 fn later_timeline_extends_history_of_ended_stream() {
     for digest_comes_first in [false, true] {
@@ -179,7 +176,7 @@ fn pulling_an_undated_stream() -> (Stage, StreamRange) {
 }
 
 #[test]
-fn old_batch_is_delivered_only_if_timeline_says_new() {
+fn old_batch_is_delivered_only_if_timeline_dates_it_after_join() {
     for (age, expected) in [(600 * SECOND, 0), (SECOND, 1)] {
         let (mut stage, range) = pulling_an_undated_stream();
         stage.peer_floods(1, 1, 1);
@@ -280,7 +277,7 @@ fn new_message_from_slow_clock_is_still_delivered() {
 }
 
 #[test]
-fn no_timeline_is_served_for_presumed_history() {
+fn node_serves_no_timeline_for_stream_of_unknown_age() {
     let (mut stage, range) = pulling_an_undated_stream();
     stage.control(stage.link(1), ControlFrame::Gone(vec![range.clone()]));
     stage.run_for(10 * SECOND);
@@ -434,10 +431,9 @@ fn pulled_through(stage: &Stage, neighbor: u16, last: u64) -> bool {
     })
 }
 
-/// The missing messages are already in the tree parent's send queue, so they would arrive twice if the node
-/// pulled them.
+/// The missing messages are already in the tree parent's queue, so a pull would duplicate them.
 #[test]
-fn long_tail_is_not_pulled_while_stream_flows() {
+fn backlog_is_not_pulled_while_parent_keeps_sending() {
     for (ahead, bytes, at_once) in
         [(17, 1024, false), (16, 1024, true), (3, 65_536, false), (2, 65_536, true)]
     {
@@ -467,8 +463,7 @@ fn messages_announced_by_parent_are_pulled_promptly() {
     assert_eq!(pulls(&stage), 1);
 }
 
-/// If duplicates counted as progress, a tree parent could withhold new messages forever by resending old
-/// ones.
+/// If duplicates counted, a tree parent could withhold new messages forever by resending old ones.
 #[test]
 fn duplicates_do_not_count_as_stream_progress() {
     let mut stage = child_node();
@@ -569,7 +564,7 @@ fn deferred_pulls_are_all_served_after_queue_drains() {
 /// When messages queue behind a burst, the node waits longer before pulling them. A message that is missing
 /// between two received ones cannot be in the queue, so the node pulls it without that delay.
 #[test]
-fn hole_is_pulled_promptly_despite_long_pull_delay() {
+fn skipped_message_is_pulled_despite_long_pull_delay() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::new(&config);

@@ -101,7 +101,7 @@ fn waiting() -> Stage {
 }
 
 #[test]
-fn silent_forwarder_stripes_are_pulled_from_publisher() {
+fn stripes_of_silent_forwarder_are_pulled_from_publisher() {
     let mut stage = waiting();
     stage.run_for(SECOND * 19 / 10);
     assert_eq!(pulled(&stage), []);
@@ -142,7 +142,7 @@ fn congested_forwarder_announces_every_stripe() {
 }
 
 #[test]
-fn lost_tail_is_pulled_from_publisher_even_as_parent() {
+fn lost_last_stripes_are_pulled_even_if_publisher_is_parent() {
     let mut stage = member();
     // A repair makes its source the parent.
     stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![range(2, 2)]));
@@ -157,7 +157,7 @@ fn lost_tail_is_pulled_from_publisher_even_as_parent() {
 }
 
 #[test]
-fn batches_overtaken_by_first_notice_are_not_pulled() {
+fn batches_overtaken_by_first_stripe_notice_are_not_pulled() {
     let mut stage = member();
     notice(&mut stage, PUBLISHER, 6, id(2));
     arrives(&mut stage, 2, 6);

@@ -170,7 +170,7 @@ fn shared_tree_forwards_in_both_directions() {
 }
 
 #[test]
-fn duplicate_cuts_its_link_from_the_tree() {
+fn duplicate_message_removes_its_link_from_the_tree() {
     let mut stage = stage(4);
     send_probe(&mut stage, 1, probe(1, 5000, 7));
     push(&mut stage, 1, 1, Route::OwnTree);
@@ -261,7 +261,7 @@ fn lower_root_id_wins_and_is_advertised() {
 /// A shared tree carries few messages, so the node leaves the old parent immediately instead of waiting for a
 /// duplicate.
 #[test]
-fn shared_tree_cuts_old_parent_on_switch() {
+fn parent_switch_on_shared_tree_leaves_old_parent_at_once() {
     let mut stage = stage(3);
     send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.log.clear();
@@ -442,7 +442,7 @@ fn announcer_of_missed_message_becomes_parent() {
 
 /// A tree parent that skips a few messages but keeps pushing later ones is still faster than any replacement.
 #[test]
-fn parent_is_kept_if_it_continues_past_a_hole() {
+fn parent_is_kept_if_it_continues_after_skipping_messages() {
     let mut stage = stage(4);
     stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
     send_probe(&mut stage, 4, probe(1, 5000, 7));
@@ -465,7 +465,7 @@ fn parent_is_kept_if_it_continues_past_a_hole() {
 
 /// If the node kept such a parent, the parent could omit messages forever.
 #[test]
-fn parent_with_many_holes_is_replaced() {
+fn parent_that_skips_many_messages_is_replaced() {
     let mut stage = stage(4);
     stage.run_for(6 * SECOND); // no baseline arrives, so it is empty
     send_probe(&mut stage, 4, probe(1, 5000, 7));
@@ -485,7 +485,7 @@ fn parent_with_many_holes_is_replaced() {
 }
 
 #[test]
-fn new_child_gets_recent_messages_once_if_small() {
+fn new_child_is_sent_recent_messages_if_they_are_small() {
     for (batches, sent_after) in [(4, vec![3; 4]), (5, vec![])] {
         let mut stage = stage(4);
         send_probe(&mut stage, 1, probe(1, 5000, 7));
@@ -506,7 +506,7 @@ fn new_child_gets_recent_messages_once_if_small() {
 
 /// In a fully connected mesh every member forwards to a new neighbor, which needs only one copy.
 #[test]
-fn new_neighbor_gets_copies_until_cut_or_timeout() {
+fn new_neighbor_gets_pushes_until_it_opts_out_or_times_out() {
     let mut stage = stage(4);
     let from_neighbor = |stage: &mut Stage, sequence| {
         let link = stage.link(1);
@@ -561,7 +561,7 @@ fn tree_frames_are_not_sent_on_legacy_links() {
 
 /// Section 4.12: a neighbor's `Unwanted` frame suppresses only unkeyed messages on the origin's own tree.
 #[test]
-fn shared_tree_and_keyed_messages_ignore_unwanted() {
+fn opt_out_does_not_suppress_shared_tree_or_keyed_messages() {
     let mut stage = stage(2);
     send_probe(&mut stage, 1, probe(1, 5000, 7));
     let link = stage.link(2);

@@ -43,7 +43,7 @@ fn take_publish_ready(stage: &mut Stage) -> bool {
 
 /// Background channels may fill half of the publish window. Other channels may fill all of it.
 #[test]
-fn background_channel_uses_half_of_the_window() {
+fn background_channel_uses_half_of_the_publish_window() {
     let config = Config::default();
     let window = (config.publish_window_bytes / SIZE) as u64;
     let mut stage = Stage::new(&config);

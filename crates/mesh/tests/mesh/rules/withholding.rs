@@ -119,7 +119,7 @@ fn fabricated_announcement_does_not_trigger_fallback() {
 }
 
 #[test]
-fn fallback_tests_unproven_neighbor_with_a_pull() {
+fn unproven_neighbor_is_tested_with_a_pull_after_withholding() {
     let asked = |stage: &Stage| stage.sent(4, |frame| matches!(frame, ControlFrame::Pull(_))).len();
     let mut usual = after_pull(true);
     announce(&mut usual, 4, 3);
@@ -153,7 +153,7 @@ fn neighbor_that_ignores_test_pulls_is_dropped() {
 /// Section 4.5: if only one neighbor delivers messages, it may be the only honest one, so the node tests the
 /// others with pulls.
 #[test]
-fn node_with_few_sources_tests_other_neighbors() {
+fn node_with_few_delivering_neighbors_tests_the_others() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
