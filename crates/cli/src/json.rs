@@ -151,7 +151,7 @@ pub(crate) enum Line {
         #[serde(flatten)]
         body: Body,
     },
-    /// A range of messages that will never be delivered.
+    /// A range of messages that the node has given up on.
     Gap {
         channel: String,
         from: String,

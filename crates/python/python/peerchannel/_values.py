@@ -20,7 +20,7 @@ class _Described:
 
 @dataclass(frozen=True, kw_only=True)
 class Gap(_Described):
-    """The messages `first` to `last` of one publisher will never arrive."""
+    """The node has given up on the messages `first` to `last` of one publisher."""
 
     channel: str
     sender: str

@@ -2179,7 +2179,8 @@ pub struct ReplayScanEnd {
     /// Every selected stream was listed.
     #[prost(bool, tag = "4")]
     pub exhaustive: bool,
-    /// Streams that grew after the watermark of the request have been removed from the log.
+    /// Streams that grew after the watermark of the request have been removed from the log, or
+    /// corruption destroyed unidentified records in the scanned part.
     #[prost(bool, tag = "5")]
     pub truncated: bool,
     /// Set if more pages follow: the time from which those pages list streams.
