@@ -1,10 +1,10 @@
 //! UDP hole punching between two members that cannot dial each other.
 //!
-//! A member behind NAT has only outbound links, and its neighbors see its public address. The caller sends
-//! an introduction request across the mesh. The request carries the caller's address as its neighbor sees
-//! it, and the reply carries the target's. The caller then dials while the target sends a packet the other
-//! way, which opens its NAT mapping (after Ford, Srisuresh and Kegel, USENIX 2005; docs/protocol.md
-//! section 5.11).
+//! A member behind NAT has only outbound links, and its neighbors see its public address. The member that
+//! wants a link (the *caller*) floods an introduction request for the other member (the *target*). The
+//! request carries the caller's public address, and the reply carries the target's. The caller then dials the
+//! target. Meanwhile the target sends a packet to the caller, which opens the target's NAT mapping (after
+//! Ford, Srisuresh and Kegel, USENIX 2005; docs/protocol.md section 5.11).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,38 +25,39 @@ const LIFETIME: Duration = Duration::from_secs(10);
 /// Retry interval for introduction requests. The target may have lost its links briefly.
 const REQUEST_RETRY: Duration = Duration::from_secs(3);
 
-/// Maximum number of open requests. At the limit, the oldest is evicted and its reply cannot be routed back.
+/// Maximum number of introduction requests that this node tracks. At the limit it evicts the oldest request,
+/// and can no longer route replies to that request.
 const OPEN_MAX: usize = 1024;
 
-/// Maximum number of introduction requests that this node forwards per neighbor within [`WINDOW`]. Each
-/// request is flooded to the whole mesh. Requests that the neighbor originates and requests that it only
-/// forwards have separate limits, so that neither kind can starve the other.
+/// Maximum number of introduction requests that a neighbor may originate within [`WINDOW`]. Each request is
+/// flooded to the whole mesh. Requests that the neighbor only forwards have a separate limit, so that neither
+/// kind can starve the other.
 const OWN_REQUESTS_MAX: usize = 64;
 const FORWARDED_REQUESTS_MAX: usize = 256;
 
-/// Number of random neighbors to which a request is forwarded. That is enough to reach every member, and
-/// keeps the traffic amplification below a factor of eight.
+/// Number of random neighbors to which this node forwards an introduction request. This fanout is enough to
+/// reach every member, and keeps the traffic amplification below a factor of eight.
 const FORWARD_FANOUT: usize = 7;
 
-/// Maximum number of observed addresses stored per caller. One is not enough, because the first may belong to
-/// a private network.
+/// Maximum number of the caller's observed addresses that are stored per introduction request. One is not
+/// enough, because the first may belong to a private network.
 const SEEN_MAX: usize = 3;
 
-/// Maximum number of distinct replies per request, in total and per neighbor, so that one neighbor cannot
-/// crowd out the others.
+/// Maximum number of distinct replies to one introduction request. Each neighbor also has a lower limit, so
+/// that it cannot crowd out the replies of the others.
 const ANSWERS_MAX: usize = 6;
 const ANSWERS_PER_NEIGHBOR_MAX: usize = 2;
 
 /// Maximum number of hole-punching packets sent within [`WINDOW`], one small packet per caller.
 const HOLE_PUNCHES_MAX: usize = 1024;
 
-/// Maximum number of callers dialed within [`WINDOW`], and the minimum interval between dials to one caller.
+/// Maximum number of dials within [`WINDOW`] that this node makes in response to introduction requests.
 const DIALED_MAX: usize = 32;
 const REDIAL_INTERVAL: Duration = Duration::from_secs(10);
 
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// The open introduction requests, and the rate limits on acting on them.
+/// The introduction requests in flight, and the rate limits on the hole punches and dials that they trigger.
 #[derive(Debug, Default)]
 pub(crate) struct Introductions {
     // Invariant: at most `OPEN_MAX` entries. Keyed by nonce and target.
@@ -74,10 +75,9 @@ struct Request {
     since: Time,
     /// The link to which replies are forwarded, or `None` for this node's own request.
     from: Option<LinkId>,
-    /// The reported addresses of the caller.
+    /// The addresses at which the caller's neighbors see the caller.
     seen: Vec<Option<SocketAddr>>,
-    /// The replies so far. Each has the link on which it arrived, and the address that it reported for the
-    /// target.
+    /// The replies so far, each as the link on which it arrived and the target's address that it reported.
     answers: Vec<(LinkId, SocketAddr)>,
 }
 
@@ -144,8 +144,8 @@ const fn supports_introductions(link: &Link) -> bool {
 }
 
 impl Direct {
-    /// Asks the neighbors to introduce this node to `to`, which then punches a hole or dials this node.
-    /// Returns `false` if no neighbor supports introductions.
+    /// Asks the neighbors to introduce this node to the member `to`. That member then punches a hole or dials
+    /// this node. Returns `false` if no neighbor supports introductions.
     pub(super) fn request_introduction(&mut self, env: &mut Env<'_>, now: Time, to: NodeId) -> bool {
         if self.introductions.awaits(to, now) {
             return true;
@@ -244,7 +244,7 @@ impl Direct {
         if !is_welcome {
             return;
         }
-        // The address is unverified, so send it no more than the request cost its sender.
+        // The address is unverified. To prevent amplification, send it no more than the request's size.
         let seen = request.seen.and_then(|seen| NodeAddress::new(caller, [seen]));
         if let Some(address) = seen
             .as_ref()

@@ -18,7 +18,8 @@ use crate::time::Time;
 /// Maximum number of unacknowledged direct messages: 32 MiB at 32 KiB each.
 const PENDING_MAX: usize = 1024;
 
-/// Maximum unacknowledged bytes per link: half of the control queue, whose overflow closes the link.
+/// Maximum bytes of unacknowledged direct messages per link. This is half of the link's control queue,
+/// because an overflow of that queue closes the link.
 const WINDOW_BYTES: usize = 128 * 1024;
 
 /// Overhead of a message in the control queue, in bytes.
@@ -31,8 +32,8 @@ const ATTEMPTS_MAX: u8 = 3;
 /// Overall timeout for a direct message.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after which an unanswered dial suggests that the member is behind NAT, so that this node requests an
-/// introduction. Longer than a handshake across the globe.
+/// How long a dial to a member may stay unanswered before this node assumes NAT and requests an introduction
+/// for hole punching. Longer than a handshake across the globe.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -188,8 +189,8 @@ impl Direct {
         Ok(Candidate { node: Some(member), addresses: address.addresses().to_vec() })
     }
 
-    /// Sends the messages queued for a peer, up to `WINDOW_BYTES` unacknowledged. To preserve the order, it
-    /// sends nothing while earlier messages are unacknowledged on another link.
+    /// Sends the messages queued for `peer` on link `id`, until `WINDOW_BYTES` are unacknowledged. To
+    /// preserve their order, sends nothing while earlier messages are unacknowledged on another link.
     pub(crate) fn send_waiting_directs(&mut self, env: &mut Env<'_>, now: Time, peer: NodeId, id: LinkId) {
         let in_flight =
             || self.pending.values().filter(|pending| pending.to == peer && pending.sent.is_some());
@@ -267,8 +268,9 @@ impl Direct {
         }
     }
 
-    /// Sends a link's last frame. A routine Disconnect is delayed until the direct messages on the link are
-    /// acknowledged, because this node reads nothing from the link afterwards.
+    /// Sends the last frame of a closing link. If the frame is a `Disconnect` that reports no fault, it is
+    /// delayed until the peer has acknowledged the direct messages on the link. This node reads nothing after
+    /// the last frame, so it would otherwise miss the acknowledgements.
     pub(crate) fn finish_link(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let routine = matches!(&farewell, Farewell::Disconnect(disconnect) if is_routine(disconnect.reason));
         if routine && self.awaits_ack(link) {
@@ -278,8 +280,10 @@ impl Direct {
         }
     }
 
-    /// Replaces a delayed routine Disconnect with one that reports a fault. An acknowledgement may have been
-    /// dropped, and after a routine Disconnect the peer would send that message a second time.
+    /// Sends `farewell` at once if it reports a fault, in place of a delayed routine `Disconnect`.
+    ///
+    /// The fault may have dropped an acknowledgement. A routine `Disconnect` would then make the peer resend
+    /// a message that was already delivered.
     pub(crate) fn override_farewell(&mut self, cx: &mut Context, link: LinkId, farewell: Farewell) {
         let fault = matches!(&farewell, Farewell::Disconnect(disconnect) if !is_routine(disconnect.reason));
         if fault && self.farewells.get_mut(&link).and_then(Option::take).is_some() {
@@ -287,8 +291,9 @@ impl Direct {
         }
     }
 
-    /// Handles the deadline of a closing link by sending its last frame, if that is still delayed. Returns
-    /// whether the frame had been delayed, in which case the link needs more time to close.
+    /// Handles the deadline of a closing link: stops waiting for acknowledgements, and sends the link's last
+    /// frame if it is still unsent. Returns `true` if the frame was ever delayed, since the link then needs
+    /// more time to close.
     pub(crate) fn end_delay(&mut self, cx: &mut Context, link: LinkId) -> bool {
         let Some(delayed) = self.farewells.remove(&link) else { return false };
         if let Some(farewell) = delayed {
@@ -297,8 +302,8 @@ impl Direct {
         true
     }
 
-    /// Handles a frame on a closing link whose Disconnect is delayed. The link still carries direct messages,
-    /// because the peer may be delaying its Disconnect too.
+    /// Handles a frame that arrives while this node delays its `Disconnect` to wait for acknowledgements.
+    /// Direct messages are still accepted, because the peer may be waiting for acknowledgements too.
     pub(crate) fn on_finishing_link(
         &mut self,
         env: &mut Env<'_>,
@@ -319,8 +324,8 @@ impl Direct {
         }
     }
 
-    /// Resends the unacknowledged messages after a routine Disconnect. The peer acknowledges every accepted
-    /// message before it disconnects, so none is delivered twice.
+    /// Handles the peer's `Disconnect`. If it reports no fault, resends the unacknowledged messages. This
+    /// causes no duplicates, because the peer acknowledges every accepted message before it disconnects.
     pub(crate) fn on_disconnect(
         &mut self,
         env: &mut Env<'_>,

@@ -30,12 +30,12 @@ pub(crate) struct Direct {
     next_token: u64,
     /// Messages that are not acknowledged yet, by token.
     pending: BTreeMap<u64, Pending>,
-    /// The last frames of closing links, delayed until the link's direct messages are acknowledged. The value
+    /// The last frame of each closing link that waits for acknowledgements of direct messages. The value
     /// becomes `None` once the frame has been sent.
     farewells: BTreeMap<LinkId, Option<Farewell>>,
     introductions: Introductions,
-    /// Two rate limits per neighbor on introduction requests: for those that it originates, and for those
-    /// that it forwards.
+    /// The rate limits on each neighbor's introduction requests. The first bucket is for requests that the
+    /// neighbor originates, the second for requests that it forwards.
     introduction_limits: PerLink<(TokenBucket, TokenBucket)>,
 }
 

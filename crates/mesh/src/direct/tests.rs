@@ -29,7 +29,7 @@ fn lower() -> Lower {
 }
 
 #[test]
-fn ack_or_loss_on_another_link_is_ignored() {
+fn direct_message_is_unaffected_by_ack_or_close_of_another_link() {
     let mut lower = lower();
     let [carrier, other] = [1, 2].map(|n| lower.links.add_neighbor(&mut lower.cx, n));
     let (mut direct, env) = (Direct::default(), &mut direct_env!(lower));

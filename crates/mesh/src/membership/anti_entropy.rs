@@ -1,13 +1,14 @@
 //! Anti-entropy for the member table, which also merges the tables after a partition.
 //!
-//! A member's *mark* is its id, epoch, incarnation and status. As with stream digests
-//! (`broadcast::repair::digest`), neighbors compare the hash sums of ranges of marks, split ranges that
-//! differ, and list small ones. Each end then receives the records that it lacks or has in an older state.
+//! A member's *mark* is its id, epoch, incarnation and status. Two neighbors compare the hash sums of the
+//! marks in a range of ids, as they do for streams (`broadcast::repair::digest`). If the sums differ, they
+//! split the range, or list its marks if it is small. Each neighbor then receives the records that it lacks
+//! or that are newer than its own.
 //!
-//! If one end lists a record as *failed* and the other as *alive*, neither wins. Instead, a *doubt* is
-//! flooded once, which asks the member itself, and its next record settles both ends. So a partition whose
-//! sides declared each other failed heals at the cost of one record per member, without new failure reports
-//! (docs/protocol.md section 5.3).
+//! If one neighbor lists a member as *failed* and the other as *alive*, neither status wins. Instead, a
+//! *doubt* is flooded once, which asks the member to prove that it is alive. The member answers with a newer
+//! record, which both neighbors accept. So when two sides of a partition have declared each other failed,
+//! healing costs one record per member and causes no new failure reports (docs/protocol.md section 5.3).
 
 use std::time::Duration;
 
@@ -30,22 +31,24 @@ use crate::links::{Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Interval between table comparisons on a link whose tables agreed last time. Each comparison is sent along
-/// with a stream digest, so this is shorter than the maximum interval between those.
+/// Interval between member table comparisons with a neighbor whose table matched last time. A comparison is
+/// piggybacked on a stream digest, so this interval is shorter than the longest interval between stream
+/// digests.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(22);
 
-/// Interval between comparisons after a difference was found.
+/// Interval between member table comparisons with a neighbor whose table differed last time.
 const COMPARE_RETRY: Duration = Duration::from_secs(5);
 
-/// If a neighbor has at most this many members in a range, this node sends it all records of the range
-/// without waiting for a request.
+/// Member count up to which a neighbor's range of ids counts as nearly empty. If this node has many members
+/// in such a range, it sends all their records without waiting for a request.
 const NEARLY_EMPTY: u32 = 4;
 
-/// Maximum number of member marks in a frame that announces changed records. Slightly below the limit of
+/// Maximum number of changed members that one frame announces. Slightly below the per-frame limit of
 /// `pack_into_frames`.
 const HINTS_MAX: usize = 200;
 
-/// The member count that a node reports in its digests while it still waits for its first complete table.
+/// Sentinel for the member count in a digest. It means that the sender is joining, and its member table is
+/// still incomplete.
 const PARTIAL: u32 = 0;
 
 impl Membership {
@@ -78,7 +81,8 @@ impl Membership {
         self.start_gossip(env, now, id);
     }
 
-    /// Checks the progress of a joining node's wait for the table.
+    /// Checks whether this joining node has received the whole member table, and repeats the request if the
+    /// transfer has stalled.
     pub(crate) fn on_snapshot_timer(&mut self, env: &mut Env<'_>, now: Time) {
         let size = self.table_size();
         let Some(snapshot) = &mut self.snapshot else { return };
@@ -95,8 +99,8 @@ impl Membership {
         }
     }
 
-    /// Records that this node's baseline is known. If all neighbors are joining too, they can now confirm
-    /// that the member table is complete, so this node requests it from one of them again.
+    /// Records that this node has its baseline (the stream positions at its join). If all neighbors are
+    /// joining too, requests the member table again, because a matching table now counts as complete.
     pub(crate) fn on_baseline_known(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>) {
         self.knows_baseline = true;
         if let Some(link) = from.and_then(|id| env.links.get(id)) {
@@ -123,12 +127,12 @@ impl Membership {
         links.has_neighbors() && !links.flooding().any(|link| self.peers.of(link).is_upstream())
     }
 
-    /// Returns whether the local table is known to contain every established member.
+    /// Returns whether this node's member table is known to contain every member that has finished joining.
     const fn is_authoritative(&self) -> bool {
         self.synced || self.is_founder
     }
 
-    /// Records the size and completeness of the sender's table from a digest.
+    /// Records what a digest reveals about its sender's member table: its size, and whether it is complete.
     fn note_table(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, digest: &MemberDigest) {
         let Some(link) = env.links.get(from) else { return };
         self.is_founder &= self.peers.of(link).newcomer || digest.members == PARTIAL;
@@ -163,7 +167,7 @@ impl Membership {
         Source { link: link.id, is_joining: !peer.is_upstream() || peer.has_partial_table }
     }
 
-    /// Ends a joining node's wait if the record of `node` completes its table.
+    /// Marks the initial member table as complete if the record of `node` was the last one missing.
     pub(super) fn complete_snapshot(&mut self, cx: &mut Context, now: Time, node: NodeId) {
         let Some(mut snapshot) = self.snapshot.take() else { return };
         if snapshot.on_record(node, |level| self.table_sum(cx, now, level)) {
@@ -173,16 +177,18 @@ impl Membership {
         }
     }
 
-    /// Returns the state of this node's wait for its first member table, if the neighbor on link `id` has a
-    /// complete table.
+    /// Returns the state of the initial member table download. Returns `None` if the download is over, or if
+    /// the neighbor on link `id` has no complete table itself.
     pub(super) fn snapshot_from(&mut self, links: &Links, id: LinkId) -> Option<&mut Snapshot> {
         let is_established = links.get(id).is_some_and(|link| self.peers.of(link).is_established());
         self.snapshot.as_mut().filter(|_| is_established)
     }
 
-    /// Returns whether to skip the table comparison with a joining neighbor, because this node is joining too
-    /// and expects the table from another neighbor. A comparison could make either end mistake a partial
-    /// table for a complete one. The skipped neighbor repeats its request later.
+    /// Returns whether to skip the member table comparison with the neighbor on link `id`.
+    ///
+    /// It is skipped if both nodes are joining and this node expects the table from another neighbor.
+    /// Otherwise either node could mistake a partial table for a complete one. The skipped neighbor repeats
+    /// its request later.
     fn is_comparison_premature(&self, links: &Links, id: LinkId) -> bool {
         let is_upstream = |link: &Link| self.peers.of(link).is_upstream();
         self.snapshot.is_some()
@@ -220,9 +226,10 @@ impl Membership {
         }
     }
 
-    /// Sends a digest of `ranges`, along with the sampling level at which they were computed. If the neighbor
-    /// samples fewer members, a reply must use the neighbor's level. Otherwise the comparison would restart
-    /// with every frame.
+    /// Sends a member digest of `ranges`, which were computed at the sampling level `level`.
+    ///
+    /// When replying to a neighbor that samples fewer members, the caller must pass the neighbor's level.
+    /// Otherwise the comparison would restart with every frame.
     fn send_member_ranges(&mut self, cx: &mut Context, id: LinkId, level: u32, ranges: Vec<MemberRange>) {
         let members = if self.is_authoritative() { self.table_size().members } else { PARTIAL };
         for ranges in pack_into_frames(ranges) {
@@ -291,7 +298,7 @@ impl Membership {
         if digest.ranges.is_empty() {
             return self.note_agreement(env, now, from, true);
         }
-        // Equal tables prove nothing while both ends may still find established members.
+        // Equal tables may both be incomplete while both nodes are still joining.
         let is_conclusive = self.is_authoritative()
             || (self.knows_baseline && digest.members != PARTIAL)
             || self.snapshot_from(env.links, from).is_some();
@@ -373,8 +380,8 @@ impl Membership {
         }
     }
 
-    /// Returns the lower median of the sampling levels that neighbors advertise. With `full_only`, a neighbor
-    /// that counts less than a quarter of `members_max` members is taken to be at level 0.
+    /// Returns the lower median of the sampling levels that neighbors advertise. If `full_only` is set, a
+    /// neighbor's level counts as 0 unless its member table is at least a quarter full.
     pub(super) fn claimed_level(&self, links: &Links, full_only: bool) -> Option<u32> {
         let claims = links.flooding().filter_map(|link| self.peers.of(link).claims);
         let mut levels: Vec<u32> =
@@ -383,7 +390,8 @@ impl Membership {
         levels.get(levels.len().saturating_sub(1) / 2).copied()
     }
 
-    /// Notifies the neighbor that the tables agree, once per new link or resolved difference.
+    /// Notifies the neighbor that the member tables match. Sends one notification per link, and another each
+    /// time a difference is resolved.
     fn send_agreement(&mut self, env: &mut Env<'_>, id: LinkId, level: u32) {
         let Some(link) = env.links.get(id) else { return };
         if !std::mem::replace(&mut self.peers.of_mut(link).agreement_sent, true) {
@@ -406,8 +414,8 @@ impl Membership {
         }
     }
 
-    /// Records that the member tables of a link's two ends differ. The ends then repeat the comparison until
-    /// the tables agree, and both learn that result.
+    /// Records that a neighbor's member table differs from this node's, and schedules another comparison.
+    /// Comparisons repeat until both nodes know that the tables match.
     fn note_difference(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         self.peers.of_mut(link).differs = true;
@@ -439,10 +447,13 @@ impl Membership {
         self.queue_records(env, now, id, nodes);
     }
 
-    /// Compares the member marks (version and status) that a neighbor sent with the local ones. Returns
-    /// whether they are equal, and the marks of members that are failed here but alive at the neighbor.
+    /// Compares the member marks (version and status) that a neighbor sent with the local ones, and exchanges
+    /// the records that differ.
     ///
-    /// If the neighbor wants a reply with the differences, `whole` is the range of ids that `theirs` covers.
+    /// Returns whether all marks match, and the marks of members that this node lists as failed but the
+    /// neighbor lists as alive.
+    ///
+    /// `whole` is set if the neighbor wants a reply, and holds the range of ids that `theirs` covers.
     fn reconcile_marks(
         &mut self,
         env: &mut Env<'_>,

@@ -1,9 +1,9 @@
-//! Member certificates: a publisher is accepted only while its certificate is known and valid.
+//! Member certificates: a publisher's messages are accepted only while its certificate is known and valid.
 //!
-//! Certificates are part of member records, which the driver validates on request
-//! ([`Output::VerifyMember`]). This file requests missing records, tracks expelled members, and finds peers
-//! that never showed a record. `broadcast::uncertified` buffers batches that arrive before the record
-//! (docs/protocol.md section 2.6).
+//! Certificates are part of member records, which the driver validates on request ([`Output::VerifyMember`]).
+//! This module requests missing records, tracks expelled members, and finds peers that never sent a record.
+//! `broadcast::uncertified` buffers batches that arrive before their publisher's record (docs/protocol.md
+//! section 2.6).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::time::Time;
 /// Maximum time that a neighbor may stay linked without a verified record.
 const UNPROVEN_MAX: Duration = Duration::from_secs(10);
 
-/// Whether the messages of a publisher are accepted.
+/// The state of a publisher's certificate, which decides whether this node accepts its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Certification {
     Accepted,
@@ -90,8 +90,8 @@ impl Membership {
         });
     }
 
-    /// Returns whether to expel a member after its certificate was rejected in an otherwise authentic record.
-    /// The peer that forwarded the record is not at fault, since it may have an older revocation list.
+    /// Returns whether to expel a member whose record has a valid signature but a rejected certificate. The
+    /// peer that forwarded the record is not at fault, since it may have an older revocation list.
     pub(crate) fn should_expel_join(&self, member: &Member) -> bool {
         let facts = member.record.facts();
         // An old record of a known member may be a replay. Only a record from a newer epoch counts.
@@ -111,7 +111,7 @@ impl Membership {
         if unknown { Certification::Unknown } else { Certification::Accepted }
     }
 
-    /// Asks a neighbor for the record of a publisher whose messages it forwards.
+    /// Requests the member record of `origin` from a neighbor that forwards the messages of `origin`.
     pub(crate) fn request_record(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, origin: NodeId) {
         if env.links.get(from).is_some_and(Link::compares) && self.rumors.may_pull(origin, now) {
             env.cx.send_control(from, ControlFrame::MemberPull(vec![origin]));
@@ -144,8 +144,8 @@ impl Membership {
         self.clear_suspicion(env, node);
     }
 
-    /// Returns the links whose peer presented a certificate at admission but has sent no record. Without a
-    /// record, its certificate could never be revoked.
+    /// Returns the links whose peer presented a certificate at admission but has sent no member record.
+    /// Revocation checks run on records, so they would never catch such a peer.
     pub(crate) fn unproven_links(&self, links: &Links, now: Time) -> Vec<LinkId> {
         if self.certificates.own.is_none() {
             return Vec::new();

@@ -14,25 +14,26 @@ use crate::time::Time;
 /// Minimum interval between forwarding two doubts about the same member. It gives the member time to reply.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Time to wait for a member's reply to a doubt before suspecting it. The maximum reply jitter is added to
-/// this.
+/// How long this node waits for a doubted member to prove that it is alive, before suspecting it. The maximum
+/// jitter of the member's reply is added to this timeout.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Base burst limit for the doubts that one neighbor sends. One more is allowed per member, because two
-/// partitions that declared each other failed may merge over a single link.
+/// Constant part of the burst limit on doubts from one neighbor. The full limit adds one doubt per member,
+/// because two partitions that declared each other failed may merge over a single link.
 const DOUBTS_BURST: usize = 64;
 
-/// Refill time of the rate limit on doubts.
+/// Time in which a neighbor's token bucket for doubts refills completely.
 const DOUBTS_WINDOW: Duration = Duration::from_secs(300);
 
-/// Maximum jitter of a reply to a doubt. The jitter grows with the number of members: a thousand members that
-/// were all declared failed reply within two seconds.
+/// Maximum random delay before a member answers a doubt about itself. Below this cap, the delay is
+/// proportional to the mesh size: with a thousand members, it is at most two seconds.
 const REPLY_JITTER_MAX: Duration = Duration::from_secs(5);
 const REPLY_JITTER_PER_MEMBER: Duration = Duration::from_millis(2);
 
 impl Membership {
-    /// Handles a neighbor's digest entry for a member that this node knows but excludes from comparisons,
-    /// such as one that failed long ago. Pulls the record if the neighbor's is newer.
+    /// Handles a neighbor's digest entry for a member that this node excludes from table comparisons, such as
+    /// one that failed long ago. Pulls the neighbor's record if it is newer. Replies with a doubt if this
+    /// node knows of a later failure.
     pub(super) fn reconcile_tombstone(
         &mut self,
         env: &mut Env<'_>,

@@ -1,8 +1,9 @@
 //! Flap damping for members that return soon after they were reported as failed.
 //!
-//! Neighbors notice a crash at different times, and one may hold an older record of the member. It declares
-//! that record failed, receives the newer one, which revives the member, and then learns that this failed
-//! too. To hide this from the application, a return is reported at least 10 s after the failure.
+//! The neighbors of a crashed member notice the crash at different times. One of them may hold an outdated
+//! record, and declare that version failed. When the newer record arrives, the member appears alive again,
+//! until that version is declared failed too. To hide this flap from the application, a member's return is
+//! reported at least 10 s after its failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +20,13 @@ use crate::time::Time;
 /// crash up to 3.5 s after the first, and then takes 3 s to declare the failure. The delay exceeds their sum.
 const DAMPING_PERIOD: Duration = Duration::from_secs(10);
 
-/// The members recently reported to the application as failed, with their epochs. The rate limit on
-/// neighbors' departure reports bounds the size, since entries last only for [`DAMPING_PERIOD`].
+/// The members recently reported to the application as failed, with their epochs. The size is bounded,
+/// because entries expire after [`DAMPING_PERIOD`] and neighbors' failure reports are rate limited.
 pub(crate) type JustFailed = BTreeMap<NodeId, Epoch>;
 
 impl Membership {
-    /// Returns whether to report a change to the application now, and if so records it as reported.
+    /// Returns whether to report a member's change to the application now. Reporting a failure starts the
+    /// member's damping period.
     pub(super) fn should_report(
         &mut self,
         cx: &mut Context,

@@ -1,10 +1,13 @@
 //! Gossip of member records: each link has a queue of changed members, flushed in paced frames.
 //!
-//! A change on an idle link is sent at once. Otherwise changes are coalesced, for longer as the load grows,
-//! so a burst costs few frames and a single change no delay. The queue holds node ids and sends the current
-//! record: a member that changes three times is sent once, and one that the neighbor sends first is
-//! dequeued. Full tables use the same queue, so ten thousand records never overflow a new node's link. When
-//! many members change at once, only a few neighbors get the records (`rumor`).
+//! On an idle link, a change is sent at once. On a busy link, changes are coalesced into few frames, and the
+//! delay grows with the load.
+//!
+//! The queue holds node ids, and each record is looked up when it is sent. So a member that changes three
+//! times is sent only once. A member is dequeued if the neighbor sends its record first. A whole member table
+//! goes through the same queue, so even ten thousand records never overflow a new node's link.
+//!
+//! When many members change at once, only a few neighbors get the full records (see `rumor`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,28 +22,32 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Interval between frames of member records on a link that has a backlog or was idle. With full frames this
-/// is 640 KB/s, which does not fill a control queue (256 KiB).
+/// Base interval between gossip frames on one link.
+///
+/// It applies while a backlog drains, and after the link was idle. Full frames at this interval amount to 640
+/// KB/s, which is slow enough not to fill the link's control queue (256 KiB).
 const PACE: Duration = Duration::from_millis(25);
 
-/// Maximum time for which changes are coalesced, reached on a continuously busy link. Even then, a change
-/// crosses six links in half a second.
+/// Maximum interval between gossip frames on one link.
+///
+/// The interval doubles up to this limit while changes keep arriving. Even at the limit, a change crosses six
+/// links in half a second.
 const PACE_MAX: Duration = Duration::from_millis(100);
 
-/// Bytes of records in one frame. A frame may exceed it by one record.
+/// Target size of the member records in one gossip frame, in bytes. A frame may exceed it by one record.
 const FRAME_BYTES: usize = 16 * 1024;
 
 /// The records and doubts that wait to be sent on one link.
 #[derive(Debug, Default)]
 pub(crate) struct GossipQueue {
-    /// Members whose record changed. Like the other sets, it is bounded by the member table.
+    /// Members whose record changed. The size of the member table bounds this set.
     fresh: BTreeSet<NodeId>,
     /// Members whose records the neighbor lacks, according to a table comparison.
     missing: BTreeSet<NodeId>,
     /// The doubts to send, keyed by the member that is asked to prove that it is alive.
     doubts: BTreeMap<NodeId, MemberMark>,
     sent: Time,
-    /// How long queued changes are coalesced.
+    /// The current interval between gossip frames on this link. Changes are coalesced in the meantime.
     pause: Duration,
     /// Whether to compare tables again once the queue is empty.
     pub(super) compare_after: bool,
@@ -73,7 +80,7 @@ impl Membership {
         let mut links = env.links.flooding_ids();
         links.retain(|id| Some(*id) != except);
         let calm = self.rumors.take_full_push_token(now);
-        // Departures go to all neighbors at once, because the mark of a failed member would act as a doubt.
+        // Departures are pushed to all neighbors. Announcing only a failed member's mark would raise a doubt.
         if calm || links.len() <= EAGER_FANOUT || !(node == env.cx.me.node || self.members.is_alive(node)) {
             self.rumors.forget(node);
         } else {

@@ -1,14 +1,16 @@
 //! The member table: signed member records, and the status reported for each.
 //!
-//! Of two statements about one node, the higher (epoch, incarnation) wins. On a tie, *left* beats *failed*,
-//! which beats *alive*. Only the node itself raises its incarnation, so a false report lasts until the node
-//! receives and refutes it (SWIM, section 4.2).
+//! Of two records of one node, the one with the higher (epoch, incarnation) wins. On a tie, the status
+//! decides: *left* beats *failed*, which beats *alive*. Only the node itself raises its incarnation, so a
+//! false report lasts until the node receives and refutes it (SWIM, section 4.2).
 //!
-//! Up to its limit the table holds every member. Above it, the table holds a uniform *sample*: the members
-//! whose [sampling hash](MemberMark::place) is below a threshold, which drops by an eighth per *level* until
-//! they fit. Nodes at the same level keep the same members, so samples are compared, merged and flooded like
-//! full tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
-//! docs/decisions/0006). Neighbors are always kept.
+//! Up to its size limit, the table holds every member. In a larger mesh it holds a uniform *sample*: the
+//! members whose [sampling hash](MemberMark::place) is below a threshold. Each sampling *level* lowers the
+//! threshold by an eighth, and the level rises until the sample fits. Neighbors are always retained.
+//!
+//! Nodes at the same level sample the same members, so samples can be compared, merged and gossiped like full
+//! tables. The sample size and the level give an estimate of the mesh size (adaptive sampling, Wegman;
+//! docs/decisions/0006).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,28 +25,33 @@ use super::table::{Row, Table};
 use crate::context::TokenBucket;
 use crate::time::Time;
 
-/// How long a departed member's tombstone blocks stale gossip (a guess: longer than gossip stays in flight).
+/// How long the member table retains a member that left or failed, so that stale gossip cannot revive it (a
+/// guess: longer than gossip stays in flight).
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Time after which a suspended member is declared failed. It has no links, so its failure cannot be detected
 /// sooner (a guess: a machine may sleep overnight).
 const SUSPENDED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// Maximum sampling level. It samples one member in 10^11, which suffices for any mesh.
+/// Maximum sampling level of the member table. At this level the table holds one member in 10^11, which
+/// suffices for any mesh.
 const LEVELS_MAX: u32 = 192;
 
-/// Number of changes to one member's record that this node forwards in a burst. After that it forwards one
+/// Burst limit on forwarding changes of one member's record. Beyond the limit, this node forwards one change
 /// per second (a guess: changes are rare).
 const FACTS_BURST: u32 = 5;
 
-/// Interval between forwarded record changes of one member after the burst.
+/// Minimum interval between forwarding two changes of one member's record, once `FACTS_BURST` is used up.
 pub(super) const FACTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a forwarded doubt is remembered. It exceeds the minimum interval between doubts.
+/// How long this node remembers that it forwarded a doubt about a member. This must exceed the minimum
+/// interval between such doubts, which is enforced from that memory.
 const DOUBT_RETENTION: Duration = Duration::from_secs(60);
 
-/// After the sample grows, the members that it adds cause no events for this long, since they are not new to
-/// the mesh. Longer than neighbors take to reach the same sampling level (a guess).
+/// How long join events are suppressed for members that enter the member table only because its sample grew.
+///
+/// These members are not new to the mesh. The period is longer than the neighbors take to reach the same
+/// sampling level (a guess).
 const WIDENING_GRACE: Duration = Duration::from_secs(300);
 
 /// A member as the application sees it.
@@ -110,7 +117,8 @@ pub(crate) enum Change {
     Left,
     /// The member is outside this node's sample.
     Outside,
-    /// The statement is older than a known report that the member is gone. This node must correct the sender.
+    /// The statement lists the member as alive, but this node has a newer report that it left or failed. This
+    /// node must correct the sender.
     Contradicted,
 }
 
@@ -124,15 +132,16 @@ pub(crate) struct Members {
     /// Number of members in the sample that are alive and not suspended. Invariant: matches the table.
     sampled: usize,
     pub(crate) level: u32,
-    /// Members whose sampling hash is below this bound are in the sample. Invariant: `share(level)`.
+    /// Members whose sampling hash is below this bound are in the sample. Invariant: equals `share(level)`.
     pub(crate) bound: u64,
-    /// The incrementally updated hash sum that neighbors compare. Invariant: it covers the rows whose
-    /// `counted` flag is set.
+    /// The running hash sum of the member table, which neighbors compare to detect differences. Invariant: it
+    /// covers the rows whose `counted` flag is set.
     pub(crate) sum: MemberSum,
-    /// The departure time of the oldest tombstone in `sum`. Tombstones are compared only for a limited time.
+    /// When the oldest departed member that `sum` still includes left or failed. Departed members are removed
+    /// from the sum after a limited time.
     pub(super) oldest_tombstone: Option<Time>,
-    /// The value of `bound` before the sample last grew, and the time until which the added members cause no
-    /// events.
+    /// Set when the sample grows. Holds the previous `bound`, and the time until which join events are
+    /// suppressed for members above that bound.
     widened: Option<(u64, Time)>,
     max: usize,
 }
@@ -210,8 +219,8 @@ impl Members {
         self.widened.is_some_and(|(from, until)| now < until && place() >= from)
     }
 
-    /// Estimates the mesh size, counting `me` if it is in the sample. A sample of 192 to 256 members has a
-    /// standard deviation of 6 to 7 %, so 19 of 20 estimates are within 15 %.
+    /// Estimates the mesh size from the sample, counting `me` if it is in the sample. With a sample of 192 to
+    /// 256 members, the estimate has a standard deviation of 6 to 7 %. So 19 of 20 estimates are within 15 %.
     pub(crate) fn estimate(&self, me: NodeId) -> usize {
         if self.level == 0 {
             return self.alive + 1;
@@ -232,8 +241,8 @@ impl Members {
         self.table.iter().map(|row| &row.member)
     }
 
-    /// Returns whether `member` would change the table if its signature is valid. `linked` returns whether
-    /// the member is a neighbor.
+    /// Returns whether applying `member` would change the table, assuming that its signature is valid. The
+    /// `linked` callback reports whether the member is a neighbor.
     pub(crate) fn is_news(&self, member: &Member, linked: impl FnOnce() -> bool) -> bool {
         let node = member.record.facts().node;
         match self.table.get(node) {
@@ -307,8 +316,10 @@ impl Members {
         }
     }
 
-    /// Returns whether a doubt about a member may be forwarded, and if so records it. The minimum interval is
-    /// `pause`, or a tenth of it if the last doubt concerned an older incarnation.
+    /// Returns whether a doubt about `node` may be forwarded now, and if so records the time.
+    ///
+    /// Doubts about the same incarnation must be at least `pause` apart. After a doubt about an older
+    /// incarnation, a tenth of `pause` is enough.
     pub(super) fn may_doubt(&mut self, node: NodeId, pause: Duration, now: Time) -> bool {
         let Some(known) = self.table.get(node).map(|row| MemberMark::of(&row.member)) else { return false };
         let state = (known.epoch, known.incarnation);
@@ -454,7 +465,7 @@ pub(crate) fn is_present(member: &Member) -> bool {
     member.status == MemberStatus::Alive && !member.record.facts().suspended
 }
 
-/// Returns the sampling bound of a level: (7/8)^level of the hash space.
+/// Returns the sampling hash below which a member is in the sample at `level`: (7/8)^level of the hash space.
 pub(super) fn share(level: u32) -> u64 {
     (0..level.min(LEVELS_MAX)).fold(u64::MAX, |bound, _| bound - bound / 8)
 }
@@ -547,7 +558,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn full_table_samples_and_estimates_the_mesh_size() {
+    fn full_member_table_estimates_the_mesh_size_from_a_sample() {
         let mut members = members(256);
         for n in 0..10_000 {
             members.apply(of(id(n), 1, 0, MemberStatus::Alive), false, Time::ZERO);
@@ -599,7 +610,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn member_churn_is_limited_in_memory_and_forwarding_rate() {
+    fn memory_and_forwarding_rate_stay_bounded_under_member_churn() {
         let mut members = members(8);
         for n in 0..1000 {
             members.apply(of(id(n), 1, 0, MemberStatus::Left), false, Time::ZERO);

@@ -71,14 +71,16 @@ pub(crate) struct Membership {
     own_changed: Time,
     refuting: Refuting,
     certificates: Certificates,
-    /// Whether the application was notified that the member table is up to date.
+    /// Whether the application was notified that the initial member table is complete.
     synced: bool,
-    /// The wait for the first complete member table, which starts with the first link.
+    /// The state of the initial member table download. `None` before the first link, and once the table is
+    /// complete.
     snapshot: Option<Snapshot>,
-    /// Whether this node has finished looking for a member that joined before it. Either such a member has
-    /// answered, directly or indirectly, or none exists.
+    /// Whether this node has its baseline (the stream positions at its join). Also set if it found no earlier
+    /// member that could supply one.
     knows_baseline: bool,
-    /// Whether this node found no member that joined before it, so that there is no member table to wait for.
+    /// Whether this node appears to be the first member of the mesh. If so, it has no member table to
+    /// download.
     is_founder: bool,
     rumors: Rumors,
     withheld: Withheld,
@@ -191,21 +193,21 @@ impl Membership {
     }
 }
 
-/// An event for `node`, which routes it to other components.
+/// An event that the `node` module routes to other components.
 #[derive(Debug)]
 pub(crate) enum MembershipEvent {
     /// A member's status or record changed.
     Changed(Member),
     /// The member `node` was declared failed. `alive` is the number of other members that remain.
     Failed { node: NodeId, alive: usize },
-    /// The member table is up to date for the first time in this join.
+    /// The member table has become complete for the first time since this node joined.
     Synced,
     /// Another member reported a link to a suspect, so the suspect may be worth dialing.
     SuspectVouched,
     /// The certificate in a member's record was accepted.
     Certified(NodeId),
-    /// A neighbor sent a record from a member's current epoch. `joined` is set if that epoch is new to this
-    /// node.
+    /// A neighbor sent a record with the latest known epoch of the member `node`. `joined` is set if the
+    /// record shows that the member has just joined or returned.
     EpochSeen { link: LinkId, node: NodeId, epoch: Epoch, joined: bool },
     /// A neighbor sent a record with the same node id and epoch as `known`, but signed by a different
     /// process.

@@ -20,16 +20,18 @@ use crate::time::Time;
 /// Minimum interval between changes of this node's record. Faster changes are coalesced.
 const RECORD_CHANGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum delay before this node advertises that it is dialable. In a mesh of a thousand, updating every
-/// record costs as much as a rejoin of all members. The flag is not urgent, so it usually waits for the
-/// record's next change. Until then, only nodes that have dialed this one know that it is dialable.
+/// Maximum delay before this node updates its record to advertise that it accepts inbound connections.
+///
+/// If all members of a mesh of a thousand did so at once, it would cost as much as all of them rejoining. The
+/// flag is not urgent, so it usually waits for the record's next change. Until then, only nodes that have
+/// dialed this node know that it is dialable.
 const DIALABLE_WITHIN: Duration = Duration::from_secs(12 * 3600);
 
-/// Burst limit for refutations. It equals the number of changes to one member's record that other nodes
-/// forward in a burst.
+/// Burst limit on this node's refutations of false failure reports. It matches the burst limit that other
+/// nodes apply when they forward a member's record changes.
 const REFUTATIONS_BURST: usize = 5;
 
-/// Refill time of the rate limit on refutations: one per second.
+/// Time in which the token bucket for refutations refills completely. The sustained rate is one per second.
 const REFUTATIONS_WINDOW: Duration = Duration::from_secs(5);
 
 /// Delay of a refutation that exceeds the burst limit.
@@ -46,7 +48,7 @@ pub struct MetadataTooLong {
     pub limit: usize,
 }
 
-/// The incarnation being refuted, and the earliest time at which the refutation may be sent.
+/// The rate-limiting state for refuting false failure reports about this node.
 #[derive(Debug, Default)]
 pub(crate) struct Refuting {
     incarnation: Option<u32>,
@@ -95,7 +97,8 @@ impl Membership {
         self.amend_own_record(cx, now);
     }
 
-    /// Publishes a change to this node's record, as part of the first record if that is not signed yet.
+    /// Publishes a change to this node's record. If the first record is still being signed, signs a
+    /// replacement that includes the change.
     pub(super) fn amend_own_record(&mut self, cx: &mut Context, now: Time) {
         if self.record.is_some() {
             return self.change_own_record(cx, now, Duration::ZERO);
@@ -151,8 +154,9 @@ impl Membership {
         }
     }
 
-    /// Refutes a report that this node left or failed. Ignores reports about another epoch or incarnation:
-    /// this node never signed a higher one, so such a report proves nothing.
+    /// Refutes a report that this node left or failed, if the report names its current epoch and incarnation.
+    /// A report about an older version is already superseded. One about a newer version proves nothing,
+    /// because this node never signed that version.
     pub(super) fn refute(
         &mut self,
         cx: &mut Context,
@@ -167,8 +171,8 @@ impl Membership {
         }
     }
 
-    /// Schedules a record with a new incarnation after `within`. Waits longer if other nodes would rate-limit
-    /// the record anyway.
+    /// Schedules a refutation (a record with a new incarnation) after the delay `within`. Waits longer if
+    /// other nodes would rate-limit the record anyway.
     pub(super) fn refute_within(&mut self, cx: &mut Context, now: Time, within: Duration) {
         cx.stats.refutations += 1;
         if self.refuting.incarnation != Some(self.incarnation) {

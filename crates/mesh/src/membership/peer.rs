@@ -8,26 +8,27 @@ use crate::input::LinkId;
 use crate::links::{Closed, Links};
 use crate::time::Time;
 
-/// The state of the table comparison with one neighbor, and its rate limits.
+/// The state of the member table comparison with one neighbor, and the rate limits on that neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     /// Time of the next table comparison.
     pub(super) compare_at: Time,
     /// Whether the last comparison found no difference.
     pub(super) agreed: bool,
-    /// Whether the last comparison found a difference. It is then repeated soon, even on an idle link.
+    /// Whether the last comparison found a difference. If so, the comparison is repeated soon, even on an
+    /// idle link.
     pub(super) differs: bool,
     /// Whether the neighbor was notified that the tables agree.
     pub(super) agreement_sent: bool,
-    /// The sampling level that the neighbor advertises, and whether it counts at least a quarter of
-    /// `members_max` members.
+    /// The sampling level that the neighbor advertises, and whether its member table is at least a quarter
+    /// full (relative to `members_max`).
     pub(super) claims: Option<(u32, bool)>,
     /// Whether the neighbor was still joining when the link came up.
     pub(super) newcomer: bool,
     /// Whether the neighbor's last digest showed that it still waits for a complete table.
     pub(super) has_partial_table: bool,
-    /// Whether this node got its baseline from the neighbor. If so, the neighbor is closer to the members
-    /// that joined earlier.
+    /// Whether this node got its baseline from the neighbor. If so, the neighbor is closer to the established
+    /// members, and can supply their member table even if it is still joining.
     pub(super) sent_baseline: bool,
     /// Rate limit on the neighbor's reports of departed members.
     pub(super) ends: TokenBucket,

@@ -22,13 +22,16 @@ use crate::time::Time;
 /// Interval between checks whether the member table has capacity for a larger sample.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Base burst limit for one neighbor's reports of departed members. One more report is allowed per member.
+/// Constant part of the burst limit on one neighbor's reports that members left or failed. The full limit
+/// adds one report per member.
 const DEPARTURES_BURST: usize = 64;
 
-/// Refill time of the rate limit on departure reports. One burst can report the failure of all members.
+/// Time in which a neighbor's token bucket for departure reports refills completely. A full bucket is enough
+/// to report the failure of all members.
 const DEPARTURES_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum jitter before a member that has re-entered the sample announces itself.
+/// Maximum random delay before this node publishes a new record, once the member table's sample has grown to
+/// include this node.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(3);
 
 impl Membership {
@@ -67,7 +70,7 @@ impl Membership {
         let news = known.is_none_or(|known| rank(&member) > rank(known));
         let verified = known.is_some_and(|known| known.record == member.record);
         let (is_unknown, is_end) = (known.is_none(), status != MemberStatus::Alive && news);
-        // A first table lists every member that left within a minute, which can exceed the rate limit.
+        // The initial table includes all departures of the last minute, which can exceed the rate limit.
         let is_requested = is_end
             && is_unknown
             && self.snapshot_from(env.links, from).is_some_and(|snapshot| snapshot.admit_departed(from));
@@ -104,8 +107,8 @@ impl Membership {
         env.cx.report_violation(from, "a member record with a bad signature");
     }
 
-    /// Takes a token for a neighbor's report of a departed member. Dropping a report is safe: other neighbors
-    /// send it too, and anti-entropy repairs the rest.
+    /// Returns whether the rate limit admits a neighbor's report that a member left or failed. Dropping a
+    /// report is safe: other neighbors send it too, and anti-entropy repairs any remaining loss.
     fn may_report_departure(&mut self, links: &Links, now: Time, from: LinkId) -> bool {
         let burst = DEPARTURES_BURST + self.members.len();
         links.get(from).is_some_and(|link| self.peers.of_mut(link).ends.take(now, burst, DEPARTURES_WINDOW))
@@ -196,8 +199,9 @@ impl Membership {
         self.spread(env, now, node, from);
     }
 
-    /// Corrects a neighbor that lists a departed member as alive. If the member is listed as failed, this
-    /// node may be wrong, so it sends a doubt that the member can refute.
+    /// Corrects a neighbor that lists a departed member as alive, by sending it the member's record and
+    /// status. For a failed member, sends a doubt instead: this node may be wrong, and the member can refute
+    /// a doubt.
     fn contradict(&mut self, env: &mut Env<'_>, now: Time, from: Option<LinkId>, node: NodeId) {
         let Some(known) = self.members.get(node) else { return };
         let mark = MemberMark::of(known);
@@ -288,12 +292,13 @@ impl Membership {
         self.members.forget_old(now);
     }
 
-    /// Returns whether the mesh is small enough to be a full mesh.
+    /// Returns whether the mesh is small enough to be fully connected.
     pub(crate) fn is_small(&self, cx: &Context) -> bool {
         self.members.alive() < cx.config.full_mesh()
     }
 
-    /// Returns whether the mesh is large enough to distinguish far and near links.
+    /// Returns whether the mesh is large enough to distinguish far (random) links from near (low-latency)
+    /// links.
     pub(crate) fn is_large(&self, cx: &Context) -> bool {
         !self.is_small(cx) && self.members.alive() + 1 >= LARGE
     }
@@ -325,9 +330,9 @@ impl Membership {
     }
 }
 
-/// Members whose changes are delayed by the rate limit.
+/// The members whose record changes this node has not forwarded yet because of the rate limit.
 pub(crate) type Withheld = BTreeSet<NodeId>;
 
-/// Minimum mesh size at which far and near links are distinguished. In smaller meshes, every pair of members
-/// can be neighbors.
+/// Minimum mesh size at which far (random) links are distinguished from near (low-latency) links. In smaller
+/// meshes, every pair of members can be neighbors.
 const LARGE: usize = 10;

@@ -12,7 +12,8 @@ use super::members::{Members, share};
 use super::table::Row;
 use crate::time::Time;
 
-/// Age at which a tombstone is excluded from comparisons, because nodes expire tombstones at different times.
+/// How long a member that left or failed is still included in member table comparisons. Nodes delete such
+/// entries at different times, so comparing older ones would show false differences.
 const TOMBSTONE_COMPARED_FOR: Duration = Duration::from_secs(60);
 
 /// A half-open range of node ids. `None` is unbounded.
@@ -32,8 +33,8 @@ impl Members {
         }
     }
 
-    /// Recomputes the running sum after the sampling level changed. The sum includes old tombstones until the
-    /// next comparison removes them.
+    /// Recomputes the running hash sum after the sampling level changed. The result includes members that
+    /// departed long ago, until the next comparison removes them.
     pub(super) fn recompute_sum(&mut self) {
         (self.sum, self.oldest_tombstone) = (MemberSum::default(), None);
         let (level, bound) = (self.level, self.bound);
@@ -53,7 +54,7 @@ impl Members {
         self.table.get(node).map(|row| row.since)
     }
 
-    /// Returns the hash sum of the members in a range that take part in comparisons, excluding this node.
+    /// Returns the hash sum that neighbors compare for a range of node ids. The sum excludes this node.
     pub(crate) fn sum(&mut self, level: u32, range: Range, now: Time) -> MemberSum {
         if level == self.level && range == (None, None) {
             self.exclude_old_tombstones(now);
@@ -62,7 +63,8 @@ impl Members {
         self.compared(level, range, now).fold(MemberSum::default(), |sum, row| sum.plus(row.sum))
     }
 
-    /// Removes old tombstones from the running sum. Scans the table only when one is due.
+    /// Removes members that departed long ago from the running hash sum. Scans the table only if there is
+    /// such a member.
     fn exclude_old_tombstones(&mut self, now: Time) {
         if self.oldest_tombstone.is_none_or(|first| now.since(first) < TOMBSTONE_COMPARED_FOR) {
             return;
@@ -80,7 +82,7 @@ impl Members {
         }
     }
 
-    /// Iterates in order over the rows of a range that take part in comparisons.
+    /// Iterates in id order over the rows in a range, skipping those that table comparisons exclude.
     pub(crate) fn compared(&self, level: u32, (from, until): Range, now: Time) -> impl Iterator<Item = &Row> {
         let bound = if level == self.level { self.bound } else { share(level) };
         self.table.range(from, until).iter().filter(move |row| is_compared(row, level, bound, now))
@@ -109,7 +111,7 @@ mod tests {
     use crate::membership::members::tests::{id, members, of};
 
     #[test]
-    fn sums_ignore_insertion_order_and_old_tombstones() {
+    fn hash_sums_ignore_insertion_order_and_old_tombstones() {
         let now = Time::ZERO + Duration::from_secs(100);
         let (mut a, mut b) = (members(100), members(100));
         for n in 0..20 {

@@ -1,5 +1,7 @@
-//! Rumor mongering: when many members change at once, each record is pushed to a few neighbors, and only its
-//! mark is announced to the others.
+//! Rumor mongering, which limits gossip traffic when many members change at once.
+//!
+//! A node then pushes each changed record to only a few neighbors. The other neighbors later get just the
+//! record's version (its *mark*), and pull the record if they lack it.
 //!
 //! ```text
 //!   change ── low rate ───────────────> its record, to every neighbor, at once
@@ -8,10 +10,11 @@
 //!                   │ 0.5 s later, on links this node opened    ┐ its mark, unless the
 //!                   └ 1 s later, on the other links             ┘ neighbor announced it first
 //! ```
-//! Flooding delivers each record from nearly every neighbor, while a fanout of three still reaches 19 of 20
-//! nodes. A node that sees the mark of a record it lacks pulls the record. One end of each link waits
-//! longer, so that only one of the two announces. Anti-entropy repairs any loss (eager push with fanout
-//! three, then lazy push: Demers et al. 1987, Plumtree; docs/protocol.md section 5.2).
+//! With flooding, a node receives each record from nearly every neighbor. A fanout of three avoids most of
+//! these duplicates, and still reaches 19 of 20 nodes. The two ends of a link wait for different times, so
+//! that only one of them sends the mark. Anti-entropy repairs any loss.
+//!
+//! This is eager push followed by lazy push (Demers et al. 1987, Plumtree; docs/protocol.md section 5.2).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,31 +25,34 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Fanout of the eager push. With three, 94 % of a large mesh receive the record.
+/// Number of neighbors to which a changed member record is pushed when many members change at once. With
+/// three, the push reaches 94 % of a large mesh.
 pub(super) const EAGER_FANOUT: usize = 3;
 
-/// Number of member changes in a burst that are pushed to all neighbors. Enough for a join or the formation
-/// of a small mesh.
+/// Burst limit on the member changes that are pushed to all neighbors. Further changes go to only a few
+/// neighbors. The limit is enough for a join, or for the formation of a small mesh.
 const FULL_PUSH_BURST: usize = 16;
 
-/// Refill time of `FULL_PUSH_BURST`. One change per 200 ms costs a node with eight neighbors about 8 KB/s.
+/// Time in which the token bucket of `FULL_PUSH_BURST` refills completely. The sustained rate is one change
+/// per 200 ms, which costs a node with eight neighbors about 8 KB/s.
 const FULL_PUSH_WINDOW: Duration = Duration::from_millis(3200);
 
-/// Delay before a changed record is announced to the other neighbors. It gives the pushed record time to
-/// cross a few links.
+/// Delay before a changed record's version is announced to the neighbors that were not sent the record. In
+/// the meantime, the pushed record can cross a few links.
 const HINT_DELAY: Duration = Duration::from_millis(500);
 
 /// Minimum interval between announcement frames, so that several changes share a frame.
 pub(super) const HINT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Maximum number of stored rumors: one second's worth at 4096 changes per second. At the limit, the oldest
-/// is dropped, and anti-entropy spreads that change.
+/// Maximum number of member changes that wait to be announced. A change waits for one second, so this allows
+/// 4096 changes per second. At the limit the oldest change is dropped, and left to anti-entropy.
 const RUMORS_MAX: usize = 4096;
 
 /// Minimum interval between pulls of the same record.
 const PULL_RETRY: Duration = Duration::from_secs(2);
 
-/// Maximum number of tracked pulls. Further records are pulled from every neighbor that announces them.
+/// Maximum number of pending record pulls that are tracked to avoid duplicates. Beyond the limit, a record is
+/// pulled from every neighbor that announces it.
 const PULLS_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -57,7 +63,7 @@ struct Rumor {
     knowing: Vec<LinkId>,
 }
 
-/// The changes of the last second, and the neighbors that already have them.
+/// The member changes of the last second that wait to be announced, and the neighbors that already have each.
 #[derive(Debug, Default)]
 pub(crate) struct Rumors {
     // Oldest first. Rumors are numbered consecutively from `first`.
@@ -101,8 +107,8 @@ impl Rumors {
         }
     }
 
-    /// Returns the members to announce now, by link. `links` pairs each link with whether this node opened
-    /// it.
+    /// Returns, for each link, the changed members that are due to be announced on it. In `links`, the flag
+    /// is set for the links that this node opened.
     pub(super) fn due(&mut self, now: Time, links: &[(LinkId, bool)]) -> BTreeMap<LinkId, Vec<NodeId>> {
         let mut hints: BTreeMap<LinkId, Vec<NodeId>> = BTreeMap::new();
         let mut tell = |latest: &BTreeMap<NodeId, u64>, number: u64, rumor: &Rumor, ours: bool| {
@@ -191,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn link_opener_announces_first_to_peers_without_the_record() {
+    fn change_is_announced_on_outbound_links_before_inbound_links() {
         let mut rumors = Rumors::default();
         rumors.add(node(1), at(0), vec![]);
         rumors.add(node(2), at(100), vec![OURS]);

@@ -1,8 +1,8 @@
-//! The wait of a joining node for its first complete member table (docs/protocol.md section 5.3).
+//! Tracks a joining node's download of its first complete member table (docs/protocol.md section 5.3).
 //!
-//! The node keeps one request outstanding, whichever end opened the link. It repeats the request if that
-//! link closes, if a better source appears, or if its table stops growing without being complete. The
-//! requests and replies are those of [anti-entropy](super::anti_entropy).
+//! The node has one request outstanding at a time, on an inbound or outbound link. It repeats the request if
+//! that link closes, if a better source appears, or if its incomplete table stops growing. The requests and
+//! replies are ordinary [anti-entropy](super::anti_entropy) frames.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,25 +12,26 @@ use peerchannel_wire::{MemberSum, NodeId};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Time after the first link at which the node treats its table as complete, even if no neighbor confirmed
-/// it.
+/// Timeout for downloading the initial member table, counted from the first link. After the timeout, the node
+/// treats its table as complete even if no neighbor confirmed that.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Time after a request for the table during which the node does not also ask new neighbors.
+/// How long a joining node waits for a reply to its member table request before it also asks new neighbors.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time without a new member after which the request is repeated. Longer than most round trips.
+/// Interval between progress checks of the member table download. If the table has not grown since the last
+/// check, the request is repeated. Longer than most round trips.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Maximum number of awaited records. Neighbors list at most 64 at once, and a joining node has few
-/// neighbors.
+/// Maximum number of missing member records that a joining node tracks. This is ample, because a neighbor
+/// lists at most 64 members at once and a joining node has few neighbors.
 const MISSING_MAX: usize = 1024;
 
-/// Maximum number of departed members in the requested table that are exempt from the rate limit. Enough for
-/// a minute in which 16 short-lived nodes leave per second.
+/// Maximum number of departed members that a joining node accepts in its initial member table without rate
+/// limiting. The table includes the departures of the last minute, so this allows for 16 per second.
 const DEPARTED_MAX: usize = 1024;
 
-/// The state of a joining node's wait for its first complete member table.
+/// The state of a joining node's download of its first complete member table.
 #[derive(Debug)]
 pub(super) struct Snapshot {
     deadline: Time,
@@ -46,7 +47,8 @@ pub(super) struct Snapshot {
     expected: Option<(u32, MemberSum)>,
 }
 
-/// The size of a member table: its live members, including the node that holds it, and its sampling level.
+/// The size of a member table: its sampling level and its number of live members. The count includes the
+/// table's owner.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TableSize {
     pub(super) level: u32,
@@ -61,7 +63,7 @@ pub(super) struct Source {
     pub(super) is_joining: bool,
 }
 
-/// The result of a periodic check.
+/// The result of a periodic progress check of the member table download.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     Advancing,
@@ -112,8 +114,8 @@ impl Snapshot {
         self.request.take_if(|request| request.source.link == link).is_some()
     }
 
-    /// Records the members that a neighbor's complete table has and the local table lacks. Returns whether
-    /// the local table is complete.
+    /// Records `missing`, the members that a neighbor listed from its complete table and that the local table
+    /// lacks. Returns whether the local table is complete.
     pub(super) fn on_listing(&mut self, missing: &[NodeId]) -> bool {
         let room = MISSING_MAX.saturating_sub(self.missing.len());
         self.missing.extend(missing.iter().take(room));
@@ -133,24 +135,25 @@ impl Snapshot {
         was_last || self.expected.is_some_and(|(level, sum)| sum_at(level) == sum)
     }
 
-    /// Records the size of a neighbor's complete table, if that table is too large to list.
+    /// Records the size of a neighbor's complete member table. Used when that table is too large for the
+    /// neighbor to list its members.
     pub(super) fn on_size(&mut self, size: TableSize) {
         self.reported = Some(size);
     }
 
-    /// Returns whether a record of an unknown, departed member is part of the table requested on link `from`,
-    /// and so is exempt from the rate limit.
+    /// Returns whether a record of an unknown, departed member is exempt from the rate limit. It is exempt if
+    /// this node requested the member table on link `from`, up to `DEPARTED_MAX` records.
     pub(super) fn admit_departed(&mut self, from: LinkId) -> bool {
         let admitted = self.awaits(from) && self.departed < DEPARTED_MAX;
         self.departed += usize::from(admitted);
         admitted
     }
 
-    /// Evaluates progress by comparing table sizes. Hash sums may never match under churn, because nodes stop
-    /// counting a departed member at different times.
+    /// Checks the download's progress by comparing the size of the local member table with a neighbor's. Hash
+    /// sums may never match under churn, because nodes stop counting a departed member at different times.
     ///
-    /// The table must have the neighbor's size at two consecutive checks. At a single check, other joining
-    /// nodes could make up for members whose records are still in flight.
+    /// The local table must reach the neighbor's size at two consecutive checks. One check is not enough:
+    /// newly joined nodes could fill the count while the records of older members are still in flight.
     pub(super) fn check(&mut self, now: Time, size: TableSize) -> Progress {
         let previous = std::mem::replace(&mut self.size, size);
         let is_reached = |reported: TableSize| {
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn one_request_is_outstanding_unless_a_better_source_appears() {
+    fn second_table_request_needs_a_better_source_or_a_timeout() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         assert!(snapshot.should_request(Time::ZERO, JOINING));
         snapshot.on_requested(Time::ZERO, JOINING);
@@ -228,21 +231,21 @@ mod tests {
     }
 
     #[test]
-    fn last_listed_record_completes_the_table() {
+    fn table_is_complete_once_all_listed_records_have_arrived() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         assert!(!snapshot.on_listing(&[node(1), node(2)]));
         assert_eq!([3, 1, 2].map(|n| snapshot.on_record(node(n), |_| sum(0))), [false, false, true]);
     }
 
     #[test]
-    fn record_verified_after_the_comparison_completes_the_table() {
+    fn table_is_complete_once_a_late_record_makes_the_hash_sums_match() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_different_sum(0, sum(2));
         assert_eq!([1, 2].map(|n| snapshot.on_record(node(n), |_| sum(n))), [false, true]);
     }
 
     #[test]
-    fn table_that_stops_growing_is_stalled_until_the_timeout() {
+    fn download_is_reported_as_stalled_when_the_table_stops_growing() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(3)), Progress::Advancing);
         assert_eq!(snapshot.check(Time::ZERO + RETRY * 2, size(3)), Progress::Stalled);
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn reaching_the_reported_size_completes_a_table_whose_sum_differs() {
+    fn table_is_complete_after_two_checks_at_the_neighbors_size() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_size(size(70));
         assert_eq!(snapshot.check(Time::ZERO + RETRY, size(69)), Progress::Advancing);
@@ -259,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_asked_neighbor_may_send_many_departed_members() {
+    fn only_departures_from_the_asked_neighbor_skip_the_rate_limit() {
         let mut snapshot = Snapshot::new(Time::ZERO, size(2));
         snapshot.on_requested(Time::ZERO, ESTABLISHED);
         assert!(!snapshot.admit_departed(ANOTHER.link));

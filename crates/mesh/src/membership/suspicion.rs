@@ -1,5 +1,8 @@
 //! The failure detector: suspicion, indirect probes, and protection against false positives.
 //!
+//! A node that loses a link suspects the peer and floods a probe, which each node forwards once. The suspect,
+//! and any node with a link to it, replies along the reverse path. Such a reply is a *vouch*.
+//!
 //! ```text
 //!   link lost while this node was paused ──> Excused ── if there is no neighbor ────────┐
 //!   a doubt of others; link lost just after a pause ─> Doubted ── at the deadline ──────┤
@@ -13,15 +16,14 @@
 //!          v                                          │
 //!        failed <───────── it stays silent ───────────┘
 //! ```
-//! Any statement by the member itself clears the suspicion. After a failed liveness probe, one vouch clears
-//! it too. If this node was paused, all suspects but the excused return to Doubted until it has read its
-//! pending input. A deadline that fires late starts another probe.
+//! Any new record from the suspect clears the suspicion. If the suspicion began with a failed liveness probe,
+//! one vouch clears it too. If this node was paused, all suspects except Excused ones return to Doubted until
+//! this node has read its pending input. A deadline that fires late starts another probe.
 //!
-//! A node that loses a link floods a probe, which each node forwards once. The suspect and any node linked
-//! to it answer along the reverse path. A node that has not yet noticed its link is dead vouches too, but
-//! probes once it notices, and the last to notice receives no vouch. So a crash costs a few small floods
-//! and at most the slowest link's timeout, and a node that only paused or lost some links is not reported
-//! (docs/protocol.md section 3.10).
+//! After a crash, a neighbor that has not yet noticed its dead link still vouches. It sends its own probe
+//! once it notices, and the last neighbor to notice receives no vouch. So detecting a crash costs a few small
+//! floods, and takes at most the slowest link's timeout. A node that only paused or lost some links is not
+//! reported as failed (docs/protocol.md section 3.10).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,45 +44,54 @@ const PROBE_TIMEOUT_FULL_MESH: Duration = Duration::from_millis(300);
 /// Minimum probe timeout when the probe and its reply must cross the mesh.
 const PROBE_TIMEOUT_FLOODED: Duration = Duration::from_secs(1);
 
-/// Maximum probe timeout of a healthy node. Even if the link took 9.5 s to time out, all members then learn
-/// of a crash within 15 s.
+/// Maximum probe timeout, before scaling for poor local health. With this cap, all members learn of a crash
+/// within 15 s, even if the link took 9.5 s to time out.
 const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
-/// How long an isolated node waits before it declares its last neighbors failed. The local health factor
-/// multiplies this time. The node's own network may be down, so it probes again once it has a neighbor.
+/// How long a node that has lost all its links waits before it declares its former neighbors failed.
+///
+/// The node's own network may be down, so it probes them if it gains a neighbor in this time. The time is
+/// multiplied by the local health factor, which grows when this node is overloaded.
 const ISOLATED_SUSPICION: Duration = Duration::from_secs(3);
 
 /// Delay before a suspect is probed again after another member reported a link to it. Longer than the slowest
 /// link timeout (9.5 s).
 const VOUCHED_AGAIN: Duration = Duration::from_secs(12);
 
-/// Delay before a suspect is probed a last time, after two reports that another member has a link to it.
+/// Delay before the third and last probe of a suspect. It applies when other members answered both earlier
+/// probes by reporting a link to the suspect.
 const VOUCHED_LAST: Duration = Duration::from_secs(300);
 
 /// Number of vouches (reports of a link to the suspect) after which the suspect must refute the suspicion
 /// itself. Vouches are unsigned, and may be mistaken or malicious.
 const VOUCHES_MAX: u8 = 3;
 
-/// Maximum number of members with a vouch count. At the limit, one member's count is reset.
+/// Maximum number of members for which this node counts vouches (reports of a link to a suspect). At the
+/// limit, one member's count is dropped.
 const VOUCHES_KEPT_MAX: usize = 1024;
 
-/// Time that a suspect has to refute the suspicion itself, in addition to its reply jitter. It allows for the
-/// request and the reply to cross the mesh, and for a pause too short to break a link (6 s).
+/// How long a suspect has to prove that it is alive, once other members' vouches are no longer accepted.
+///
+/// The time covers a round trip across the mesh, plus a process pause that is too short to break a link (6
+/// s). The jitter of the suspect's reply is added to it.
 const SUMMONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a probe is retained for routing its replies back.
 const PROBE_LIFETIME: Duration = Duration::from_secs(5);
 
-/// Maximum number of tracked probes from other nodes: enough for a third of a thousand members crashing
-/// together. At the limit, new probes are not forwarded, which at worst costs a later refutation. For
-/// fairness, a probe from a neighbor with few probes evicts one from the neighbor with the most.
+/// Maximum number of other nodes' probes that this node tracks.
+///
+/// This is enough if a third of a thousand members crash together. At the limit, new probes are not
+/// forwarded. At worst, a live member is then declared failed and has to refute that. For fairness, a
+/// neighbor with few tracked probes may still evict a probe of the neighbor with the most.
 const PROBES_MAX: usize = 1024;
 
-/// Refill time of a neighbor's rate limit on probes, each of which reaches the whole mesh. The burst limit is
-/// `PROBES_MAX`.
+/// Time in which a neighbor's token bucket for probes refills completely. The bucket holds `PROBES_MAX`
+/// tokens. Probes are rate limited because each one reaches the whole mesh.
 const PROBES_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of neighbors to which one reply is forwarded. Every neighbor may have sent the probe.
+/// Maximum number of neighbors that can wait for the reply to one probe. Probes are flooded, so every
+/// neighbor may have sent the same one.
 const ASKERS_MAX: usize = NEIGHBORS_MAX;
 
 /// Identifies a probe by its nonce and target. Including the target stops a peer from suppressing a probe by
@@ -110,7 +121,8 @@ enum Asked {
     First,
     /// One vouch.
     Again,
-    /// Two vouches, or this node never lost a link to the suspect. One more vouch clears the suspicion.
+    /// Two vouches so far. A probe of a member that was not a neighbor also starts here. One more vouch
+    /// clears the suspicion.
     Last,
 }
 
@@ -137,8 +149,8 @@ struct PendingProbe {
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
     table: BTreeMap<NodeId, Suspect>,
-    /// For each member, an epoch and incarnation, and how often others vouched for the member in it. Bounded
-    /// by `VOUCHES_KEPT_MAX`.
+    /// The number of vouches for each member, with the epoch and incarnation to which the count applies.
+    /// Bounded by `VOUCHES_KEPT_MAX`.
     vouches: BTreeMap<NodeId, ((Epoch, u32), u8)>,
     probes: BTreeMap<ProbeKey, PendingProbe>,
     // Invariant: the number of probes that first arrived on each link; no entry is zero.
@@ -163,7 +175,7 @@ impl Suspects {
         }
     }
 
-    /// Returns whether another probe from `link` fits, and which probe must be evicted for it.
+    /// Returns whether there is capacity for another probe from `link`, and the probe to evict first, if any.
     fn room_for(&self, link: LinkId) -> (bool, Option<ProbeKey>) {
         if self.shares.values().sum::<usize>() < PROBES_MAX {
             return (true, None);
@@ -245,8 +257,9 @@ impl Membership {
         self.start_probe(env, now, node, Asked::First)
     }
 
-    /// Probes a member that was not this node's neighbor. One report of a link to it is enough: if that link
-    /// turns out to be dead, the reporting member sends its own probe.
+    /// Probes the liveness of a member that was not this node's neighbor. A single reply from a node with a
+    /// link to the member clears the suspicion. If that link turns out to be dead, that node sends its own
+    /// probe.
     pub(crate) fn probe_member(&mut self, env: &mut Env<'_>, now: Time, node: NodeId) {
         if self.may_be_suspected(env, node)
             && self.suspects.is_unsuspected(node)
@@ -450,7 +463,7 @@ impl Membership {
         }
     }
 
-    /// Answers the pending probes of a node to which a link has just come up.
+    /// Answers the pending probes whose target is `node`, now that this node has a link to it.
     pub(super) fn answer_pending_probes(&mut self, env: &mut Env<'_>, node: NodeId) {
         let of_node = self.suspects.probes.iter_mut().filter(|(key, _)| key.1 == node);
         let waiting: Vec<(u64, Vec<LinkId>)> =
@@ -512,8 +525,8 @@ impl Membership {
         }
     }
 
-    /// Drops the suspects that are outside the sample after the sampling level changed. The table held them
-    /// only as former neighbors, and this node does not report their failure.
+    /// Stops suspecting members that are outside the member table's sample after a change of the sampling
+    /// level. The table held them only as former neighbors, and this node does not report their failure.
     pub(super) fn level_changed(&mut self, env: &mut Env<'_>) {
         let suspects = self.suspects.table.keys().copied();
         let outside: Vec<NodeId> = suspects.filter(|node| !self.members.is_inside(*node)).collect();

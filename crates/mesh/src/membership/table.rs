@@ -1,8 +1,8 @@
 //! Storage for the member table: a vector of rows, sorted by node id.
 //!
-//! Every node holds a row per member, so a row's cost is multiplied by the square of the mesh size. A vector
-//! is more compact than a tree: a row takes 72 bytes, and a lookup reads only a few rows. An insert moves at
-//! most 20,000 rows, in tens of microseconds. Range sums are sequential scans.
+//! Every node holds a row per member, so the mesh's total memory for rows grows quadratically. A vector is
+//! more compact than a tree: a row takes 72 bytes, and a lookup reads only a few rows. An insert moves at
+//! most 20,000 rows, in tens of microseconds. Hash sums over ranges of ids are sequential scans.
 
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ use peerchannel_wire::{Member, MemberStatus, MemberSum, NodeId};
 
 use crate::time::Time;
 
-/// The vector grows by its length divided by this value. Doubling would leave half of the memory unused.
+/// Divisor for the vector's growth: a full vector grows by `len / GROWTH_SHARE` rows. Doubling would leave
+/// half of the memory unused.
 const GROWTH_SHARE: usize = 8;
 
 /// The table entry of one member.
@@ -28,7 +29,7 @@ pub(crate) struct Row {
     pub(crate) sum: MemberSum,
     /// Whether the member is a neighbor, and so is retained even outside the sample.
     pub(crate) linked: bool,
-    /// Whether the running sum includes this row.
+    /// Whether the member table's running hash sum includes this row.
     pub(crate) counted: bool,
 }
 

@@ -40,9 +40,9 @@ fn suspect_is_reported_as_failed_if_no_member_links_to_it() {
     assert!(!membership.members().is_alive(node));
 }
 
-/// A sampled table holds a member outside the sample only because of its link.
+/// The member is outside the sample, so the member table held it only because it was a neighbor.
 #[test]
-fn cleared_suspect_outside_the_sample_is_removed() {
+fn member_outside_the_sample_is_removed_when_its_suspicion_ends() {
     let mut lower = lower();
     let mut membership = Membership::new(&lower.cx, NonZeroU32::MIN);
     let env = &mut membership_env!(lower);

@@ -1,8 +1,8 @@
 //! Exponential backoff for peers that violated the protocol or were unresponsive.
 //!
-//! Such a peer cannot become a neighbor for a while. Each further offense doubles that time, and each hour
-//! without one forgives one. Good behavior earns no credit, since valid messages would then offset
-//! forgeries.
+//! Such a peer cannot become a neighbor for a while. Each further offense doubles that time. For each hour
+//! without an offense, one earlier offense is forgiven. Good behavior earns no credit, because a peer could
+//! then offset forged messages with valid ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,12 +24,12 @@ const DOUBLINGS_MAX: u32 = 6;
 /// Time after which one offense is forgiven (a guess).
 const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 
-/// Maximum number of active backoffs. The same limit applies to the expired backoffs that are remembered. At
-/// the limit, the entry that ends first is evicted.
+/// Maximum number of peers in backoff. The same limit applies to peers whose backoff has ended but whose
+/// offenses are still counted. At the limit, the entry with the earliest deadline is evicted.
 const BACKOFFS_MAX: usize = 1024;
 
-/// Maps a node to a deadline and its number of offenses. The deadline is the end of its backoff or, after
-/// that, the time when one offense is forgiven.
+/// Maps a node to a deadline and its number of offenses. During a backoff, the deadline is the end of the
+/// backoff. Afterwards, it is the time at which the next offense is forgiven.
 type Offenses = BTreeMap<NodeId, (Time, u32)>;
 
 /// The peers in backoff, and the offense counts of peers whose backoff has ended.
@@ -89,7 +89,8 @@ fn keep(offenses: &mut Offenses, node: NodeId, cause: (Time, u32)) {
 }
 
 impl Policy {
-    /// Returns whether a node is banned or in backoff, and so is neither dialed nor referred.
+    /// Returns whether a node is banned or in backoff. This node neither dials such a node nor refers peers
+    /// to it.
     pub(crate) fn avoids(&self, node: NodeId) -> bool {
         self.bans.has(node) || self.backoff.has(node)
     }
@@ -108,7 +109,8 @@ impl Policy {
         self.backoff.forget_old(now);
     }
 
-    /// Registers a dial. Debug builds check that it is allowed (docs/protocol.md section 3.8).
+    /// Registers a dial. In debug builds, asserts that the dial follows the rules of docs/protocol.md section
+    /// 3.8.
     pub(crate) fn register_dial(&self, cx: &mut Context, links: &Links, dial: Dial) -> DialId {
         if dial.purpose != DialPurpose::Direct {
             let reached = dial.node.is_some_and(|node| links.reaches(node));
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn repeat_offense_doubles_backoff_until_forgiven() {
+    fn backoff_doubles_with_each_offense_that_is_not_yet_forgiven() {
         let mut avoided = PeerBackoff::default();
         // The time of each offense and the end of its backoff, in minutes.
         for (cause, until) in [(0, 10), (10, 30), (40, 80), (500, 510), (500, 520)] {

@@ -80,8 +80,9 @@ pub struct FilterView<'a> {
 /// An application's propagation filter. It must be synchronous, pure and fast, because it runs for every
 /// message.
 ///
-/// It is called once per message, and not for duplicates. It is called again for the history with which a
-/// subscription starts, and for a batch that could not be accepted completely the first time.
+/// The filter is called once per message, and not for duplicates. It can see a message again in two cases:
+/// when a new subscription starts with history, and when a batch is received again after it was only partly
+/// accepted.
 pub trait Filter: Send {
     /// Decides whether a message is delivered and forwarded.
     fn judge(&mut self, message: &FilterView<'_>) -> Verdict;
@@ -153,7 +154,8 @@ impl Policy {
         self.filters.judge(message, &self.bans)
     }
 
-    /// Returns whether no filter or ban applies to a remote stream.
+    /// Returns whether all messages of another node's stream pass unchecked, because no filter or ban
+    /// applies.
     pub(crate) fn passes_all(&self, stream: &StreamId) -> bool {
         !self.filters.applies_to(&stream.channel) && !self.bans.has(stream.origin)
     }

@@ -1,8 +1,9 @@
-//! Local judgments about peers and their messages.
+//! Local policy on which peers and messages to accept.
 //!
-//! Owns bans, the exponential backoff for peers that misbehaved, peer scores, propagation filters and
-//! revoked tickets. `broadcast` reports to the scores and `overlay` reads them, so neither depends on the
-//! other. Scoring by first deliveries and broken promises follows gossipsub 1.1 (Vyzovitis et al., 2020).
+//! Owns bans, the exponential backoff for peers that misbehaved, peer scores, propagation filters and revoked
+//! tickets. `broadcast` updates the scores and `overlay` reads them, so neither depends on the other. As in
+//! gossipsub 1.1, a peer is scored by the messages that it delivers first, and by those that it announces but
+//! does not send (Vyzovitis et al., 2020).
 //!
 //! # Invariants
 //! - Bans, backoff and scores are never sent to other nodes. Only ticket revocations are.

@@ -21,7 +21,8 @@ use crate::time::Time;
 /// are revoked). At the limit, the one that expires first is evicted.
 const REVOKED_MAX: usize = 1024;
 
-/// Maximum number of revocations that a neighbor may send within [`RECEIVED_WINDOW`]: twice a full table.
+/// Maximum number of revocations that a neighbor may send within [`RECEIVED_WINDOW`]. This is twice the
+/// number that a node stores.
 const RECEIVED_MAX: usize = 2 * REVOKED_MAX;
 const RECEIVED_WINDOW: Duration = Duration::from_secs(60);
 
@@ -42,7 +43,8 @@ enum News {
     None,
     /// The revocation was dropped, because the table is full of revocations that expire later.
     NoRoom,
-    /// The revocation is new and must be forwarded. `instead` is set if it evicted one that expires earlier.
+    /// The revocation is new and must be forwarded. `instead` is set if storing it evicted another
+    /// revocation, which expires earlier.
     Revoked { instead: bool },
 }
 

@@ -1,8 +1,9 @@
-//! Peer scores: which neighbors deliver messages, and which announce them but withhold them.
+//! Peer scores, which track whether each neighbor delivers messages or only announces them.
 //!
-//! `broadcast` reports what each neighbor sent or left unanswered. The scores then drive three responses:
-//! eager push beside the tree, score-based neighbor selection, and the eviction of unresponsive neighbors
-//! (docs/protocol.md section 3.5).
+//! `broadcast` reports the messages that each neighbor sent and the pulls that it left unanswered. If
+//! neighbors withhold messages, this node responds in three ways. It falls back to eager push in addition to
+//! the broadcast tree, selects neighbors by score, and evicts unresponsive neighbors (docs/protocol.md
+//! section 3.5).
 
 use std::time::Duration;
 
@@ -13,34 +14,38 @@ use crate::links::{Link, Links, PerLink};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// A neighbor is evicted after it leaves this many consecutive pulls unanswered for messages that it
-/// announced. An honest neighbor sends the messages or reports them as gone.
+/// Number of consecutive unanswered pulls after which a neighbor is evicted. Only pulls for messages that the
+/// neighbor announced count. An honest neighbor sends such messages or reports them as gone.
 const UNANSWERED_MAX: u32 = 4;
 
 /// Minimum time that a neighbor's unanswered pulls must span before it is evicted. This tolerates a brief
 /// outage (a guess).
 const UNANSWERED_FOR: Duration = Duration::from_secs(2);
 
-/// Minimum interval between evictions while no neighbor delivers messages, since the fault may be this
-/// node's. It must be short, because an eclipsed node tries about a dozen neighbors before one delivers.
+/// Minimum interval between evictions of unresponsive neighbors.
 ///
-/// In simulated meshes of 300 in which half of the nodes withhold messages, half of the runs initially lost
-/// messages with an interval of 1 s. With 250 ms, one run in eight did.
+/// It applies while no neighbor delivers messages, because the fault may then be this node's. It must be
+/// short, because a node surrounded by withholding peers tries about a dozen neighbors before one delivers.
+///
+/// The value comes from simulated meshes of 300 nodes, half of which withhold messages. With an interval of 1
+/// s, half of the runs initially lost messages. With 250 ms, one run in eight did.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long the eager-push fallback lasts after a neighbor withheld a message (a guess).
 const FALLBACK_FOR: Duration = Duration::from_secs(60);
 
-/// A neighbor counts as delivering if it sent a message at most this long before the mesh's latest traffic.
-/// After half of this time, this node tests it again with a pull if necessary.
+/// How long a neighbor counts as delivering after it last sent a message.
+///
+/// The age is measured up to the mesh's latest traffic, so scores do not decay in an idle mesh. During
+/// score-based neighbor selection, this node sends the neighbor a test pull after half of this time.
 pub(crate) const DELIVERS_FOR: Duration = Duration::from_secs(120);
 
 /// How long this node selects neighbors by their delivery scores after a neighbor withheld a message. Equal
 /// to the backoff after a first offense.
 pub(crate) const SELECTING_FOR: Duration = Duration::from_secs(600);
 
-/// If fewer neighbors than this have ever sent a message, the node tests the others, so that it does not rely
-/// on a single one.
+/// Minimum number of neighbors that should have sent this node a message. With fewer, the node sends test
+/// pulls to its other neighbors, so that it does not rely on a single one.
 const DELIVERERS_MIN: usize = 3;
 
 /// The delivery statistics of one neighbor.
@@ -86,7 +91,7 @@ pub(crate) struct PeerScores {
     peers: PerLink<PeerScore>,
     /// When any stream last advanced. Scores do not age while the mesh is silent.
     last_activity: Time,
-    /// The last time that a pull went unanswered by a neighbor that has never sent a message.
+    /// When a pull last went unanswered. Only neighbors that have never sent a message count.
     last_unanswered: Option<Time>,
     /// When a neighbor was last proven to withhold a message.
     last_withheld: Option<Time>,
@@ -97,7 +102,8 @@ pub(crate) struct PeerScores {
 /// The consequences of an unanswered pull.
 #[derive(Default)]
 pub(crate) struct Unanswered {
-    /// Whether this started score-based neighbor selection. If so, the caller should test every neighbor.
+    /// Whether the unanswered pull started score-based neighbor selection. If so, the caller should send a
+    /// test pull to every neighbor.
     pub(crate) began_selecting: bool,
     /// Whether the neighbor must be dropped. Its backoff has already started.
     pub(crate) evict: bool,
@@ -141,8 +147,8 @@ impl Policy {
         (score.sent, score.unanswered) = (Some(now), UnansweredPulls::default());
     }
 
-    /// Records that a neighbor sent `count` duplicate messages. A `count` of zero records a chunk of a large
-    /// message.
+    /// Records that a neighbor sent `count` duplicate messages. For a chunk of a large message, `count` is
+    /// zero and only the time is recorded.
     pub(crate) fn note_copies(&mut self, links: &Links, now: Time, id: LinkId, count: u64) {
         let Some(link) = links.get(id) else { return };
         let score = self.scores.peers.of_mut(link);
@@ -224,8 +230,8 @@ impl Policy {
         membership.is_large(cx) && (met_one || self.is_eclipsed(links, now))
     }
 
-    /// Returns whether fewer than `DELIVERERS_MIN` neighbors have ever sent a message, so that the others
-    /// should be tested.
+    /// Returns whether fewer than `DELIVERERS_MIN` neighbors have ever sent a message. If so, the caller
+    /// should send test pulls to the other neighbors.
     pub(crate) fn relies_on_few(&self, cx: &Context, links: &Links, membership: &Membership) -> bool {
         membership.is_large(cx)
             && links.flooding().filter(|link| self.scores.of(link).sent.is_some()).count() < DELIVERERS_MIN

@@ -1,18 +1,19 @@
-//! The keys whose latest value was evicted and has not been set again.
+//! Tracks the keys whose latest value was evicted from the last-value cache and has not been set again.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use peerchannel_wire::{ChannelName, Channels};
 
-/// Maximum number of evicted keys that are tracked (a guess). Beyond that only their channels are tracked, up
-/// to the same limit.
+/// Maximum number of evicted keys that are tracked (a guess). For further keys, only the channel is recorded.
+/// The same limit applies to the number of such channels.
 const REMEMBERED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct EvictedKeys {
     keys: BTreeSet<(ChannelName, Bytes)>,
-    /// Channels with untracked evicted keys. When this set is full, all channels count as affected.
+    /// The channels of evicted keys that did not fit into `keys`. Once this set is full too, every channel is
+    /// assumed to have evicted keys.
     overflowed: BTreeSet<ChannelName>,
 }
 

@@ -31,13 +31,14 @@ use crate::context::StreamList;
 /// headers. Measured by `tests/mesh/memory.rs`.
 const ENTRY_OVERHEAD: usize = 160;
 
-/// Maximum share of retention, in eighths, for the latest values of keys. A small value that came in a full
-/// batch costs 3 KB. The default retention therefore holds 12,500 such values, in addition to
-/// `publish_window_bytes` of small batches.
+/// Maximum share of the retention budget that the last-value cache may use, in eighths.
+///
+/// A small value takes 3 KB if it arrived in a full batch. The default budget therefore holds 12,500 such
+/// values, and still has space for `publish_window_bytes` of small batches.
 const VALUES_EIGHTHS: usize = 5;
 
-/// Maximum number of streams listed in reply to a history request. Those with the newest messages are chosen
-/// (a guess).
+/// Maximum number of streams listed in reply to a history request (a guess). The streams with the newest
+/// messages are chosen.
 pub(crate) const LISTED_MAX: usize = 1024;
 
 /// A retained batch with its routing information.
@@ -60,7 +61,8 @@ impl Retained {
 /// The batches of one stream.
 #[derive(Debug, Default)]
 struct Ring {
-    /// Batches by first sequence number, each with its insertion number.
+    /// The batches, keyed by their first sequence number. Each has a counter value that gives its insertion
+    /// order in the store.
     batches: BTreeMap<Sequence, (u64, Retained)>,
     /// The publish time of the last batch. Cached, because a history request ranks all streams by it.
     newest_ms: u64,
@@ -141,7 +143,7 @@ impl Store {
         self.kept
     }
 
-    /// Returns how many bytes an origin can store at least before its batches are evicted.
+    /// Returns a lower bound on the bytes that `origin` can have in the store before its batches are evicted.
     pub(crate) fn room_for(&self, origin: NodeId) -> usize {
         let own = self.origins.get(&origin).copied().unwrap_or(0);
         let limit = self.limit - self.values.bytes();
@@ -187,12 +189,13 @@ impl Store {
         self.shrink();
     }
 
-    /// Returns the publish time for a new value of `key`. See [`Values::stamp`].
+    /// Returns the publish time to assign to a new value of `key`. See [`Values::stamp`].
     pub(crate) fn value_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> u64 {
         self.values.stamp(stream, key, wall_ms)
     }
 
-    /// Returns the minimum publish time for a value that already has a timestamp. See [`Values::own_stamp`].
+    /// Returns the publish time of this publisher's previous value of `key`, as a lower bound for its next
+    /// value. See [`Values::own_stamp`].
     pub(crate) fn own_value_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         self.values.own_stamp(stream, key, wall_ms)
     }
@@ -202,7 +205,7 @@ impl Store {
         self.values.note_publish_time(channel, key, published_ms);
     }
 
-    /// Returns a single message if it is the latest value of its key.
+    /// Returns a message from the last-value cache, or `None` if it is not the latest value of its key.
     pub(crate) fn value(&self, stream: &StreamId, sequence: Sequence) -> Option<&Retained> {
         self.values.get(stream, sequence)
     }
@@ -232,8 +235,8 @@ impl Store {
             .map(|(_, (_, retained))| retained)
     }
 
-    /// Returns the retained ranges that match a history request. If the request asks for them, also returns
-    /// the last positions of the channel's other streams.
+    /// Returns the ranges of retained messages that match a history request. If requested, also returns the
+    /// last positions of the channel's streams that have no matching message.
     pub(crate) fn history(
         &self,
         channel: &ChannelName,
@@ -362,8 +365,8 @@ impl Store {
         }
     }
 
-    /// Returns the batch that was stored earliest, considering the first batch of each of an origin's
-    /// streams.
+    /// Returns the batch of `origin` to evict next. Among the first batches of its streams, this is the one
+    /// that was stored earliest.
     fn oldest(&self, origin: NodeId) -> Option<(StreamId, Sequence)> {
         let (_, stream) = self.fronts.range((origin, 0)..=(origin, u64::MAX)).next()?;
         let (first, _) = self.rings.get(stream)?.batches.first_key_value()?;
@@ -407,8 +410,10 @@ impl Store {
 }
 
 /// Drops the streams that are too old to appear in a history reply, which lists at most [`LISTED_MAX`]
-/// streams. Adjacent streams for which `continues` holds are ranked together, by their newest message. The
-/// order of the streams is preserved.
+/// streams. The order of the streams is preserved.
+///
+/// Adjacent streams form a chain if `continues` returns `true` for them. A chain is ranked by its newest
+/// message, and is retained or dropped as a whole.
 fn newest_chains<'a>(
     streams: &[(&'a StreamId, &'a Ring)],
     continues: impl Fn(&StreamId, &StreamId) -> bool,
@@ -499,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_batch_replaces_one_with_fewer_payloads() {
+    fn store_prefers_the_copy_of_a_batch_that_has_more_payloads() {
         let mut ring = Store::new(1 << 20);
         let full = retained(1, &[10, 10]);
         let withheld = full.batch.withhold(|s| s == seq(1)).unwrap();

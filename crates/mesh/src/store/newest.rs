@@ -1,16 +1,16 @@
 //! Merges several streams into one history, newest message first.
 //!
-//! The sort key is (publish time, origin, epoch, sequence). The order within a stream always holds, because a
-//! message's time is capped at that of the next message, whatever the publisher's clock said. The streams of
-//! one publisher's successive epochs can be chained, and are then ordered as one stream (docs/protocol.md
-//! section 4.11).
+//! The sort key is (publish time, origin, epoch, sequence). Each message's time is capped at the time of the
+//! next message in its stream. This preserves the stream's order even if the publisher's clock went
+//! backwards. The streams from successive epochs of one publisher can be chained, and are then ordered as one
+//! stream (docs/protocol.md section 4.11).
 
 use std::collections::BinaryHeap;
 
 /// A lazy merge of streams, from the newest message to the oldest.
 ///
-/// Each stream yields (publish time, item), newest first. On equal times, the stream that was passed later
-/// counts as newer.
+/// Each stream yields (publish time, item), newest first. If two times are equal, the stream with the higher
+/// index counts as newer.
 pub(crate) struct Newest<T, I> {
     // The time of each stream's next item, with the stream's index.
     heads: BinaryHeap<(u64, usize)>,

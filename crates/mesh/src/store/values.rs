@@ -18,11 +18,13 @@ use crate::context::lower_bound;
 /// Memory overhead of a value: three map entries and reference counts.
 const VALUE_OVERHEAD: usize = 384;
 
-/// Maximum number of values listed in reply to a request, most recently updated first (a guess). A history of
-/// 8 MiB holds slightly more than this even if the values are as small as possible.
+/// Maximum number of values listed in reply to a history request (a guess). The most recently updated values
+/// are chosen. Listing more would gain little: an 8 MiB history holds only slightly more values, even of
+/// minimum size.
 const LISTED_MAX: usize = 8192;
 
-/// Maximum number of keys for which the cache holds only a publish time and no value. They take a few MiB.
+/// Maximum number of keys for which the cache holds only a publish time and no value. At the limit, these
+/// entries take a few MiB.
 const UNSTORED_MAX: usize = 16_384;
 
 /// The latest message with a given key.
@@ -30,7 +32,8 @@ const UNSTORED_MAX: usize = 16_384;
 struct Value {
     stream: StreamId,
     sequence: Sequence,
-    /// The message, with the hashes of the other messages in its batch.
+    /// The message, with the hashes of the other messages in its batch, which are needed to verify the
+    /// batch's signature.
     retained: Retained,
     turn: u64,
 }
@@ -140,17 +143,19 @@ impl Values {
         wall_ms.max(after_known.max(after_unkept).unwrap_or_default())
     }
 
-    /// Returns the minimum publish time for a value that already has a timestamp. This is the time of the
-    /// same publisher's previous value for the key. A previous value from an earlier epoch counts only if its
-    /// time is after `wall_ms`, because otherwise it may really be the later write.
+    /// Returns the publish time of this publisher's previous value of `key`, as a lower bound for its next
+    /// value.
+    ///
+    /// A previous value from an earlier epoch is ignored unless its time is after `wall_ms`. The next value
+    /// may carry an older timestamp of its own, and the previous value may then really be the later write.
     pub(super) fn own_stamp(&self, stream: &StreamId, key: &[u8], wall_ms: u64) -> Option<u64> {
         let known =
             self.value_of(&stream.channel, key).filter(|known| known.stream.origin == stream.origin)?;
         Some(known.published_ms()).filter(|ms| known.stream.epoch == stream.epoch || *ms > wall_ms)
     }
 
-    /// Records the publish time of a value that this node may not store. Later values of the key must exceed
-    /// it.
+    /// Records the publish time of a value of `key`, even if the cache does not hold that value. New values
+    /// of the key get a later publish time.
     pub(super) fn note_publish_time(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         if self.value_of(channel, key).is_some_and(|known| known.published_ms() >= published_ms) {
             return;
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn latest_value_per_key_follows_history_order() {
+    fn cache_holds_the_newest_value_of_each_key() {
         let mut values = Values::new(1 << 20);
         values.keep(&stream(1), &batch(1, 10, &[("a", "old"), ("", "no key"), ("b", "x"), ("a", "new")]));
         assert_eq!(kept(&values), [(1, 4), (1, 3)]);
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn later_epoch_wins_regardless_of_the_clock() {
+    fn restarted_publisher_overwrites_its_value_despite_a_slow_clock() {
         let (later, mut values) =
             (StreamId { epoch: Epoch::new(2).unwrap(), ..stream(1) }, Values::new(1 << 20));
         values.keep(&stream(1), &batch(7, 50, &[("a", "old")]));

@@ -45,7 +45,7 @@ impl<'a> Retention<'a> {
     }
 
     /// Iterates over the latest values of `channels` in (channel, key) order, starting after `after`. Each
-    /// batch contains only the payload of that value.
+    /// value is returned as a batch that has only that value's payload.
     pub fn values(
         self,
         channels: &Channels,
