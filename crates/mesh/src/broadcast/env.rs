@@ -38,8 +38,8 @@ pub(crate) use broadcast_env;
 pub(crate) enum BroadcastEvent {
     /// Messages of a stream were delivered or reported as lost, and must be acknowledged.
     Advanced(StreamId),
-    /// A stream's position advanced without a delivery, which may complete open roll calls (aggregated
-    /// acknowledgement requests).
+    /// A stream's position advanced although no message was delivered. This may complete a pending roll call,
+    /// which is a publisher's request for aggregated acknowledgements.
     PositionMoved(StreamId),
     /// A neighbor's digest lists these positions in this node's own streams.
     Acknowledged { link: LinkId, positions: Vec<Position> },
@@ -62,7 +62,7 @@ pub(crate) enum BroadcastEvent {
     HistoryBatch { link: LinkId, flood: Flood },
 }
 
-/// Fixtures for the tests of all parts.
+/// Test fixtures shared by all broadcast subcomponents.
 #[cfg(test)]
 pub(crate) mod tests {
     use std::num::NonZeroU32;

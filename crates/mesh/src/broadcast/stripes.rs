@@ -1,9 +1,9 @@
 //! Striped batches: the publisher sends each to one neighbor, which forwards it to all others.
 //!
-//! With n members each uploads less than one copy of the stream, where the publisher would upload n - 1.
-//! This is SplitStream (Castro et al., SOSP 2003) with trees of depth two. A notice to all neighbors names the
-//! forwarder of each batch, so that they do not pull it while it is in flight. `publish::striping` decides
-//! when to stripe (docs/protocol.md section 4.17).
+//! With n members, each member then uploads less than one copy of the stream. Without striping, the publisher
+//! would upload n - 1 copies. This is SplitStream (Castro et al., SOSP 2003) with trees of depth two. A
+//! notice to all neighbors names the forwarder of each batch, so that they do not pull it while it is in
+//! flight. `publish::striping` decides when to stripe (docs/protocol.md section 4.17).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,8 @@ use crate::time::Time;
 /// Timeout for a batch from a forwarder: twice the time that a batch takes at the minimum rate.
 pub(crate) const STRIPE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time after a forwarder's timeout during which its stripes are pulled without waiting (a guess).
+/// Time for which a forwarder is distrusted after it has timed out (a guess). In this time, this node pulls
+/// the batches assigned to that forwarder instead of waiting for them.
 const DISTRUST: Duration = Duration::from_secs(60);
 
 /// Maximum number of stored stripe notices per publisher: four seconds' worth at the highest batch rate.
@@ -44,7 +45,7 @@ pub(crate) struct Notices {
 struct Stripe {
     first: Sequence,
     last: Sequence,
-    /// The link on which the stripe is awaited, until that link times out.
+    /// The link on which this node expects the striped batch. Cleared when that link times out.
     from: Option<LinkId>,
     role: Role,
 }
@@ -55,8 +56,8 @@ enum Role {
     Forward,
     /// Another node is the forwarder.
     Receive,
-    /// The batches are not striped. They are still in the publisher's queue, and a later notice has overtaken
-    /// them.
+    /// The publisher sends the batches directly, without a forwarder. They are still in its queue, and the
+    /// notice of a later stripe has overtaken them.
     Direct,
 }
 
@@ -97,7 +98,7 @@ impl Notices {
         self.timed_out.get(&link).is_none_or(|at| now.since(*at) >= DISTRUST)
     }
 
-    /// Returns the parts of a range that are awaited on a link.
+    /// Returns the subranges of `range` that this node expects as stripes on the link `from`.
     fn awaited_from(&self, from: LinkId, range: &StreamRange) -> impl Iterator<Item = (Sequence, Sequence)> {
         let stripes =
             self.of(&range.stream().channel, range.first()).take_while(|stripe| stripe.first <= range.last());
@@ -105,7 +106,7 @@ impl Notices {
         owed.map(|stripe| (stripe.first.max(range.first()), stripe.last.min(range.last())))
     }
 
-    /// Returns the parts of a range that are not covered by awaited stripes.
+    /// Returns the subranges of a range that this node does not expect from any stripe forwarder.
     fn unawaited(
         &self,
         links: &Links,
@@ -230,7 +231,8 @@ impl Striping {
         role != Role::Direct
     }
 
-    /// Pulls the awaited stripes that a congested sender has announced instead of pushing.
+    /// Pulls the striped batches that this node expects from a neighbor, after that neighbor has announced
+    /// them instead of pushing because it is congested.
     pub(crate) fn pull_announced_stripes(
         &self,
         env: &mut Env<'_>,

@@ -1,13 +1,13 @@
 //! Detection of restored and cloned identities, and the move to a higher epoch.
 //!
-//! Owns this process's claim to its identity and the routing of epoch notices. Epochs act as fencing
-//! tokens: of two joins of one identity, members accept only the higher. `recovery` has the state diagram.
-//! See docs/protocol.md section 3.12.
+//! Owns this process's claim to its identity and the routing of epoch notices, which inform a node of another
+//! join with its identity. Epochs act as fencing tokens: of two joins of one identity, members accept only
+//! the higher. `recovery` has the state diagram. See docs/protocol.md section 3.12.
 //!
 //! # Invariants
 //! - An unsigned notice can raise the epoch only at a bounded rate, and to a bounded value.
-//! - A process overtakes a join that is listed as alive only at startup or to break a tie within one
-//!   epoch, so clones cannot keep outbidding each other.
+//! - If members list another join of this identity as alive, a process moves to a higher epoch than that join
+//!   only at startup, or to break a tie within one epoch. So clones cannot keep outbidding each other.
 //! - No batch is signed while the node moves to the next epoch.
 
 mod notices;
@@ -25,12 +25,14 @@ use crate::links::{Links, PerLink};
 use crate::membership::Membership;
 use crate::store::Store;
 
-/// This node's claim to its identity, and the notices that it forwards.
+/// This node's claim to its identity, and the epoch notices that it forwards. A notice informs a node of
+/// another join with its identity.
 #[derive(Debug)]
 pub(crate) struct Epochs {
     recovery: Recovery,
     notices: NoticeFilter,
-    /// Limits the notices that each neighbor may send or cause.
+    /// The per-link rate limit on epoch notices. It counts those that the neighbor sends, and those that this
+    /// node sends because of the neighbor's frames.
     notice_limits: PerLink<TokenBucket>,
     events: VecDeque<EpochsEvent>,
 }
@@ -85,8 +87,8 @@ impl Epochs {
 /// Events that `node` routes from this component to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochsEvent {
-    /// Another join of this identity exists. This node will move to a higher epoch than that join once its
-    /// messages are acknowledged.
+    /// Another join of this identity exists. This node will move to a higher epoch than that join, once its
+    /// own messages in flight are acknowledged.
     Overtaking,
     /// Another process holds this identity from now on.
     Displaced,

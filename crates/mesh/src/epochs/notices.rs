@@ -1,7 +1,8 @@
-//! Detects restored and cloned peers, and routes epoch notices to them.
+//! Detects restored and cloned peers, and sends them epoch notices, which report another join with their
+//! identity.
 //!
-//! A notice goes straight to the node it concerns where there is a link, and is flooded otherwise.
-//! `recovery` decides what that node does (docs/protocol.md section 3.12).
+//! A notice goes straight to the affected node if there is a link to it, and is flooded otherwise. `recovery`
+//! decides what that node does (docs/protocol.md section 3.12).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::links::{Link, LinkState, Links};
 use crate::membership::{TOMBSTONE_LIFETIME, share_epoch};
 use crate::time::Time;
 
-/// Duplicate suppression window for forwarded notices. Longer than a flood takes.
+/// Time for which a forwarded notice is remembered, to suppress duplicates. It is longer than a flood takes.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// Maximum number of notices forwarded per [`WINDOW`]. Each holds at most one record of 4 KiB (a guess).
@@ -46,8 +47,8 @@ impl NoticeFilter {
 }
 
 impl Epochs {
-    /// Checks the peer's handshake record for a stale epoch. If the link must be refused, sends the peer an
-    /// epoch notice and returns `true`.
+    /// Checks the peer's handshake record for a stale epoch, and sends the peer an epoch notice if it is
+    /// stale. Returns `true` if the link must be refused.
     pub(crate) fn reject_stale_join(
         &mut self,
         env: &mut Env<'_>,
@@ -85,8 +86,8 @@ impl Epochs {
         recovers
     }
 
-    /// Handles an accepted link. If another process has an older link under the same identity, notifies that
-    /// process.
+    /// Handles a newly accepted link. If this node also has a link to the same identity in a lower epoch,
+    /// notifies the process on that older link that it was replaced.
     pub(crate) fn announce_replacement(
         &mut self,
         env: &mut Env<'_>,
@@ -118,8 +119,9 @@ impl Epochs {
         }
     }
 
-    /// Notifies a node in `epoch` that its identity has used a higher epoch. This covers the case in which
-    /// this node still has streams or messages of the higher epoch, but no longer its member record.
+    /// Notifies `node`, which is using `epoch`, that its identity has used a higher epoch before. This is for
+    /// the case in which this node still has streams or messages of the higher epoch, but no longer has a
+    /// member record for it.
     pub(crate) fn report_remembered_epoch(
         &mut self,
         env: &mut Env<'_>,

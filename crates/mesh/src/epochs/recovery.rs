@@ -1,8 +1,9 @@
 //! How a restored or cloned node moves to a higher epoch (docs/protocol.md section 3.12).
 //!
-//! A node always overtakes a join of its identity that has ended. It overtakes one that is listed
-//! as alive only once, just after it started: that one has usually crashed. Otherwise it waits, so
-//! clones cannot outbid each other indefinitely.
+//! To *overtake* another join of the same identity is to rejoin in a higher epoch than that join. A node
+//! always overtakes a join that has ended. If members list the other join as alive, the node overtakes it
+//! only once, just after starting, because the other process has then usually crashed. Otherwise the node
+//! waits, so clones cannot outbid each other indefinitely.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::links::Links;
 use crate::output::{Event, Output};
 use crate::time::Time;
 
-/// Interval at which a displaced node redials each candidate to learn whether its identity is free.
+/// Interval at which a node redials each candidate while another process holds its identity. The dials reveal
+/// when the identity is free again.
 pub(crate) const REDIAL_DISPLACED: Duration = Duration::from_secs(3);
 
 /// The highest epoch that an unsigned notice may claim. As a timestamp in ms, it lies in the year 10889. Even
@@ -29,21 +31,25 @@ pub(super) const UNSIGNED_EPOCH_MAX: u64 = 1 << 48;
 const UNSIGNED_BURST: usize = 4;
 const UNSIGNED_WINDOW: Duration = Duration::from_secs(240);
 
-/// Length of the startup phase after the first link. Member tables have been compared by its end.
+/// Length of the startup phase, counted from the first link. It is long enough for this node and its
+/// neighbors to compare member tables. During this phase, the node may take its identity over from another
+/// join.
 const STARTUP: Duration = Duration::from_secs(30);
 
-/// Timeout and poll interval for the acknowledgement of messages in flight.
+/// Maximum wait for messages in flight to be acknowledged before this node moves to a higher epoch. The node
+/// checks for the acknowledgements every `DRAIN_POLL`.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 const DRAIN_POLL: Duration = Duration::from_millis(10);
 
-/// Timeout for the acknowledgement of messages in flight when no neighbor is a custodian. It allows several
-/// rounds of discovery to find one.
+/// Maximum wait for messages in flight to be acknowledged before an epoch change, if no neighbor is a
+/// custodian. It allows several rounds of discovery to find a custodian.
 const DRAIN_MAX_TRANSIENT: Duration = Duration::from_secs(5);
 
 /// How long publishing waits for the driver to store an epoch (a guess: two slow fsyncs).
 const STORE_MAX: Duration = Duration::from_secs(10);
 
-/// Time without news of the other process after which a displaced node reclaims its identity.
+/// Time after which a node reclaims its identity from another process that held it, if it has had no further
+/// news of that process.
 const DISPLACED_MAX: Duration = Duration::from_secs(30);
 
 /// Interval between reports of an ongoing identity conflict.
@@ -80,7 +86,8 @@ pub(crate) struct Recovery {
     first_link: Option<(Time, NodeId, LinkId)>,
     may_take_over: bool,
     unsigned: TokenBucket,
-    /// The rate limits on conflict events, indexed by whether another process holds this node's identity.
+    /// The rate limits on `IdentityConflict` events. Index 0 applies while this node holds its identity, and
+    /// index 1 while another process does.
     reports: [TokenBucket; 2],
 }
 
@@ -101,9 +108,10 @@ impl Recovery {
         self.first_link.get_or_insert((now, peer, link));
     }
 
-    /// Records that a peer lists another join of this identity as alive. If that peer accepted this node on
-    /// an earlier link, the other process must have started later, and this node no longer tries to take the
-    /// identity from it.
+    /// Records that a peer lists another join of this identity as alive.
+    ///
+    /// If the same peer accepted this node on an earlier link, the other process must have started later than
+    /// this one. This node then no longer tries to take the identity over.
     pub(super) fn note_listed(&mut self, peer: NodeId, link: LinkId) {
         self.may_take_over &= self.first_link.is_none_or(|(_, first, id)| first != peer || id == link);
     }
@@ -137,7 +145,7 @@ impl Recovery {
         }
     }
 
-    /// Returns whether new messages are held until the next epoch.
+    /// Returns whether this node buffers newly published messages until it has moved to the next epoch.
     pub(crate) const fn holds_messages(&self) -> bool {
         matches!(self.phase, Phase::Draining { .. } | Phase::Storing)
     }
@@ -200,18 +208,23 @@ impl Epochs {
         }
     }
 
-    /// Returns whether this node must refuse an incoming link because another process holds its identity.
-    /// Older releases do not check the epoch of a node that they dial, so they would take the link as proof
-    /// that the other process is still alive.
+    /// Returns whether this node must refuse an incoming link from an older release, because another process
+    /// holds this node's identity.
+    ///
+    /// Older releases do not check the epoch of a node that they dial. If this node accepted the link, the
+    /// dialer would take that as proof that the other process is still alive.
     pub(crate) fn declines_while_displaced(&self, links: &Links, id: LinkId) -> bool {
         self.recovery.phase == Phase::Displaced
             && !links.has_neighbors()
             && links.get(id).is_some_and(|link| !link.features.contains(Features::EPOCH_RECOVERY))
     }
 
-    /// Waits for messages in flight to be acknowledged, then asks the driver for a higher epoch. Returns
-    /// `false` if the node is not in the draining phase. The expired timer then marks the end of a
-    /// displacement or of the wait for the driver.
+    /// Waits for messages in flight to be acknowledged, then asks the driver for a higher epoch. Called when
+    /// the rejoin timer expires.
+    ///
+    /// Returns `false` if the node is not in the `Draining` phase. The timer then has another meaning: either
+    /// the process that held this identity has gone silent, or the driver has not stored the new epoch in
+    /// time.
     pub(crate) fn drain_epoch(&mut self, env: &mut Env<'_>, now: Time, in_flight: bool) -> bool {
         let Phase::Draining { known, until } = self.recovery.phase else { return false };
         // A message that a neighbor has accepted would be delivered again in the new epoch.

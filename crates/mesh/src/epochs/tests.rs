@@ -1,4 +1,4 @@
-//! Tests of the component without a `Node`.
+//! Tests of the `epochs` component without a `Node`.
 
 use peerchannel_wire::{Epoch, EpochNotice};
 

@@ -25,15 +25,17 @@ const HEALING_TIME: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct Absence {
     joined: Moment,
-    /// The start of the latest period without a neighbor. `back` is its end.
+    /// The start of this node's latest period without a neighbor. The field `back` holds the end of that
+    /// period.
     absent_since: Moment,
     back: Option<Time>,
     met_custodian: bool,
     /// The start and end of the latest pause of the process.
     pause: Option<(Moment, Time)>,
-    /// The time of the newest message in any expired stream.
+    /// The time of the newest message among all streams that this node has expired.
     forgotten: Option<Moment>,
-    /// The members that were declared failed, and when, oldest first. They may be across a partition.
+    /// The members that were declared failed, each with the time of its last contact (an estimate), oldest
+    /// first. They may still be running in another partition.
     failures: VecDeque<(NodeId, Moment)>,
     /// The time of the last failure that was evicted from `failures`. Any member missing from that list is
     /// assumed to have failed at this time.
@@ -57,7 +59,8 @@ impl Absence {
         }
     }
 
-    /// Makes the recorded times older by `time`, a period in which this node's clock was stopped.
+    /// Moves the recorded times back by `time`, to account for a period in which this node's clock was
+    /// stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         let failures = self.failures.iter_mut().map(|(_, at)| at).chain(&mut self.evicted_failure);
         for at in
@@ -100,7 +103,8 @@ impl Absence {
         self.failures.push_back((node, Moment::at(now).minus(FAILURE_DETECTION)));
     }
 
-    /// Returns when a member was declared failed. It may have been in another partition since then.
+    /// Returns the estimated time since which a failed member has been unreachable. The member may have been
+    /// running in another partition since then.
     pub(crate) fn failed_since(&self, node: NodeId) -> Option<Moment> {
         self.failures.iter().find(|(other, _)| *other == node).map(|(_, at)| *at).or(self.evicted_failure)
     }
@@ -115,8 +119,8 @@ impl Absence {
         self.joined
     }
 
-    /// Returns the start of this node's current or recent absence: a period without a neighbor, or with only
-    /// links that may have died while the process was paused.
+    /// Returns the start of this node's current or recent absence. An absence is a period without a neighbor.
+    /// A pause of the process counts too, because the links may have died during it.
     ///
     /// An absence still counts for a while after it ends, because the first new neighbor may have joined too
     /// recently to know what this node missed.

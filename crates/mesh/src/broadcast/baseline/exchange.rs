@@ -19,25 +19,26 @@ const BASELINE_LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for a long baseline that keeps arriving: enough for 65,536 streams at 100 KB/s.
 const LONG_BASELINE_LIMIT: Duration = Duration::from_secs(60);
 
-/// Interval at which a node whose neighbors are all joining too checks whether to keep waiting for a
-/// baseline. The wait delays delivery, but loses no message.
+/// Poll interval while this node waits for a baseline and all of its neighbors are joining too. Each poll
+/// decides whether to keep waiting. The wait delays delivery, but loses no message.
 const BASELINE_POLL: Duration = Duration::from_millis(20);
 
 /// Maximum wait for a baseline while a resolver query is outstanding (a guess).
 const BASELINE_GRACE_RESOLVING: Duration = Duration::from_millis(250);
 
-/// Maximum wait for a baseline while dials are pending: a few round trips, and well below the time that a
-/// leaving neighbor waits for acknowledgements.
+/// Maximum wait for a baseline while dials are pending. It allows a few round trips, and is well below the
+/// time for which a leaving neighbor waits for acknowledgements.
 const BASELINE_GRACE_DIALING: Duration = Duration::from_millis(500);
 
-/// Maximum wait for a baseline when resolver answers arrive in parts, because each node answers only for
-/// itself. Joining nodes then discover each other first, and without this wait would treat the mesh's earlier
-/// messages as new. Discovering the established members takes over a second longer, and they must still be
-/// dialed.
+/// Maximum wait for a baseline if the resolver returns its answer in parts, one from each node.
+///
+/// With such a resolver, joining nodes discover each other first. Discovering the established members takes
+/// over a second longer, and they must then be dialed. Without this wait, the joining nodes would treat the
+/// mesh's earlier messages as new.
 const BASELINE_GRACE_IN_PARTS: Duration = Duration::from_secs(2);
 
-/// A message that is this much older than this node's join, in ms, is history even if no baseline covers it.
-/// A guess: no message is in flight that long, and wall clocks rarely differ by more.
+/// Age in ms, relative to this node's join, beyond which a message counts as history even if no baseline
+/// covers it. This is a guess: no message is in flight that long, and wall clocks rarely differ by more.
 const HISTORY_AFTER_MS: u64 = 60_000;
 
 /// The progress of resolver queries. A pending answer may still name a node that can send a baseline.
@@ -50,9 +51,10 @@ pub(crate) struct Discovery {
 }
 
 impl JoinBaseline {
-    /// Sends a joining neighbor its baseline, or defers that until this node knows its own.
+    /// Sends a joining neighbor its baseline. If this node does not know its own baseline yet, defers the
+    /// send until it does.
     ///
-    /// Two nodes that join together must not send each other an empty baseline.
+    /// The deferral keeps two nodes that join together from sending each other an empty baseline.
     pub(crate) fn send_or_defer(
         &mut self,
         env: &mut Env<'_>,
@@ -71,7 +73,8 @@ impl JoinBaseline {
         Some(self.await_baseline(env.cx, now))
     }
 
-    /// Sends the baselines that were deferred until this node knew its own.
+    /// Sends the baselines that neighbors have been waiting for. Called once this node knows its own
+    /// baseline.
     pub(crate) fn send_deferred(&mut self, env: &mut Env<'_>, streams: &StreamTable, now: Time) {
         for id in env.links.flooding_ids() {
             if let Some(own) =
@@ -120,13 +123,14 @@ impl JoinBaseline {
         }
     }
 
-    /// Returns whether the baseline is still unknown because no neighbor so far could provide a final one.
+    /// Returns whether this node is still waiting for a baseline, because its neighbors so far are joining
+    /// too or have sent only a provisional one.
     pub(crate) fn awaits_baseline(&self) -> bool {
         !self.known && self.waiting_since.is_some()
     }
 
-    /// Applies a baseline that lists only positions, without timelines. Each stream starts after its
-    /// position.
+    /// Applies a baseline that lists only stream positions, without the ages of the messages (timelines).
+    /// Each stream starts after its listed position.
     pub(crate) fn on_positions(
         &self,
         cx: &mut Context,
@@ -146,15 +150,17 @@ impl JoinBaseline {
         }
     }
 
-    /// Records that a frame with `count` timelines arrived. After a full frame, more are likely to follow.
+    /// Records that a frame with `count` stream timelines (positions and message ages) arrived. A full frame
+    /// suggests that more frames will follow.
     pub(crate) fn record_timeline_frame(&mut self, now: Time, count: usize) {
         if count == EXTENSION_STREAMS_MAX {
             self.last_full_frame = Some(now);
         }
     }
 
-    /// Handles the end of a neighbor's baseline. If this node is a custodian and the neighbor is not, this
-    /// node waits briefly for a better baseline, because only custodians keep their timelines up to date.
+    /// Handles the last frame of a neighbor's baseline. If this node is a custodian and the neighbor is not,
+    /// this node waits briefly for a baseline from a custodian. The reason is that only custodians keep their
+    /// record of message ages (timelines) up to date.
     pub(crate) fn on_baseline_end(
         &mut self,
         env: &mut Env<'_>,
@@ -213,18 +219,19 @@ impl JoinBaseline {
         BroadcastEvent::BaselineWanted
     }
 
-    /// Fixes the baseline at the current stream positions. Returns `false` if it was already fixed.
+    /// Makes the current stream positions the final baseline. Returns `false` if the baseline was already
+    /// final.
     pub(crate) fn fix_baseline(&mut self, cx: &mut Context) -> bool {
         cx.timers.cancel(&Timer::Baseline);
         !std::mem::replace(&mut self.known, true)
     }
 }
 
-/// Returns whether a batch was published before this node joined, although no baseline covered it. If so,
-/// also skips the earlier messages of its stream as history.
+/// Returns whether a batch is history (published before this node joined) although the baseline omitted its
+/// stream. If so, also skips the earlier messages of that stream.
 ///
-/// This happens when member tables hold only a sample of the mesh. A neighbor that knows that a publisher is
-/// gone expires its streams early, while other neighbors still list them in their digests.
+/// A baseline can omit a stream when member tables hold only a sample of the mesh. A neighbor that knows that
+/// the publisher is gone expires the stream early, while other neighbors still list it in their digests.
 pub(crate) fn skip_if_history(
     env: &Env<'_>,
     streams: &mut StreamTable,
@@ -261,7 +268,8 @@ pub(crate) fn skip_if_history(
 }
 
 /// Returns whether to treat an unrecoverable stream as history instead of reporting a gap. This applies if
-/// its publisher joined before this node and is not known to be alive.
+/// the member table is only a sample, and the stream's publisher joined before this node and is not known to
+/// be alive.
 pub(crate) fn is_presumed_history(env: &Env<'_>, streams: &StreamTable, stream: &StreamId) -> bool {
     !env.membership.members().is_complete()
         && stream.epoch <= env.cx.me.epoch

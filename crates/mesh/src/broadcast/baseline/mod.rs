@@ -1,7 +1,8 @@
 //! Where each stream starts for this node: messages published before its join are history, never a gap.
 //!
-//! A joining node learns the boundary from a neighbor's baseline, and later from timelines. Nothing is
-//! delivered before the baseline is known (docs/protocol.md section 4.16).
+//! A joining node first learns this boundary from a neighbor's baseline. For streams that it discovers later,
+//! it uses a neighbor's *timeline*: a record of how old the stream's messages are. Nothing is delivered
+//! before the baseline is known (docs/protocol.md section 4.16).
 
 mod absence;
 mod exchange;
@@ -26,11 +27,12 @@ use crate::time::Time;
 /// The boundary between history and the messages that this node must deliver.
 #[derive(Debug)]
 pub(crate) struct JoinBaseline {
-    /// Whether the baseline is fixed. Until then, nothing is delivered.
+    /// Whether the baseline is final. Until then, nothing is delivered.
     known: bool,
-    /// When this node began to wait for a neighbor with a final baseline.
+    /// When this node began to wait for a better baseline than its current neighbors could send.
     waiting_since: Option<Time>,
-    /// When a full frame of timelines last arrived, so that more of a baseline is likely to follow.
+    /// When a neighbor last sent a frame with the maximum number of stream timelines (positions and message
+    /// ages). A full frame suggests that more of the baseline will follow.
     last_full_frame: Option<Time>,
     absence: Absence,
     /// For each subscribed channel or pattern, the earliest time from which a subscription needs every
@@ -42,11 +44,11 @@ pub(crate) struct JoinBaseline {
 /// The state of the baseline exchange with one neighbor.
 #[derive(Debug, Default)]
 struct Neighbor {
-    /// This node's stream positions when the link came up. Set while the neighbor is joining and still waits
-    /// for this node's baseline.
+    /// This node's positions in its own streams at the time the link came up. Set only while the neighbor is
+    /// joining and still waits for a baseline from this node.
     deferred_baseline: Option<Vec<Position>>,
-    /// Whether the neighbor was not a custodian when it sent its baseline, so that its timelines may be
-    /// outdated.
+    /// Whether the neighbor's baseline is only provisional, because the neighbor was not a custodian when it
+    /// sent it. The message ages in such a baseline may be outdated.
     provisional_baseline: bool,
     timelines: TimelineQueue,
 }

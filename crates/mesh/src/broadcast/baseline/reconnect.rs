@@ -15,13 +15,14 @@ use crate::links::{Arrival, NeighborStatus};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time after a member reconnects during which each of its new neighbors, not only the first, treats it as
-/// returning from an absence.
+/// Time for which a member counts as returning from an absence after it reconnects. Every neighbor that it
+/// gains in this time treats it as returning, not only the first.
 const RETURN_WINDOW: Duration = Duration::from_secs(60);
 
 impl JoinBaseline {
     /// Infers a new neighbor's status, for use until the neighbor sends its own. `apart` is set if the
-    /// neighbor returns from an absence or a partition. Call this before merging its member record.
+    /// neighbor returns from an absence or a partition. Call this before merging the neighbor's member
+    /// record.
     pub(crate) fn status_on_arrival(
         &self,
         membership: &Membership,
@@ -44,9 +45,11 @@ impl JoinBaseline {
         NeighborStatus::new(arrival, self.absence.absent_since(now).into_iter().chain(partitioned).min())
     }
 
-    /// Reports a possible loss: while this node was unreachable, other nodes published and then expired
-    /// messages that are now at least `age` old. Also notifies the neighbors on this side of a partition,
-    /// which missed those messages too.
+    /// Reports a possible loss after this node was unreachable. In that time, other nodes published messages
+    /// and have since expired them. Those messages are now at least `age` old.
+    ///
+    /// If the cause was a partition, also notifies the neighbors on this node's side of it, since they missed
+    /// the same messages.
     pub(crate) fn report_absence(
         &mut self,
         env: &mut Env<'_>,

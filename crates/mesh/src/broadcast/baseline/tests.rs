@@ -1,4 +1,4 @@
-//! Tests of [`JoinBaseline`] with a stream table and no other part.
+//! Tests of [`JoinBaseline`] with a stream table, in isolation from the rest of broadcast.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
-//! A per-link queue that paces the sending of timelines, so that they never overflow the control lane.
+//! A per-link queue that paces the sending of stream timelines (positions and message ages), so that they
+//! never overflow the control lane.
 
 use std::collections::BTreeSet;
 
 use peerchannel_wire::StreamId;
 use peerchannel_wire::limits::EXTENSION_STREAMS_MAX;
 
-/// The streams whose timelines are still to be sent to a neighbor.
+/// The streams whose timelines (positions and message ages) this node has yet to send to one neighbor.
 #[derive(Debug, Default)]
 pub(crate) struct TimelineQueue {
     streams: BTreeSet<StreamId>,
@@ -23,7 +24,7 @@ impl TimelineQueue {
         }
     }
 
-    /// Marks the frame that empties the queue as the end of the neighbor's baseline.
+    /// Arranges for the queue's last frame to be flagged as the end of the neighbor's baseline.
     pub(super) const fn end_with_baseline(&mut self) {
         self.ends_baseline = true;
     }

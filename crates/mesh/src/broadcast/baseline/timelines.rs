@@ -18,25 +18,29 @@ use crate::input::LinkId;
 use crate::links::{Level, Link};
 use crate::time::Time;
 
-/// Interval between two timeline frames on a link, which lets the driver report a congested lane.
+/// Interval between two timeline frames on a link. It gives the driver time to report that the control lane
+/// is congested.
 const FRAME_PAUSE: Duration = Duration::from_millis(1);
 
 /// Timeout for a requested timeline. At 5 % packet loss, retransmissions can exceed a second.
 const TIMELINE_WAIT: Duration = Duration::from_secs(3);
 
-/// Time after the join during which digests may still reveal old streams of publishers that the sampled
-/// member table lacks (a guess). Later, this node neither waits for the timelines of such streams nor
-/// requests them again, since the delay would help neighbors that withhold messages.
+/// Time after its join for which this node expects to discover more old streams (a guess).
+///
+/// If the member table is only a sample, digests may reveal old streams of publishers that are not in it.
+/// During this time, the node waits for the timeline of such a stream before it pulls. Afterwards it neither
+/// waits nor repeats the request, since the delay would help neighbors that withhold messages.
 const NEWCOMER_FOR: Duration = Duration::from_secs(10);
 
-/// Time after which digests have revealed every existing stream of a known member (two rounds).
+/// Time after which this node assumes that it knows all existing streams of a member, counted from when it
+/// learned of the member. It allows for two rounds of digests.
 const STREAMS_KNOWN_AFTER: Duration = Duration::from_secs(60);
 
-/// A message published at most this long before this node joined, in ms, may still have been in flight at the
-/// join (a guess).
+/// Maximum time in ms for which a message is assumed to be in flight (a guess). A message published within
+/// this time before this node joined is accepted without asking for its stream's timeline.
 const IN_FLIGHT_MS: u64 = 2000;
 
-/// The effect of a received timeline on its stream.
+/// The effect on a stream of a timeline (its position and message ages) that a neighbor sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimelineOutcome {
     /// The stream is not followed, or the timeline adds nothing.
@@ -66,8 +70,9 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Sends a formerly unreachable neighbor the timelines that it may have missed. These cover the streams
-    /// that advanced after the neighbor joined, but that digests may no longer list.
+    /// Sends timelines to a neighbor that was unreachable, so that it learns of messages that it may have
+    /// missed. This covers each stream that has advanced since the neighbor joined and that digests may no
+    /// longer list.
     pub(crate) fn send_missed_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -89,8 +94,8 @@ impl JoinBaseline {
         self.send_timelines(env, streams, now, id, ids);
     }
 
-    /// Sends the timeline of a stream in which this node skipped messages. Neighbors that joined before those
-    /// messages must learn that they exist.
+    /// Forwards the timeline of a stream in which this node skipped messages as history. This node will never
+    /// forward those messages, so the timeline informs the neighbors that joined early enough to need them.
     pub(crate) fn relay_timeline(
         &mut self,
         env: &mut Env<'_>,
@@ -175,7 +180,7 @@ impl JoinBaseline {
         }
     }
 
-    /// Sends the next frame of a link's queue.
+    /// Sends the next frame of queued timelines on a link.
     pub(crate) fn flush_timelines(
         &mut self,
         env: &mut Env<'_>,
@@ -249,7 +254,8 @@ impl JoinBaseline {
         TimelineOutcome::Skipped
     }
 
-    /// Returns whether a timeline that arrives after the baseline may still mark messages as history.
+    /// Returns whether this node may skip messages as history on the basis of a timeline that arrived after
+    /// the baseline.
     fn may_skip_late(
         &self,
         env: &Env<'_>,
@@ -323,8 +329,9 @@ pub(crate) fn request_timeline(
     }
 }
 
-/// Returns whether to ask neighbor `from` for a timeline before accepting a batch. This is the case if the
-/// batch's timestamp precedes this node's join and the neighbor can send a timeline.
+/// Returns whether to ask neighbor `from` for the stream's timeline (the ages of its messages) before
+/// accepting a batch. This is the case if the batch's timestamp precedes this node's join and the neighbor
+/// can send a timeline.
 pub(crate) fn needs_timeline(
     env: &Env<'_>,
     streams: &StreamTable,
@@ -343,7 +350,8 @@ pub(crate) fn needs_timeline(
         && env.links.get(from).is_some_and(dates)
 }
 
-/// Returns whether a timeline could still mark missing messages of a stream as history.
+/// Returns whether this node still needs a timeline to decide if the missing messages of a stream are
+/// history.
 fn lacks_timeline(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     if inbound.processed() == Sequence::ZERO {
         return !inbound.is_dated();
@@ -351,8 +359,9 @@ fn lacks_timeline(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     inbound.known_through() > inbound.dated_through() && is_inactive_and_unseen(env, stream, inbound)
 }
 
-/// Returns whether this node knows a stream only from a timeline, and its publisher is not known to be alive.
-/// That timeline may be incomplete: its sender may have been partitioned before the stream ended.
+/// Returns whether this node knows a stream only from a timeline, and the stream's publisher is not known to
+/// be alive. Such a timeline may be incomplete, because the neighbor that sent it may have been partitioned
+/// before the stream ended.
 fn is_inactive_and_unseen(env: &Env<'_>, stream: &StreamId, inbound: &Inbound) -> bool {
     !inbound.is_proven() && inbound.is_dated() && !is_active(env, stream)
 }

@@ -20,8 +20,8 @@ use crate::input::LinkId;
 use crate::policy::Policy;
 use crate::time::Time;
 
-/// Minimum timeout for the next chunk from a source. On a slow link or path, a chunk takes about 100 ms (a
-/// guess).
+/// Lower bound of the timeout for the next chunk from a source (a guess). For comparison, a chunk takes about
+/// 100 ms on a slow link or path.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a received manifest relates to the reassemblies in progress.
@@ -171,8 +171,9 @@ impl ChunkTransfers {
         Some((key, route))
     }
 
-    /// Announces a message after its first chunk, if an upload slot is free. Neighbors that wait for a slot
-    /// elsewhere can then fetch it from this node.
+    /// Announces a large message to the neighbors once its first chunk has arrived, if this node has a free
+    /// upload slot. A neighbor that is queued at another source can then fetch the message from this node
+    /// instead.
     fn announce_large(
         &mut self,
         env: &mut Env<'_>,
@@ -245,8 +246,8 @@ impl ChunkTransfers {
         send_chunk_requests(env.cx, key, requests);
     }
 
-    /// Adds a neighbor as a source for the reassemblies in a range. `whole` is set if it has all of their
-    /// chunks.
+    /// Adds a neighbor as a source for each message in a range that is being reassembled. `whole` is set if
+    /// the neighbor has all chunks of those messages.
     pub(crate) fn note_source(
         &mut self,
         env: &mut Env<'_>,
@@ -277,8 +278,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Removes a source that no longer retains a message. Returns whether it was the last one, in which case
-    /// the reassembly is dropped.
+    /// Removes a source that no longer retains a message. Returns `true` if no source is left, and then also
+    /// drops the reassembly.
     pub(crate) fn on_chunks_refused(
         &mut self,
         env: &mut Env<'_>,
@@ -324,8 +325,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Cancels the uploads on a link that no longer carries messages, and requests its chunks from other
-    /// sources.
+    /// Handles a link that no longer carries messages. Cancels the uploads on it, and asks other sources for
+    /// the chunks that it was to deliver.
     pub(crate) fn reassign_chunks(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         self.cancel_uploads(env, now, id);
         for key in self.reassemblies.keys() {
@@ -336,7 +337,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Cancels the reassembly of a message that arrived in one frame, from a neighbor without chunk support.
+    /// Cancels the reassembly of a message because the whole message has arrived in one frame. Neighbors
+    /// without chunk support send it that way.
     pub(crate) fn supersede(
         &mut self,
         cx: &mut Context,

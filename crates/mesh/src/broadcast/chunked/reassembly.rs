@@ -24,14 +24,16 @@ use crate::time::Time;
 /// Maximum number of sources among which the missing chunks of a message are divided at once.
 const SOURCES_MAX: usize = 3;
 
-/// Minimum number of chunks assigned to one source for half of them to be reassigned to another. With fewer,
-/// half are already in flight (a guess).
+/// Minimum number of outstanding chunks at which a source's share is split with a second source (a guess).
+/// Splitting a smaller share gains nothing, because half of it is already in flight.
 const SPLIT_MIN: usize = 8;
 
-/// Duration of a transfer after which a source with the complete message takes over part of it (a guess).
+/// Time after which a transfer counts as slow (a guess). Any other source that has the complete message may
+/// then take over some of the remaining chunks.
 const SLOW_TRANSFER: Duration = Duration::from_secs(1);
 
-/// Time without a new chunk after which a reassembly may be evicted for another (a guess).
+/// Time without a new chunk after which a reassembly counts as stalled (a guess). A stalled reassembly may be
+/// evicted to free memory for a new message.
 const STALLED: Duration = Duration::from_secs(2);
 
 /// The state of one source of a message.
@@ -41,7 +43,7 @@ enum SourceState {
     Known,
     /// This node has requested chunks from the source, and waits for them.
     Asked,
-    /// The source serves other neighbors first.
+    /// The source has queued this node's request, because it is uploading to other neighbors first.
     Deferred,
     /// The source has a free upload slot now.
     Ready,
@@ -59,13 +61,15 @@ struct Source {
     share: ChunkSet,
     /// When the source was last asked, or last sent a chunk.
     heard: Time,
-    /// Whether the source sent the same manifest, which makes it accountable for invalid chunks.
+    /// Whether the source itself sent this message's manifest. If so, an invalid chunk from it is a protocol
+    /// violation.
     sent_manifest: bool,
     /// Whether the source has the complete message.
     whole: bool,
 }
 
-/// The chunks that a neighbor is to send. An empty set cancels the request.
+/// A request for chunks: the neighbor to ask, and the chunks that it should send. An empty set cancels the
+/// previous request.
 pub(crate) type ChunkRequest = (LinkId, ChunkSet);
 
 /// The reassembly of one large message.
@@ -167,13 +171,14 @@ impl Reassembly {
         asked.map(|source| (source.link, ChunkSet::default())).collect()
     }
 
-    /// Returns whether a neighbor also sent the manifest, so that an invalid chunk from it is a protocol
-    /// violation.
+    /// Returns whether an invalid chunk from a neighbor is a protocol violation. It is if that neighbor
+    /// itself sent the message's manifest.
     pub(super) fn is_accountable(&self, link: LinkId) -> bool {
         self.sources.iter().any(|source| source.link == link && source.sent_manifest)
     }
 
-    /// Adds a neighbor that has advertised the message. If it had deferred the upload, it is ready now.
+    /// Adds a neighbor that has advertised the message as a source. If the neighbor had deferred this node's
+    /// request, the advertisement means that it can upload now.
     pub(super) fn add_source(&mut self, link: LinkId, whole: bool, now: Time) {
         match self.sources.iter_mut().find(|source| source.link == link) {
             Some(source) => {
@@ -283,9 +288,11 @@ impl Reassembly {
         eligible.iter().zip(shares).map(|((_, index), share)| self.ask(*index, share, now)).collect()
     }
 
-    /// Moves half of the chunks of the source with the most outstanding ones to a source that has finished.
-    /// In a long transfer, any source with the complete message may take them, since the current sender or
-    /// its path from the publisher may be slow.
+    /// Splits the largest share of outstanding chunks, and assigns half of it to a source that has finished
+    /// its own share.
+    ///
+    /// Once the transfer counts as slow, any source with the complete message may take that half. The reason
+    /// is that the current sender, or its path from the publisher, may be the bottleneck.
     fn rebalance(&mut self, now: Time, eligible: &[(usize, usize)]) -> Vec<ChunkRequest> {
         let long = self.began.is_some_and(|began| now.since(began) >= SLOW_TRANSFER);
         let helps = |source: &Source| source.state == SourceState::Done || long && source.whole;
@@ -309,8 +316,8 @@ impl Reassembly {
         (source.link, share)
     }
 
-    /// Returns cancellations for the sources that have exceeded their timeout. When all sources have timed
-    /// out, they become eligible again.
+    /// Returns cancellations for the sources that have exceeded their timeout. Once every source has timed
+    /// out, all sources may be asked again.
     pub(super) fn time_out_sources(
         &mut self,
         now: Time,

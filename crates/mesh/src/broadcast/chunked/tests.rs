@@ -1,4 +1,4 @@
-//! Tests of [`ChunkTransfers`] with a stream table and no other part.
+//! Tests of [`ChunkTransfers`] with a stream table, in isolation from the rest of broadcast.
 
 use std::time::Duration;
 

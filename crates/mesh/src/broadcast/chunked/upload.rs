@@ -1,8 +1,8 @@
-//! The chunk scheduler: which chunks each neighbor is to be sent, and in which order.
+//! The chunk scheduler: which chunks this node sends to each neighbor, and in which order.
 //!
-//! Sharing an uplink among many neighbors delays the message for all of them. So a message that occupies the
-//! uplink for long is sent to three neighbors at a time. The others are deferred, and may get it sooner from
-//! those three (docs/protocol.md section 4.14).
+//! Sharing an uplink among many neighbors delays the message for all of them. So a message that takes long to
+//! upload is sent to only three neighbors at a time. The other neighbors wait, and may get the message sooner
+//! from those three (docs/protocol.md section 4.14).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,8 +24,9 @@ use crate::links::Level;
 use crate::output::Output;
 use crate::time::Time;
 
-/// Maximum size of a message that is sent whole and to all neighbors at once. At 100 Mbit/s each copy takes
-/// 20 ms, about as long as a request to another source (a guess).
+/// Maximum size of a message that is sent whole and to all neighbors at once (a guess). At 100 Mbit/s, one
+/// copy of this size takes 20 ms. That is about as long as a waiting neighbor would need to ask another
+/// source.
 const UNCHUNKED_MAX: usize = 256 * 1024;
 
 /// Number of neighbors to which a chunked message is uploaded at a time. This is a tradeoff: with two, each
@@ -36,10 +37,12 @@ const UPLOAD_SLOTS: usize = 3;
 /// Time after which an unfinished upload stops occupying a slot, so that a slow neighbor blocks no other.
 const SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of pending uploads per neighbor. The neighbor repeats a request that is dropped.
+/// Maximum number of pending uploads per neighbor. Further requests are dropped, and the neighbor repeats
+/// them.
 pub(super) const UPLOADS_MAX: usize = 256;
 
-/// Maximum bytes of chunks in one burst. The driver reports the queue level after each burst.
+/// Maximum bytes of chunks that are sent to a neighbor back to back. After that, sending pauses so that the
+/// driver can report how full the link's queue is.
 const BURST: usize = 256 * 1024;
 
 /// Interval at which uploads and reassemblies are polled.
@@ -147,8 +150,8 @@ impl UploadQueue {
         self.by_message.get(key).is_none_or(|uploads| may_begin(uploads, UNCHUNKED_MAX + 1, now))
     }
 
-    /// Assigns a message's free upload slots to waiting neighbors, and returns those neighbors. They must
-    /// request the chunks again.
+    /// Assigns a message's free upload slots to waiting neighbors, and returns those neighbors. Each of them
+    /// must repeat its request before it is sent chunks.
     fn begin_next(&mut self, key: &MessageId, size: usize, now: Time) -> Vec<LinkId> {
         let Some(uploads) = self.by_message.get_mut(key) else { return Vec::new() };
         let mut begun = Vec::new();
@@ -169,7 +172,8 @@ fn may_begin(uploads: &[Upload], size: usize, now: Time) -> bool {
 }
 
 impl ChunkTransfers {
-    /// Sends a manifest. Its chunks follow without a request only if the link is a tree `edge`.
+    /// Sends a manifest to a neighbor. If `edge` is set, the link is part of the broadcast tree and the
+    /// chunks follow unrequested. Otherwise the neighbor must request them.
     pub(crate) fn send_manifest(
         &mut self,
         env: &mut Env<'_>,
@@ -246,8 +250,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Returns the manifest frame that answers a pull. Returns `None` if the message is unavailable, or if
-    /// this neighbor gets it in one frame.
+    /// Returns the manifest frame that answers a pull. Returns `None` if the message is unavailable, or if it
+    /// is sent to this neighbor in one frame instead of in chunks.
     pub(crate) fn manifest_frame(&self, env: &Env<'_>, to: LinkId, key: &MessageId) -> Option<Large> {
         if !env.links.supports(to, Features::LARGE_MESSAGES) {
             return None;
@@ -301,8 +305,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Ends an upload of which all chunks were sent. The slot of a chunked message stays occupied until the
-    /// neighbor confirms that it is complete.
+    /// Ends an upload after its last chunk was sent. For a chunked message, the upload slot stays occupied
+    /// until the neighbor confirms that it has the complete message.
     fn finish_upload(&mut self, env: &Env<'_>, key: &MessageId, link: LinkId) {
         let size = self.manifest_of(env, key).map_or(0, |manifest| manifest.size());
         if is_sent_in_chunks(size) {
@@ -376,8 +380,8 @@ impl ChunkTransfers {
         }
     }
 
-    /// Announces a message to the neighbors that get a slot now. They may have found another source
-    /// meanwhile, so they must request it again.
+    /// Gives a message's free upload slots to waiting neighbors, and announces the message to them. They must
+    /// request it again, because they may have found another source meanwhile.
     fn serve_next(&mut self, env: &mut Env<'_>, now: Time, key: &MessageId) {
         let Some(size) = self.manifest_of(env, key).map(|manifest| manifest.size()) else { return };
         for link in self.uploads.begin_next(key, size, now) {
@@ -386,7 +390,7 @@ impl ChunkTransfers {
         }
     }
 
-    /// Removes finished and unservable uploads, and assigns the free slots.
+    /// Removes the uploads that have finished or can no longer be served, and assigns the freed slots.
     pub(crate) fn poll_uploads(&mut self, env: &mut Env<'_>, now: Time) {
         let keys: Vec<MessageId> = self.uploads.by_message.keys().cloned().collect();
         for key in keys {

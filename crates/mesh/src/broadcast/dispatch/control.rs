@@ -137,8 +137,8 @@ impl Broadcast {
         }
     }
 
-    /// Handles a frame of timelines: skips the messages that predate the join, and delivers the held messages
-    /// that follow them.
+    /// Handles a frame of stream timelines, which state how old each stream's messages are. Skips the
+    /// messages that predate this node's join, and delivers the held-back messages that follow them.
     pub(crate) fn on_timelines(
         &mut self,
         env: &mut Env<'_>,

@@ -93,8 +93,8 @@ impl Broadcast {
         env.cx.push_output(Output::Verify { job, signer, transcript, signature });
     }
 
-    /// Handles the manifest of a message that was pulled as history. `awaited` is set if it was pulled from
-    /// this neighbor.
+    /// Handles the manifest of a message that was pulled as history. `awaited` is set if this node requested
+    /// the message from the neighbor that sent the manifest.
     pub(crate) fn on_large_history(
         &mut self,
         env: &mut Env<'_>,

@@ -41,7 +41,8 @@ impl Broadcast {
         send_ended_positions(env, &self.streams, now, id);
     }
 
-    /// Sends a joining neighbor its baseline, now or as soon as this node knows its own.
+    /// Sends a joining neighbor its baseline. If this node does not know its own baseline yet, defers the
+    /// send until it does.
     pub(crate) fn send_or_defer_baseline(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let event = self.baseline.send_or_defer(env, &self.streams, now, id);
         self.events.extend(event);
@@ -55,8 +56,8 @@ impl Broadcast {
         self.tree.advertise_trees(env, now, id);
     }
 
-    /// Ends the suppression of the streams that a new neighbor needs this node to receive. These are the
-    /// neighbor's own streams, or all streams if it does not support broadcast trees.
+    /// Opts back in to the streams that this node must receive for the sake of a new neighbor. These are the
+    /// streams that the neighbor publishes, or all streams if the neighbor does not support broadcast trees.
     pub(crate) fn resume_for_neighbor(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let Some(peer) = env.links.get(id).map(|link| link.peer) else { return };
         let all = !env.links.supports(id, Features::TREES);
@@ -64,7 +65,8 @@ impl Broadcast {
         self.recovery.resume_streams(env, &mut recovery_parts!(self), now, &suppressed);
     }
 
-    /// Replaces a link that no longer carries messages in every tree where it led to the parent.
+    /// Handles a link that no longer carries messages. Selects a new parent in every tree in which that
+    /// neighbor was the parent.
     pub(crate) fn on_neighbor_down(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let grafts = self.tree.on_neighbor_down(env.links, id);
         self.recovery.send_grafts(env, &mut recovery_parts!(self), now, grafts);
@@ -112,7 +114,7 @@ impl Broadcast {
         self.baseline.fix_baseline(cx)
     }
 
-    /// Delivers the messages that arrived before the baseline was fixed, and starts the digests.
+    /// Delivers the messages that were held back while the baseline was unknown, and starts sending digests.
     pub(crate) fn release_held(&mut self, env: &mut Env<'_>, now: Time) {
         // This precedes delivery: messages that arrived after a neighbor connected are not history to it.
         self.baseline.send_deferred(env, &self.streams, now);
@@ -135,7 +137,8 @@ impl Broadcast {
         self.baseline.absence_mut().resumed(now, paused);
     }
 
-    /// Makes all timelines older by `lasted`, a period in which this node's clock was stopped.
+    /// Adds `lasted` to the recorded age of all messages, to account for a period in which this node's clock
+    /// was stopped.
     pub(crate) fn age_timelines(&mut self, lasted: Duration) {
         self.baseline.absence_mut().age_by(lasted);
         self.streams.age_by(lasted);

@@ -1,4 +1,4 @@
-//! Entry points for the components above: publishing, custody, subscriptions and history.
+//! Entry points for higher-level components: publishing, custody, subscriptions and history.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl Broadcast {
         self.tree.own_route(env, now)
     }
 
-    /// Retains a batch that this node published. Sends it to `forwarder` if there is one, and otherwise along
-    /// the current route.
+    /// Retains and sends a batch that this node published. If `forwarder` is set, the batch goes to that
+    /// neighbor, which relays it to the others. Otherwise it takes the current broadcast route.
     pub(crate) fn send_own(
         &mut self,
         env: &mut Env<'_>,
@@ -129,7 +129,7 @@ impl Broadcast {
         );
     }
 
-    /// Implements `Node::set_interest_matching`.
+    /// Sets the channels and patterns that the application subscribes to, for `Node::set_interest_matching`.
     pub(crate) fn set_interest(
         &mut self,
         env: &mut Env<'_>,
@@ -146,7 +146,7 @@ impl Broadcast {
         self.tree.is_subscribed(channel)
     }
 
-    /// Implements `Node::set_consumed`.
+    /// Records the last message of a stream that the application has consumed, for `Node::set_consumed`.
     pub(crate) fn set_consumed(&mut self, stream: &StreamId, through: Option<Sequence>) {
         if self.streams.record_consumed(stream, through) {
             self.events.push_back(BroadcastEvent::PositionMoved(stream.clone()));

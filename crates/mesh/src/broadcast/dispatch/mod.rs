@@ -1,4 +1,4 @@
-//! [`Broadcast`], which owns the parts and routes every input to them.
+//! [`Broadcast`], which owns the broadcast subcomponents and routes every input to them.
 //!
 //! `flood` and `large` are the receive path. The other files hold entry points, which make no protocol
 //! decision beyond the order of calls.

@@ -18,8 +18,8 @@ use crate::time::Time;
 /// Maximum number of ended streams sent to a neighbor. The most recent ones are chosen.
 const ENDED_STREAMS_MAX: usize = 1024;
 
-/// Assumed maximum skew between wall clocks. Streams that ended up to this long before a member joined are
-/// sent to it too (a guess, as for baselines).
+/// Assumed maximum skew between wall clocks (a guess, as for baselines). As a safety margin, a returning
+/// member is also sent the streams that ended up to this long before it joined.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// Sends a returning neighbor the positions of the streams that ended during its absence. This is the

@@ -22,7 +22,8 @@ pub(super) const REPAIR_MIN: Duration = Duration::from_millis(20);
 /// Maximum wait before a missing message is pulled, whatever the observed reordering.
 pub(super) const REPAIR_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum wait before a pull while neighbors withhold messages, since few then arrive by push.
+/// Maximum wait before a pull while neighbors are withholding messages. It is short, because few messages
+/// then arrive by push.
 const FALLBACK_DELAY_MAX: Duration = Duration::from_millis(40);
 
 /// The messages of a stream that a neighbor claims to have.
@@ -40,7 +41,8 @@ impl Advertised {
         Self { first, last, is_complete: true }
     }
 
-    /// Returns a range in which the neighbor may still be receiving large messages.
+    /// Describes a range of messages that the neighbor has, except that it may still lack chunks of the large
+    /// ones.
     pub(crate) const fn partial(first: Sequence, last: Sequence) -> Self {
         Self { first, last, is_complete: false }
     }
@@ -227,12 +229,12 @@ impl LossRecovery {
         }
     }
 
-    /// Requests a stream's timeline if a batch's timestamp precedes this node's join. Returns whether to drop
-    /// the batch until the timeline arrives.
+    /// Requests a stream's timeline (the ages of its messages) if a batch's timestamp precedes this node's
+    /// join. Returns whether to drop the batch until the timeline arrives.
     ///
-    /// A dropped batch is pulled again unless the timeline marks it as history, so a wrong wall clock only
-    /// causes a delay. Accepting the batch at once would make this node, and every neighbor that it forwards
-    /// to, record the batch as new.
+    /// A dropped batch is pulled again unless the timeline shows it to be history, so a wrong wall clock only
+    /// causes a delay. If this node accepted the batch at once, it would record the batch as new, and so
+    /// would every neighbor that it forwards the batch to.
     pub(crate) fn defer_until_dated(
         &mut self,
         env: &mut Env<'_>,
@@ -258,7 +260,7 @@ impl LossRecovery {
         repair.is_some_and(|repair| repair.timeline_requested().is_some())
     }
 
-    /// Ends the suppression of streams, and repairs the messages that are missing in them.
+    /// Opts back in to streams that this node had opted out of, and repairs their missing messages.
     pub(crate) fn resume_streams(
         &mut self,
         env: &mut Env<'_>,
@@ -272,8 +274,8 @@ impl LossRecovery {
         }
     }
 
-    /// Fetches a suppressed stream again from `first` on, because a neighbor has requested a message that
-    /// this node skipped.
+    /// Fetches the messages from `first` on of a stream that this node had opted out of. This is needed when
+    /// a neighbor requests a message that this node skipped.
     pub(crate) fn fetch_skipped(
         &mut self,
         env: &mut Env<'_>,

@@ -23,9 +23,11 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Interval between two digests of a node while messages flow. Neighbors are served round-robin
-/// (docs/protocol.md section 4). Losses from a failed link are found as soon as the next link is up, so
-/// periodic digests only find unnoticed losses.
+/// Interval between two digests that this node sends while messages flow. Each digest goes to the next
+/// neighbor in round-robin order (docs/protocol.md section 4).
+///
+/// Periodic digests only have to find unnoticed losses. Losses from a failed link are found as soon as the
+/// next link is up.
 const DIGEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum interval between two digests on a link, reached in an idle mesh.
@@ -40,37 +42,42 @@ const LISTED_MAX: usize = 64;
 /// Number of subranges into which a range with different fingerprints is split.
 const PARTS: usize = 16;
 
-/// Number of streams above which digests are rate limited: the interval on a link is then
-/// [`PAUSE_PER_STREAM`] times the number of streams.
+/// Number of streams above which digests are rate limited. The minimum interval between digests on a link is
+/// then [`PAUSE_PER_STREAM`] times the number of streams.
 const MANY_STREAMS: usize = 256;
 
 /// Time that each stream adds to the digest interval, if there are more than [`MANY_STREAMS`]. This keeps the
 /// share of time spent on comparisons about constant.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// Upper bound of the per-stream digest interval. A repair waits longer than this for a digest exchange
-/// before it reports a gap.
+/// Upper bound of the minimum digest interval, which otherwise grows with the number of streams. A repair
+/// waits longer than this before it reports a gap, so that a digest exchange can take place first.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum number of streams that one neighbor's digests may make this node compare within
-/// [`COMPARED_WINDOW`]. This is eight times the stream table of a busy mesh, or about 50 ms of CPU time. One
-/// digest exchange visits each stream at most four times.
+/// Rate limit on the work that one neighbor's digests cause, as the number of streams compared per
+/// [`COMPARED_WINDOW`].
+///
+/// This is eight times the size of the stream table in a busy mesh, or about 50 ms of CPU time. One digest
+/// exchange visits each stream at most four times.
 const COMPARED_MAX: usize = 1 << 17;
 
-/// Increase of the per-neighbor comparison limit for each stream above 8192. It allows five passes over the
-/// stream table in each [`PAUSE_MAX`], plus a reserve.
+/// Number of comparisons that each stream above 8192 adds to a neighbor's rate limit for digests. With a
+/// large stream table, the neighbor may thus cause five passes over the table in each [`PAUSE_MAX`], plus a
+/// reserve.
 const COMPARED_PER_STREAM: usize = 32;
 
 /// The window of the rate limit [`COMPARED_MAX`].
 const COMPARED_WINDOW: Duration = Duration::from_secs(10);
 
-/// Maximum number of streams per origin and epoch that digests list to a neighbor of release 0.1.0. This
-/// exceeds that release's default limit. A neighbor that follows the extra streams must have raised its
-/// limit, and is then sent all streams.
+/// Maximum number of streams per origin and epoch that this node lists in digests to a neighbor of release
+/// 0.1.0.
+///
+/// This is more than that release follows by default. So a neighbor that follows the extra streams must have
+/// raised its limit, and this node then lists all streams to it.
 const LEGACY_LISTED: usize = LEGACY_CHANNELS_MAX + LISTED_MAX;
 
-/// Minimum interval between two counts of the streams that a legacy neighbor follows. Each count scans the
-/// table.
+/// Minimum interval at which this node recounts the streams that a neighbor of release 0.1.0 follows. Each
+/// count scans the stream table.
 const RECOUNT_PAUSE: Duration = Duration::from_secs(1);
 
 impl LossRecovery {
@@ -115,7 +122,8 @@ impl LossRecovery {
         }
     }
 
-    /// Sends grafts, each followed by a digest that finds the messages missed while no parent pushed.
+    /// Sends grafts, which ask neighbors to become this node's tree parents. A digest follows each graft, to
+    /// find the messages that this node missed while it had no parent.
     pub(crate) fn send_grafts(
         &mut self,
         env: &mut Env<'_>,
@@ -325,14 +333,15 @@ impl LossRecovery {
     }
 }
 
-/// Returns the time in which every neighbor is sent one digest.
+/// Returns the time that this node takes to send one digest to each of its neighbors in turn.
 fn digest_round(links: &Links) -> Duration {
     DIGEST_INTERVAL * u32::try_from(links.flooding().count()).unwrap_or(1).max(1)
 }
 
-/// Removes from `mine` the positions that a neighbor of release 0.1.0 cannot follow, which would otherwise be
-/// resent in every comparison. The streams that the neighbor listed remain, and so do the first streams of
-/// each origin and epoch.
+/// Removes from `mine` the positions that exceed the stream limit of a neighbor of release 0.1.0. The
+/// neighbor cannot follow those streams, so every comparison would resend them.
+///
+/// Keeps the streams that the neighbor listed in `theirs`, and the first streams of each origin and epoch.
 fn omit_beyond_legacy_limit(cx: &Context, streams: &StreamTable, mine: &mut Positions, theirs: &[Position]) {
     let own_limit = streams.local().channels().nth(LEGACY_LISTED);
     let listed: BTreeSet<&StreamId> = theirs.iter().map(|position| &position.stream).collect();

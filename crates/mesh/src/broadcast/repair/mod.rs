@@ -60,8 +60,8 @@ struct Neighbor {
     duplicates_expected: u8,
     /// The ranges that the neighbor has pulled and that are still to be served.
     serving: VecDeque<StreamRange>,
-    /// Uncommitted local messages to send to the neighbor unrequested, once `serving` is empty. At most one
-    /// range per channel.
+    /// This node's own uncommitted messages that it will send to the neighbor unrequested, once `serving` is
+    /// empty. Holds at most one range per channel.
     offered: VecDeque<StreamRange>,
     pulls: PullWindow,
     digest_interval: Duration,
@@ -72,7 +72,7 @@ struct Neighbor {
     follows_many: bool,
     /// The rate limit on recomputing `follows_many`.
     recounts: TokenBucket,
-    /// The rate limit on the streams that the neighbor's digests make this node compare.
+    /// The rate limit on the work that the neighbor's digests cause, counted in compared streams.
     compared: TokenBucket,
 }
 

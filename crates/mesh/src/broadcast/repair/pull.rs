@@ -1,8 +1,8 @@
 //! Pull scheduling: which neighbor to ask for missing messages, once they can no longer be in flight.
 //!
-//! A neighbor answers a pull with the payload, `Gone` or `NotFromMe`. When every neighbor that announced a
-//! range has refused it, or the repair limit expires, the application gets an exact gap and the stream
-//! continues (docs/protocol.md section 4).
+//! A neighbor answers a pull with the payload, `Gone` or `NotFromMe`. A repair fails when every neighbor that
+//! announced a range has refused it, or when `Config::repair_limit` has elapsed. The application then gets an
+//! exact gap, and the stream continues (docs/protocol.md section 4).
 
 use std::time::Duration;
 
@@ -21,8 +21,11 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// Wait before a gap is reported after all sources have refused, so that other neighbors can answer a digest.
-/// Like other failure timeouts, it is multiplied by the local health factor.
+/// Grace period before a gap is reported, once all known sources have refused a pull. It gives the other
+/// neighbors time to answer a digest.
+///
+/// Like other failure timeouts, it is multiplied by the local health factor, which grows when this node is
+/// overloaded.
 const GAP_GRACE: Duration = Duration::from_millis(2500);
 
 /// Interval at which a repair is retried while no neighbor can be asked.
@@ -40,7 +43,8 @@ struct PullPlan {
     holes: Holes,
     /// Whether other messages of the stream are still arriving.
     is_arriving: bool,
-    /// The expected time for the next batch, if the parent is congested.
+    /// The time that the tree parent is expected to need for its next batch. Set only if the parent is
+    /// congested.
     slow_batch_time: Option<Duration>,
     /// Whether the eager-push fallback is active, because neighbors are withholding messages.
     fallback: bool,
@@ -214,8 +218,9 @@ impl LossRecovery {
         }
     }
 
-    /// Selects the nearest neighbor that has not yet been asked for the first missing message. The flag in
-    /// the result is set when the first round of pulls has ended.
+    /// Selects the nearest neighbor that has not yet been asked for the first missing message. Once all
+    /// sources have been asked, starts over with the nearest one. The returned flag is set the first time
+    /// that this happens.
     ///
     /// Returns `None` if no source is left: all have refused, or some have refused and the rest lack the
     /// message too.

@@ -1,9 +1,12 @@
-//! Limits the number of streams that are pulled from one neighbor at a time.
+//! Limits the number of streams that this node pulls from one neighbor at a time.
 //!
 //! A node that was partitioned may miss messages of thousands of streams. A neighbor queues only
-//! [`SERVING_MAX`] ranges, and repeated pulls for all of them would fill a slow link with duplicates. So the
-//! other streams wait, and their repair limit begins with their first pull. A pull is not repeated while the
-//! neighbor is working through earlier ones.
+//! [`SERVING_MAX`] pulled ranges. If the node kept repeating its pulls for every stream, duplicates would
+//! fill a slow link.
+//!
+//! So streams beyond that number wait for a free slot. The timeout after which a stream reports a gap
+//! (`Config::repair_limit`) starts only with its first pull. A pull is not repeated while the neighbor is
+//! still answering earlier pulls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +23,12 @@ use crate::context::Timer;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Time after which a neighbor that has completed no pulled stream counts as stalled rather than busy (a
-/// guess).
+/// Time after which a neighbor counts as stalled rather than busy, if it has not finished answering the pull
+/// of any stream (a guess).
 const STALLED: Duration = Duration::from_secs(2);
 
-/// Maximum time for which a pull is assumed to be queued, so that a neighbor cannot stall one stream by
-/// serving others.
+/// Maximum time for which this node assumes that its pull is still in a busy neighbor's queue. Without this
+/// limit, a neighbor could stall one stream indefinitely by serving others.
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
 /// Minimum interval between two scans of a neighbor's outstanding pulls for completed ones.
@@ -34,7 +37,7 @@ const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 /// Spacing between the retries of waiting streams: at most 10,000 pulls a second.
 const RETRY_SPACING: Duration = Duration::from_micros(100);
 
-/// Number of outstanding pulls from which this node counts as catching up (a guess).
+/// Number of outstanding pulls to one neighbor at or above which this node counts as catching up (a guess).
 const CATCHING_UP: usize = SERVING_MAX * 3 / 4;
 
 /// The streams with an outstanding pull to one neighbor.
@@ -42,12 +45,13 @@ const CATCHING_UP: usize = SERVING_MAX * 3 / 4;
 pub(crate) struct PullWindow {
     /// The time of each stream's first pull. At most [`SERVING_MAX`] entries.
     open: BTreeMap<StreamId, Time>,
-    /// When the neighbor last completed a stream or, before that, when the first pull was sent.
+    /// When the neighbor last finished answering the pull of a stream. Until it has finished one, this is the
+    /// time of the first pull.
     progress: Time,
-    /// The send time of the newest pull that the neighbor has completed.
+    /// The send time of the newest pull that the neighbor has fully answered.
     answered: Time,
     swept: Time,
-    /// The retry time assigned to the last of the streams that wait for a slot.
+    /// The latest retry time scheduled for any stream that waits for a free pull slot.
     next_retry: Time,
 }
 
@@ -79,7 +83,8 @@ impl PullWindow {
         pulled >= self.answered && now.since(self.progress) < STALLED && now.since(pulled) < QUEUED_MAX
     }
 
-    /// Frees the slots of streams that are complete, or that the neighbor does not serve.
+    /// Frees the pull slots of streams that no longer miss messages, and of streams whose pull the neighbor
+    /// has left unanswered for too long.
     fn sweep(&mut self, now: Time, streams: &StreamTable) {
         if now.since(self.swept) < SWEEP_PAUSE {
             return;
@@ -138,8 +143,9 @@ impl LossRecovery {
         true
     }
 
-    /// Returns whether streams are waiting for a pull slot while this neighbor is busy serving earlier pulls.
-    /// A digest exchange with the neighbor would then only list the same streams again.
+    /// Returns whether this neighbor is busy answering many pulls while further streams wait for a pull slot.
+    /// A digest exchange with the neighbor is pointless then, since it would only list the same streams
+    /// again.
     pub(super) fn is_catching_up_from(&self, now: Time, id: LinkId) -> bool {
         let window = &self.peers.by_id(id).pulls;
         let is_busy = window.is_catching_up() && now.since(window.progress) < STALLED;

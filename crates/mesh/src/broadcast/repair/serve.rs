@@ -17,10 +17,11 @@ use crate::time::Time;
 /// neighbor requests again.
 pub(super) const SERVING_MAX: usize = 256;
 
-/// Maximum bytes served in one burst. With [`SERVE_PAUSE`], that is at most 128 MB/s while the queue is low.
+/// Maximum bytes that are sent back to back in answer to pulls. With [`SERVE_PAUSE`] between bursts, this
+/// allows at most 128 MB/s while the link's queue is below its low watermark.
 const SERVE_BURST: usize = 256 * 1024;
 
-/// Interval between two bursts.
+/// Interval between two bursts of messages that answer a neighbor's pulls.
 const SERVE_PAUSE: Duration = Duration::from_millis(2);
 
 impl LossRecovery {
@@ -38,8 +39,8 @@ impl LossRecovery {
         self.serve(env, parts, now, to);
     }
 
-    /// Sends a new child the recent messages of the trees that it grafted. The number of ranges is limited as
-    /// for a pull.
+    /// Sends a new child the recent messages of the trees in which it attached to this node. The ranges count
+    /// against the same queue limit as pulled ranges.
     pub(crate) fn serve_graft(
         &mut self,
         env: &mut Env<'_>,

@@ -48,8 +48,8 @@ pub(super) fn on_parent_ihave(
     cx.send_control(from, ControlFrame::Pull(vec![news]));
 }
 
-/// Starts a trial if one is due: pulls one message from another neighbor, to compare its speed with the
-/// congested parent's.
+/// Starts a speed test (a *trial*) if one is due. This node pulls one message from another neighbor, to
+/// compare that neighbor's speed with the congested parent's.
 pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now: Time, stream: &StreamId) {
     let parent = parts.tree.parent_of(parts.streams, stream);
     let Some(inbound) = parts.streams.get_mut(stream) else { return };
@@ -82,8 +82,8 @@ pub(super) fn start_trial(env: &mut Env<'_>, parts: &mut RecoveryParts<'_>, now:
     env.cx.send_control(next, ControlFrame::Pull(vec![request]));
 }
 
-/// Updates the speed comparison between a congested parent and a trial neighbor when a batch arrives.
-/// Replaces the parent if the trial neighbor was much faster.
+/// Updates the speed comparison between a congested parent and the neighbor that is being tested, when a
+/// batch arrives. Makes that neighbor the parent if it was much faster.
 pub(crate) fn compare_with_parent(
     env: &mut Env<'_>,
     parts: &mut RecoveryParts<'_>,
@@ -109,8 +109,11 @@ pub(crate) fn compare_with_parent(
     }
 }
 
-/// Handles a refused pull, and returns whether `from` was being tried as a replacement for a congested
-/// parent. If the parent has stalled too, pulls all missing messages to learn which of them are gone.
+/// Handles a refused pull. Returns whether the pull was a speed test of `from` as a replacement for a
+/// congested parent.
+///
+/// If it was, and the parent has stalled, pulls all missing messages from `from` to learn which of them are
+/// gone.
 pub(super) fn on_trial_refused(
     cx: &mut Context,
     streams: &mut StreamTable,

@@ -1,4 +1,4 @@
-//! Tests of [`LossRecovery`] with the parts below it.
+//! Tests of [`LossRecovery`] together with the subcomponents that it depends on.
 
 use peerchannel_wire::ControlFrame;
 

@@ -1,9 +1,9 @@
 //! Detects neighbors that announce messages but never send them, and reports them to the peer scores.
 //!
-//! Each one delays a message until another neighbor is asked. With four Sybils per honest member, asking them
-//! in turn takes too long. So `policy::scores` evicts a neighbor that leaves several pulls unanswered and
-//! puts it in backoff, which lets an eclipsed node recover. This file acts on the result: it requests the
-//! disconnect, changes the parent, or starts the digests that test all neighbors.
+//! Each such neighbor delays a message until another neighbor is asked. With four Sybils per honest member,
+//! asking the neighbors in turn takes too long. So `policy::scores` evicts a neighbor that leaves several
+//! pulls unanswered and puts it in backoff, which lets an eclipsed node recover. This file acts on the
+//! result: it requests the disconnect, changes the parent, or starts the digests that test all neighbors.
 
 use peerchannel_wire::{Batch, ControlFrame, Sequence, StreamId, StreamRange};
 
@@ -122,7 +122,8 @@ impl LossRecovery {
         true
     }
 
-    /// Tests whether a neighbor with a matching digest withholds messages, by pulling one of the latest ones.
+    /// Tests whether a neighbor withholds messages although its digest matches this node's. The test pulls a
+    /// recent message that both nodes should have.
     pub(super) fn test_neighbor(
         &mut self,
         env: &mut Env<'_>,

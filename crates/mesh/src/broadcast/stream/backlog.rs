@@ -9,8 +9,8 @@ use super::repair::PULL_TIMEOUT_MIN;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Delay from the start of a parent's congestion until this node first tests whether another neighbor is
-/// faster. The delay doubles for later tests.
+/// Delay before this node first tests whether another neighbor is faster than its congested parent. It counts
+/// from the start of the congestion, and doubles for later tests.
 pub(super) const TRIAL_DELAY: Duration = Duration::from_millis(250);
 
 /// Maximum interval between two speed tests of other neighbors. Each test may add one duplicate batch to a
@@ -24,13 +24,15 @@ const SPEEDUP_MIN: u128 = 4;
 /// both halved.
 const RATE_WINDOW: Duration = Duration::from_secs(8);
 
-/// The throughput of a congested parent, and the state of the trials of other neighbors.
+/// The throughput of a congested tree parent, and the state of the speed tests (*trials*) that look for a
+/// faster neighbor.
 #[derive(Debug)]
 pub(crate) struct Backlog {
     /// The start of the measurement window. `pushed` counts the new bytes from the parent since then.
     since: Time,
     pushed: usize,
-    /// When the next trial is due. `pause` is the current interval between trials.
+    /// When the next speed test of another neighbor is due. The field `pause` holds the current interval
+    /// between tests.
     try_at: Time,
     pause: Duration,
     /// The neighbor that is being tested as a replacement for the parent, and when it was asked for one
@@ -68,9 +70,10 @@ impl Backlog {
         self.try_at
     }
 
-    /// Returns whether it is time to test another neighbor's speed, and schedules the next test. While the
-    /// parent delivers and a test is unanswered, no new test starts, since the answer may be sharing a slow
-    /// link with the parent's messages.
+    /// Returns whether it is time to test another neighbor's speed, and schedules the next test.
+    ///
+    /// No new test starts while the previous one is unanswered and the parent is still delivering. The answer
+    /// may only be late because it shares a slow link with the parent's messages.
     pub(crate) fn is_due(&mut self, now: Time) -> bool {
         if now < self.try_at {
             return false;
@@ -112,7 +115,7 @@ impl Backlog {
         self.trial.map(|(link, _)| link)
     }
 
-    /// Returns whether the parent has sent nothing new since its backlog began.
+    /// Returns whether the parent has sent no new message since it became congested.
     pub(crate) const fn is_stalled(&self) -> bool {
         self.pushed == 0
     }

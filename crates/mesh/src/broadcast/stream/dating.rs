@@ -16,8 +16,8 @@ impl StreamTable {
         self.custodian
     }
 
-    /// Sets whether this node is a custodian. Only a custodian adds a timeline checkpoint whenever messages
-    /// arrive.
+    /// Sets whether this node is a custodian. Only a custodian records the arrival time of messages in the
+    /// stream's timeline each time that messages arrive.
     pub(crate) fn set_custodian(&mut self, now: Time, custodian: bool) {
         self.custodian = custodian;
         if custodian {
@@ -33,14 +33,16 @@ impl StreamTable {
         }
     }
 
-    /// Makes all timelines older by `lasted`, a period in which this node's clock was stopped.
+    /// Adds `lasted` to the recorded age of all messages, to account for a period in which this node's clock
+    /// was stopped.
     pub(crate) fn age_by(&mut self, lasted: Duration) {
         self.table.iter_mut().for_each(|(_, inbound)| inbound.timeline.age_by(lasted));
         self.local.age_by(lasted);
     }
 
-    /// Returns the position and timeline of a stream that has begun. Uncommitted local messages are omitted,
-    /// since no joining node may skip them as history.
+    /// Returns a stream's position and its timeline (the ages of its messages), or `None` if the stream has
+    /// not begun. This node's own uncommitted messages are omitted, since a joining node must not skip them
+    /// as history.
     pub(crate) fn timeline_of(&self, cx: &Context, stream: &StreamId) -> Option<(Sequence, &Timeline)> {
         let found = if cx.is_own(stream) {
             self.local.committed(&stream.channel)
@@ -56,8 +58,8 @@ impl StreamTable {
         self.table.get(stream).map_or(Sequence::ZERO, |inbound| inbound.timeline.before(moment))
     }
 
-    /// Starts a stream after a position from a baseline without timelines. Records `dated` as the time of the
-    /// skipped messages.
+    /// Starts a stream after a position from a baseline that gave no message ages. Records `dated` as the
+    /// time of the skipped messages.
     pub(crate) fn start_after(
         &mut self,
         now: Time,
@@ -84,9 +86,9 @@ impl StreamTable {
         }
     }
 
-    /// Skips a stream's messages up to `history`, which a neighbor's timeline shows to be older than this
-    /// node's join. `position` is that neighbor's position. `is_late` is set if the timeline arrived after
-    /// the baseline.
+    /// Skips a stream's messages up to the sequence `history`, because a neighbor's timeline shows them to be
+    /// older than this node's join. `position` is that neighbor's position. `is_late` is set if the timeline
+    /// arrived after the baseline.
     pub(crate) fn skip_dated(
         &mut self,
         now: Time,

@@ -38,8 +38,9 @@ pub(crate) struct Inserted {
 }
 
 impl StreamTable {
-    /// Inserts the new messages of a batch: all at once if it can be delivered as it is, and otherwise one by
-    /// one, through the filter and the hold-back buffer.
+    /// Inserts the new messages of a batch. A batch that can be delivered immediately and unchanged is
+    /// handled as a whole. Otherwise each message passes through the propagation filter and the hold-back
+    /// buffer.
     pub(crate) fn insert_batch(
         &mut self,
         env: &mut Env<'_>,
@@ -130,13 +131,15 @@ impl StreamTable {
         Inserted { fresh, barred, in_order: None }
     }
 
-    /// Returns whether the hold-back budget has capacity for the placeholder of a gap in a stream.
+    /// Returns whether the hold-back buffer has capacity for one more gap marker in a stream. The marker
+    /// stands in for a rejected message, so that its gap is reported in order.
     pub(crate) fn may_hold_gap(&self, cx: &Context, stream: &StreamId) -> bool {
         let free = cx.config.hold_back_bytes.saturating_sub(self.held_bytes);
         self.get(stream).is_some_and(|inbound| inbound.may_hold(0, free))
     }
 
-    /// Holds a placeholder for a message that exceeds the size limit, so that its gap is reported in order.
+    /// Holds back a gap marker in place of a message that exceeds the size limit, so that the gap is reported
+    /// in order.
     pub(crate) fn hold_too_large(&mut self, stream: &StreamId, sequence: Sequence) {
         let Some(inbound) = self.table.get_mut(stream) else { return };
         inbound.proven = true;

@@ -10,22 +10,28 @@ use crate::context::{Context, Moment, Timer};
 use crate::membership::{Membership, TOMBSTONE_LIFETIME};
 use crate::time::Time;
 
-/// Time for which a stream of an ended epoch is retained after its last message, so that partitioned nodes
-/// can catch up (`repair::catch_up`). A guess: twice the longest partition after which the mesh still
-/// reconnects within seconds.
+/// Time for which a stream is retained after its last message, once its publisher's epoch has ended. It lets
+/// partitioned nodes catch up (`repair::catch_up`).
+///
+/// The value is a guess. It is twice the longest partition from which the mesh still reconnects within
+/// seconds.
 pub(crate) const ENDED_STREAM_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Time for which a stream of an ended epoch is retained when the table is more than half full.
+/// Time for which a stream is retained after its publisher's epoch has ended, if the stream table is more
+/// than half full.
 pub(crate) const ENDED_STREAM_LIFETIME_CROWDED: Duration = Duration::from_secs(120);
 
-/// Time for which a stream of a failed member is retained. The member may only be partitioned, and return in
-/// the same epoch. Without the position, its next messages could only be dropped or delivered twice. A guess:
-/// a night in sleep mode, or a day's partition.
+/// Time for which a stream of a failed member is retained. The value is a guess that covers a night in sleep
+/// mode, or a day's partition.
+///
+/// The member may only be partitioned, and may return in the same epoch. If this node no longer had its
+/// position in the stream, it would have to either drop the member's next messages or risk delivering them
+/// twice.
 const SILENT_STREAM_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 impl StreamTable {
-    /// Removes the streams whose lifetime has passed. Returns the time of the newest message that this node
-    /// can no longer provide.
+    /// Removes the streams whose lifetime has passed. Returns the time of the newest message in the removed
+    /// streams, which this node can no longer serve.
     pub(crate) fn expire(&mut self, env: &mut Env<'_>, now: Time) -> Option<Moment> {
         let mut newest = None;
         for (stream, inbound) in self.table.iter_mut() {
@@ -71,14 +77,15 @@ impl StreamTable {
         (status != Some(MemberStatus::Alive)).then_some(silent)
     }
 
-    /// Returns whether an unknown stream that has ended may be one that this node followed and then expired.
-    /// If so, its messages must not be delivered again.
+    /// Returns whether this node may already have followed and expired a stream that has ended and is not in
+    /// the stream table. If so, the stream's messages must not be delivered, since they could be duplicates.
     pub(crate) fn may_be_forgotten(&self, cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
         self.is_below_lost_floor(stream) && has_ended(cx, membership, stream)
     }
 }
 
-/// Returns whether no more messages are expected from a stream's publisher in that epoch.
+/// Returns whether a stream has ended, because its publisher has left, has failed or has rejoined in a later
+/// epoch.
 pub(crate) fn has_ended(cx: &Context, membership: &Membership, stream: &StreamId) -> bool {
     if stream.origin == cx.me.node {
         return stream.epoch < cx.me.epoch;
@@ -91,13 +98,13 @@ pub(crate) fn has_ended(cx: &Context, membership: &Membership, stream: &StreamId
     }
 }
 
-/// Returns whether a stream's publisher is known to be alive in that epoch. For a publisher outside a sampled
-/// table, that is unknown.
+/// Returns whether a stream's publisher is known to be alive in the stream's epoch. Returns `false` for a
+/// publisher that is missing from a sampled member table.
 pub(crate) fn is_active(env: &Env<'_>, stream: &StreamId) -> bool {
     env.membership.members().is_alive(stream.origin) && !has_ended(env.cx, env.membership, stream)
 }
 
-/// Returns whether a stream's publisher ended that epoch itself, by leaving or by rejoining.
+/// Returns whether the publisher itself ended the stream's epoch, by leaving or by rejoining.
 fn is_over(origin: &Member, stream: &StreamId) -> bool {
     let epoch = origin.record.facts().epoch;
     epoch > stream.epoch || (epoch == stream.epoch && origin.status == MemberStatus::Left)

@@ -6,8 +6,9 @@
 
 use peerchannel_wire::Epoch;
 
-/// Maximum number of retired epochs that are stored individually (a guess). If an origin is restored from a
-/// backup that is more runs old than this, its first messages are rejected.
+/// Maximum number of retired epochs that are stored individually per origin (a guess). An origin may be
+/// restored from a backup and reuse an old epoch. If the backup is more than this many runs old, the origin's
+/// first messages are rejected.
 const EXACT_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -28,7 +29,8 @@ impl Floor {
         }
     }
 
-    /// Accepts an epoch below the highest retired one, provided that this epoch was certainly never retired.
+    /// Allows messages of `epoch` although a higher epoch is retired. Has no effect if `epoch` itself was
+    /// retired, or is too old for this node to know.
     pub(super) fn exempt(&mut self, epoch: Epoch) {
         if self.retired.binary_search(&epoch).is_err_and(|place| place > 0 || self.retired.len() < EXACT_MAX)
             && self.bars(epoch)

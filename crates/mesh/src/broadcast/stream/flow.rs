@@ -8,14 +8,18 @@ use peerchannel_wire::{Batch, Sequence};
 use super::backlog::{Backlog, TRIAL_DELAY};
 use crate::time::Time;
 
-/// Size in bytes above which the messages missing at the end of an active stream are assumed to be in flight.
-/// Smaller amounts are pulled at once, since duplicates then cost little and infrequent messages should not
+/// Threshold in bytes for the messages missing at the end of an active stream. If more than this is missing,
+/// this node assumes that the messages are in flight, and waits.
+///
+/// A smaller amount is pulled at once, since duplicates then cost little and infrequent messages should not
 /// wait.
 const QUEUED_MIN: u64 = 16 << 10;
 
-/// Minimum number of messages missing at the end of a stream for them to be assumed in flight. Fewer are
-/// pulled, because QUIC is slowest to detect the loss of a burst's last message, and the publisher may be
-/// waiting for it (measured: `cargo xtask bench flood-64k`).
+/// Threshold for the number of messages missing at the end of a stream. If at least this many are missing,
+/// this node may assume that they are in flight, and wait.
+///
+/// Fewer messages are pulled at once. QUIC is slowest to detect the loss of a burst's last message, and the
+/// publisher may be waiting for its acknowledgement (measured: `cargo xtask bench flood-64k`).
 const QUEUED_MESSAGES: u64 = 3;
 
 /// Time after which an advertised message is no longer assumed to be in flight, even if earlier ones keep
@@ -33,13 +37,14 @@ pub(crate) struct Flow {
     announced: Option<(Sequence, Sequence)>,
     /// The throughput of the parent, while it is congested.
     backlog: Option<Box<Backlog>>,
-    /// The last known message at the start of the current wait, and when that wait began.
+    /// The message that this node is waiting for, and when the wait began. It is the last message that was
+    /// known to exist at that time.
     awaited: Option<(Sequence, Time)>,
     /// The last message that the publisher sent as a stripe, which is a batch that one neighbor forwards to
     /// all others.
     striped: Sequence,
-    /// The last message that arrived, ignoring small messages that may have overtaken earlier ones on the
-    /// bulk lane.
+    /// The highest sequence that has arrived. Once the stream has used the bulk lane, only bulk messages
+    /// count, because small messages can overtake them.
     arrived_through: Sequence,
     has_bulk: bool,
 }
@@ -72,13 +77,14 @@ impl Flow {
         missing < self.arrived_through && !self.is_striped(missing)
     }
 
-    /// Returns whether a message may come through a forwarder, and therefore out of order.
+    /// Returns whether a message may be part of a stripe: a batch that the publisher sends through one
+    /// forwarding neighbor. Such messages can arrive out of order.
     pub(crate) fn is_striped(&self, sequence: Sequence) -> bool {
         sequence <= self.striped
     }
 
-    /// Records a range that the parent announced instead of pushing. Returns its first message that was not
-    /// announced before.
+    /// Records a range that the parent announced instead of pushing. Returns the first newly announced
+    /// message, or `None` if the range adds nothing.
     pub(crate) fn on_parent_ihave(&mut self, now: Time, first: Sequence, last: Sequence) -> Option<Sequence> {
         self.backlog.get_or_insert_with(|| Box::new(Backlog::new(now, now + TRIAL_DELAY)));
         let before = self.announced.filter(|before| before.0 <= first && first <= before.1.next());
@@ -91,8 +97,8 @@ impl Flow {
         news.then_some(from)
     }
 
-    /// Starts the wait for the messages after `contiguous` up to `through`, unless an earlier wait still
-    /// applies.
+    /// Starts waiting for the messages after `contiguous` up to `through`. Has no effect while this node is
+    /// still waiting for an earlier message.
     pub(crate) fn wait(&mut self, now: Time, contiguous: Sequence, through: Sequence) {
         // Stop waiting for a message that no neighbor advertises any more.
         if self.awaited.is_none_or(|(last, _)| last <= contiguous || last > through) {
@@ -121,8 +127,8 @@ impl Flow {
         self.backlog.as_ref().map_or(time, |backlog| backlog.try_at().min(time))
     }
 
-    /// Starts treating the parent as congested if so many messages are missing that a long queue is more
-    /// likely than a loss. Returns whether this call did so.
+    /// Starts treating the parent as congested if several messages are missing, since a long queue is then
+    /// more likely than a loss. Returns whether this call started it.
     pub(crate) fn expect_backlog(&mut self, now: Time, missing: &[(Sequence, Sequence)]) -> bool {
         let count = missing.iter().map(|(first, last)| last.get() - first.get() + 1).sum::<u64>();
         let new = self.backlog.is_none() && count >= QUEUED_MESSAGES;
@@ -145,15 +151,15 @@ impl Flow {
         self.awaited.map_or(self.last_arrival, |(_, since)| since.max(self.last_arrival))
     }
 
-    /// Returns the time at which this node stops assuming that more messages are in flight, unless one
-    /// arrives first. `late` is the expected delay of a message.
+    /// Returns the time until which this node assumes that more messages are in flight. A new arrival can
+    /// extend that time. `late` is the expected delay of a message.
     pub(crate) fn in_flight_until(&self, late: Duration, health: u32) -> Time {
         let until = self.last_arrival + late;
         self.due(health).map_or(until, |due| due.min(until))
     }
 
-    /// Removes from `missing` the tail up to `through` if it is probably in flight. `is_congested` is set if
-    /// the parent is known to have a queue.
+    /// Removes the last range from `missing` if it ends at `through` and its messages are probably in flight.
+    /// `is_congested` is set if the parent is known to have a queue.
     pub(crate) fn exclude_in_flight(
         &self,
         missing: &mut Vec<(Sequence, Sequence)>,

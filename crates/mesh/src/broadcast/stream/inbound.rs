@@ -14,8 +14,8 @@ use crate::input::LinkId;
 use crate::output::GapReason;
 use crate::time::Time;
 
-/// Maximum number of filtered ranges stored per stream. Beyond it, pulls for the oldest are answered with
-/// `Gone` instead.
+/// Maximum number of ranges per stream that are remembered as barred by the propagation filter. Beyond this
+/// limit the oldest range is dropped, and pulls for it are answered with `Gone`.
 const BARRED_MAX: usize = 64;
 
 /// Maximum number of ranges in one pull.
@@ -31,18 +31,19 @@ pub(super) struct Held {
     pub(super) published_ms: u64,
     /// Whether the message is delivered to the application.
     pub(super) deliver: bool,
-    /// The reason why the message was rejected, if this is a placeholder for a gap of one message.
+    /// The reason why the message was rejected. If set, this entry only marks a gap of one message.
     pub(super) lost: Option<GapReason>,
 }
 
-/// Limits one stream's held-back bytes to this multiple of the hold-back capacity that is still free.
+/// Factor that limits one stream's share of the hold-back buffer. A stream may hold back at most this many
+/// times the bytes that remain free.
 const SHARE: usize = 4;
 
 /// Bytes charged for a held message beyond its payload, so that empty messages are bounded too.
 const HELD_OVERHEAD: usize = 128;
 
 impl Held {
-    /// Returns a placeholder for a message that arrived and was rejected.
+    /// Returns a gap marker that stands in for a message that arrived and was rejected.
     pub(super) const fn lost(reason: GapReason) -> Self {
         Self {
             key: Bytes::new(),
@@ -63,7 +64,8 @@ impl Held {
 /// The receive state of one remote stream.
 #[derive(Debug)]
 pub(crate) struct Inbound {
-    /// Every message up to here was delivered, is history, or was reported as a gap.
+    /// The stream's position. Every message up to this sequence was delivered, is history, or was reported as
+    /// a gap.
     pub(super) contiguous: Sequence,
     /// The start of the gap-free range: every message after this sequence, up to `contiguous`, has arrived.
     pub(super) gapless_after: Sequence,
@@ -90,25 +92,27 @@ pub(crate) struct Inbound {
     pub(super) flow: Flow,
     /// The highest sequence that has ever arrived.
     pub(super) seen: Sequence,
-    /// Whether the publisher is known to have ended the epoch itself. This outlives the publisher's member
-    /// record.
+    /// Whether the publisher is known to have ended the stream's epoch itself, by leaving or rejoining. The
+    /// flag remains after the publisher's member record has expired.
     pub(super) over: bool,
     /// The route of the last message.
     pub(super) route: Route,
-    /// The highest position that neighbors advertised outside a baseline, before any message had arrived.
-    /// Messages up to it may predate this node's join.
+    /// The highest position that neighbors advertised before any message of the stream had arrived, not
+    /// counting baselines. Messages up to this position may predate this node's join.
     pub(super) hearsay: Sequence,
     /// Number of consecutive batches that neither this node nor a neighbor needed.
     pub(super) unused_batches: u8,
-    /// The suppression state, if this node has ever opted out of the stream.
+    /// The record of this node's opt-outs from the stream, or `None` if it has never opted out.
     pub(super) suppression: Option<Box<Suppression>>,
     pub(super) timeline: Timeline,
-    /// The highest position that any timeline from a neighbor has covered.
+    /// The highest position up to which a neighbor has reported the ages of the stream's messages in a
+    /// timeline.
     pub(super) dated_through: Sequence,
-    /// Whether this node skipped messages as history without having received a timeline. Its own timeline of
-    /// the stream then understates their age.
+    /// Whether this node skipped messages as history without learning their age from a neighbor. Its own
+    /// record of message ages (its timeline) then understates how old they are.
     pub(super) presumed_old: bool,
-    /// The last message that the application has consumed, while it lags behind.
+    /// The last message that the application has consumed. Set only while the application lags behind the
+    /// stream.
     pub(super) consumed: Option<Sequence>,
 }
 
@@ -158,7 +162,7 @@ impl Inbound {
     /// Records that a neighbor can serve the stream up to `through`.
     ///
     /// If no message has arrived yet and all earlier sources are gone, restarts the repair. This gives the
-    /// new source time to send a timeline.
+    /// new source time to report the ages of the messages, which may show them to be history.
     pub(super) fn note_source(&mut self, from: LinkId, through: Sequence) {
         if !self.proven && through > self.contiguous && self.first_missing().is_none() {
             self.repair = None;
@@ -185,8 +189,8 @@ impl Inbound {
         self.heard = now;
     }
 
-    /// Records a neighbor's timeline. Merges its checkpoints if `may_skip` is set, or if this node skipped
-    /// messages earlier without a timeline.
+    /// Records a neighbor's timeline, which states how old the stream's messages are. Adopts those ages if
+    /// `may_skip` is set, or if this node earlier skipped messages without knowing their age.
     pub(crate) fn merge_timeline(&mut self, now: Time, received: &StreamTimeline, may_skip: bool) {
         let contiguous = received.position.contiguous;
         self.dated_through = self.dated_through.max(contiguous);
@@ -196,7 +200,8 @@ impl Inbound {
         }
     }
 
-    /// Starts the wait for the messages that are known to exist, unless an earlier wait still applies.
+    /// Starts waiting for the messages that are known to exist. Has no effect while this node is still
+    /// waiting for an earlier message.
     pub(crate) fn begin_waiting(&mut self, now: Time) {
         self.flow.wait(now, self.contiguous, self.known_through());
     }
@@ -367,7 +372,8 @@ impl Inbound {
         }
     }
 
-    /// Returns the end of the filtered range that contains a message.
+    /// Returns the end of the range that contains `sequence`, if the propagation filter barred that range
+    /// from being forwarded.
     pub(crate) fn barred_through(&self, sequence: Sequence) -> Option<Sequence> {
         self.barred
             .iter()

@@ -62,8 +62,9 @@ impl LocalStreams {
         advanced
     }
 
-    /// Drops the acknowledgements of an idle channel that was released. Acknowledgements from neighbors of
-    /// release 0.1.0 stay, because they show which streams those neighbors follow.
+    /// Drops the neighbors' acknowledgements in a channel that this node no longer tracks because it is idle.
+    /// Acknowledgements from neighbors of release 0.1.0 stay, because they show which streams those neighbors
+    /// follow.
     pub(crate) fn remove_acks(&mut self, links: &Links, channel: &ChannelName) {
         for link in links.iter().filter(|link| link.features.contains(Features::CUSTODY)) {
             self.acked.of_mut(link).remove(channel);

@@ -13,8 +13,9 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Time for which digests still list a stream after it has ended. They omit it later, since nodes expire it
-/// at different times. `repair::catch_up` sends such streams to a returning neighbor.
+/// Time for which digests still list a stream after it has ended. After that, digests omit the stream, since
+/// nodes expire it at different times and would disagree. `repair::catch_up` sends the omitted streams to a
+/// returning neighbor.
 pub(crate) const COMPARED_AFTER_END: Duration = Duration::from_secs(60);
 
 /// Time for which the fingerprint of all positions is cached while no position changes. At one digest per
@@ -45,8 +46,8 @@ impl StreamTable {
         self.fingerprint = None;
     }
 
-    /// Returns this node's position in a stream, and the sequence after which every message up to that
-    /// position has arrived.
+    /// Returns this node's position in a stream, and the start of the gap-free range that ends at that
+    /// position. The start is exclusive.
     pub(crate) fn position_and_gap(&self, cx: &Context, stream: &StreamId) -> (Sequence, Sequence) {
         if stream.origin == cx.me.node && stream.epoch == cx.me.epoch {
             return (self.local.sent(&stream.channel), Sequence::ZERO);
@@ -69,8 +70,8 @@ impl StreamTable {
         own || self.get(stream).is_some()
     }
 
-    /// Returns whether a neighbor runs release 0.1.0, and `origin` has more streams in `epoch` than that
-    /// release follows.
+    /// Returns whether a neighbor runs release 0.1.0, and the number of streams of `origin` in `epoch`
+    /// exceeds that release's limit.
     pub(crate) fn exceeds_legacy_limit(
         &self,
         cx: &Context,
@@ -83,8 +84,9 @@ impl StreamTable {
         !link.features.contains(Features::CUSTODY) && count() > LEGACY_CHANNELS_MAX
     }
 
-    /// Returns whether the publisher sent this message or a later one through a stripe forwarder. Such
-    /// messages bypass the broadcast tree, so their arrival reveals nothing about it.
+    /// Returns whether the publisher sent this message or a later one as a stripe, through one forwarding
+    /// neighbor. Stripes bypass the broadcast tree, so their arrival reveals nothing about the state of the
+    /// tree.
     pub(crate) fn is_striped(&self, stream: &StreamId, sequence: Sequence) -> bool {
         self.get(stream).is_some_and(|inbound| inbound.flow.is_striped(sequence))
     }

@@ -34,18 +34,20 @@ pub(crate) struct Repair {
     asked_at: Time,
     /// The last message that the outstanding pull covers.
     asked_to: Sequence,
-    /// The neighbors that were asked in this round.
+    /// The neighbors that were asked in the current round of pulls, which tries each source once.
     tried: BTreeSet<LinkId>,
     /// The neighbors that have advertised the missing message since the repair began. Neighbors that only
     /// sent later messages may lack it too.
     advertised_by: BTreeSet<LinkId>,
     /// The neighbors that have refused the missing message, with the reason and the end of the refused range.
     refused: BTreeMap<LinkId, (GapReason, Sequence)>,
-    /// When the repair ran out of sources, because all of them had refused.
+    /// When this node first found that every source had refused the missing message.
     refused_by_all: Option<Time>,
-    /// Whether digests were sent to all neighbors, after a full round of pulls failed.
+    /// Whether this node has sent digests to all neighbors to find more sources. It does so once, after
+    /// asking every known source has failed.
     compared: bool,
-    /// The source whose timeline the first pull waits for, and when it was asked.
+    /// The source that was asked for the ages of the stream's messages (its timeline), and when. The first
+    /// pull waits for the answer.
     timeline_requested: Option<(LinkId, Time)>,
 }
 
@@ -83,7 +85,8 @@ impl Repair {
         self.asked_to = through;
     }
 
-    /// Moves on to a later missing message. An outstanding pull that covers it stays valid, and refusals expire.
+    /// Moves the repair on to a later missing message, and clears the recorded refusals. An outstanding pull
+    /// that covers the new message stays valid.
     pub(crate) fn advance(&mut self, missing: Sequence, now: Time) {
         let asked = self.asked.filter(|_| missing <= self.asked_to);
         *self = Self { asked, asked_to: self.asked_to, ..Self::new(missing, now) };
@@ -94,15 +97,16 @@ impl Repair {
         self.since = now;
     }
 
-    /// Marks a neighbor as already tried, so that another one is asked first. Has no effect once the round of
-    /// pulls has begun.
+    /// Marks a neighbor as already tried, so that another one is asked first. Has no effect once any neighbor
+    /// has been tried.
     pub(crate) fn skip_as_first_choice(&mut self, link: LinkId) {
         if self.tried.is_empty() {
             self.tried.insert(link);
         }
     }
 
-    /// Starts a new round of pulls. Returns `true` only at the end of the first round.
+    /// Starts a new round of pulls, in which every source may be asked again. Returns `true` only on the
+    /// first call.
     pub(crate) fn restart_round(&mut self) -> bool {
         self.tried.clear();
         !std::mem::replace(&mut self.compared, true)
@@ -130,8 +134,8 @@ impl Repair {
         self.refused_by_all = None;
     }
 
-    /// Returns the messages at the start of the first hole that all refusing neighbors have refused. The hole
-    /// ends at `gap_end`.
+    /// Returns the range to report as lost after neighbors refused the first hole. The range ends where the
+    /// shortest refusal ends, or at `gap_end` (the end of the hole) if that is earlier.
     pub(crate) fn refused_loss(&self, gap_end: Sequence) -> Loss {
         let is_filtered = self.refused.values().any(|(reason, _)| *reason == GapReason::Filtered);
         let last = self.refused.values().map(|(_, last)| *last).fold(gap_end, Sequence::min);

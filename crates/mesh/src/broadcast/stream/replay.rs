@@ -1,8 +1,9 @@
 //! Support for a consumer that falls behind: redelivery from retention, and backpressure.
 //!
-//! The node receives, forwards and acknowledges at full speed. Only the roll calls that pace a
-//! publisher are answered with the consumer's position, so the slow-member rule applies to the
-//! consumer exactly as it does to a slow link (docs/protocol.md section 4.6).
+//! The node receives, forwards and acknowledges at full speed. But a publisher paces itself with roll calls,
+//! which ask the members for their positions, and the node answers those with the consumer's position. The
+//! publisher therefore treats a slow consumer exactly like a member on a slow link (docs/protocol.md section
+//! 4.6).
 
 use peerchannel_wire::{Body, Sequence, StreamId, StreamRange};
 
@@ -19,7 +20,7 @@ impl StreamTable {
         true
     }
 
-    /// Implements `Node::replay`.
+    /// Returns a range of messages from retention for redelivery, for `Node::replay`.
     pub(crate) fn replay(&self, cx: &Context, store: &Store, range: &StreamRange) -> Vec<PastItem> {
         let (stream, first, own) = (range.stream(), range.first(), cx.is_own(range.stream()));
         let gap = |first, last, reason| PastItem::Gap {

@@ -11,7 +11,7 @@ use crate::incomplete::IncompleteReason;
 use crate::output::Event;
 use crate::time::Time;
 
-/// Interval within which a persistent cause is reported only once per channel.
+/// Minimum interval between two loss reports with the same cause and channel.
 const REPEAT: Duration = Duration::from_secs(1);
 
 /// Maximum number of reports per [`REPEAT`] that name a channel. The rest are merged into one report for all

@@ -1,8 +1,9 @@
 //! Rollback of a stream position that a neighbor falsely advanced.
 //!
-//! Positions and claims that messages are gone carry no publisher signature, yet a node advances on them. A
-//! message published later, with a sequence that was already skipped, disproves the claim. The node then
-//! rolls back and accepts it, so no neighbor can silence a publisher (docs/protocol.md section 4.5).
+//! A node skips messages when a neighbor reports a position or claims that they are gone, although the
+//! publisher has not signed such claims. A claim is disproved if a message with a skipped sequence is
+//! published after the skip. The node then rolls back and accepts that message, so no neighbor can silence a
+//! publisher (docs/protocol.md section 4.5).
 
 use peerchannel_wire::{Sequence, StreamId};
 
@@ -12,8 +13,8 @@ use crate::input::LinkId;
 use crate::time::Time;
 
 impl StreamTable {
-    /// Rolls a stream back to just before `range`, whose arrival from the neighbors `from` proved the
-    /// stream's position false.
+    /// Rolls a stream back to just before `range`. The neighbors `from` sent that range, which proved that
+    /// the stream's position was false.
     pub(crate) fn roll_back(&mut self, stream: &StreamId, range: (Sequence, Sequence), from: &[LinkId]) {
         if let Some(inbound) = self.table.get_mut(stream) {
             inbound.roll_back(range, from);
@@ -23,9 +24,11 @@ impl StreamTable {
 }
 
 impl Inbound {
-    /// Returns whether a message proves that a neighbor's false claim advanced the position. It does if its
-    /// sequence was skipped, but it was published after the skip. No later message may have arrived, so that
-    /// a rollback delivers nothing twice.
+    /// Returns whether a message proves that this node skipped ahead on a neighbor's false claim. That is the
+    /// case if the message's sequence was skipped, but the message was published after the skip.
+    ///
+    /// Returns `false` if a later message has already arrived, because a rollback would deliver that message
+    /// twice.
     pub(crate) fn is_disproved_by(&self, first: Sequence, published_ms: u64, now: Time, now_ms: u64) -> bool {
         let unseen = self.seen < first && first <= self.contiguous;
         if !unseen || self.is_unsubscribed() {

@@ -1,4 +1,5 @@
-//! The state of streams that this node has opted out of: the suppressing neighbors and the skipped messages.
+//! The state of streams that this node has opted out of: which neighbors have stopped pushing them, and which
+//! messages were skipped. Such a stream is *suppressed*.
 //!
 //! `Plumtree` decides when a stream is suppressed (docs/protocol.md section 4.12).
 
@@ -10,8 +11,8 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// Number of consecutive unneeded batches after which this node opts out of a stream (a guess). Opting out
-/// pays off once two further batches are suppressed.
+/// Number of consecutive unneeded batches after which this node opts out of a stream (a guess). The opt-out
+/// is worth its cost once it has saved two further batches.
 const UNUSED_BATCHES_MAX: u8 = 8;
 
 /// The suppression state of one stream: what this node skips, or has skipped.
@@ -21,18 +22,20 @@ pub(crate) struct Suppression {
     by: Vec<LinkId>,
     /// The range of messages that may have been skipped, exclusive at the start and inclusive at the end.
     skipped: (Sequence, Sequence),
-    /// The stream's position before it was rewound. Messages up to this position are fetched only for
-    /// neighbors, and are not delivered.
+    /// The position that the stream had before this node rewound it to fetch skipped messages for a neighbor.
+    /// Messages up to this position are not delivered to the application.
     done: Sequence,
 }
 
 impl StreamTable {
-    /// Returns whether any message was skipped for lack of interest, which leaves the store incomplete.
+    /// Returns whether this node has skipped any message because it had opted out of the stream. If so, its
+    /// retention is incomplete.
     pub(crate) fn has_skipped(&self) -> bool {
         self.skipped
     }
 
-    /// Returns the streams whose latest batch was not needed, and that match a predicate.
+    /// Returns the streams that satisfy `matches`, among those whose latest batch neither this node nor a
+    /// neighbor needed.
     pub(crate) fn unused_where(&self, matches: impl Fn(&StreamId, &Inbound) -> bool) -> Vec<StreamId> {
         let unused = self.iter().filter(|(_, inbound)| inbound.unused_batches > 0);
         unused
@@ -46,7 +49,8 @@ impl StreamTable {
         self.get(stream).is_some_and(|inbound| inbound.is_suppressed_by(link))
     }
 
-    /// Skips the messages before `first` if the stream is unsubscribed, so that they are not repaired.
+    /// Skips the messages before `first` if this node has opted out of the stream, so that they are not
+    /// repaired.
     pub(crate) fn skip_unsubscribed(&mut self, stream: &StreamId, first: Sequence) {
         if let Some(inbound) = self.table.get_mut(stream).filter(|inbound| inbound.is_unsubscribed()) {
             self.skipped |= first.previous() > inbound.contiguous;
@@ -85,8 +89,10 @@ impl StreamTable {
         true
     }
 
-    /// Returns the retained history of a channel. For a request for the most recent messages, omits each
-    /// range after which this node skipped messages, since that range is not the newest.
+    /// Returns the retained history of a channel.
+    ///
+    /// If `part` asks for the most recent messages, omits a stream's range if this node skipped the messages
+    /// that follow it. Such a range is not the stream's newest.
     pub(crate) fn retained_history(
         &self,
         store: &Store,
@@ -106,7 +112,7 @@ impl StreamTable {
 }
 
 impl Inbound {
-    /// Returns whether any neighbor suppresses the stream at this node's request.
+    /// Returns whether any neighbor has stopped pushing the stream because this node opted out of it.
     pub(crate) fn is_suppressed(&self) -> bool {
         self.suppression.as_ref().is_some_and(|suppression| !suppression.by.is_empty())
     }
@@ -125,8 +131,8 @@ impl Inbound {
         }
     }
 
-    /// Returns the position up to which the application is done with the stream. It exceeds `contiguous`
-    /// while skipped messages are fetched for a neighbor.
+    /// Returns the position up to which the application needs no more messages of the stream. This exceeds
+    /// `contiguous` while this node fetches skipped messages for a neighbor.
     pub(crate) fn processed(&self) -> Sequence {
         self.suppression.as_ref().map_or(self.contiguous, |suppression| suppression.done.max(self.contiguous))
     }
@@ -179,7 +185,8 @@ impl Inbound {
         self.unused_batches = (self.unused_batches + 1).min(UNUSED_BATCHES_MAX);
     }
 
-    /// Records that a neighbor is asked to suppress the stream. Returns `false` if it already does.
+    /// Records that this node asks a neighbor to stop pushing the stream. Returns `false` if the neighbor was
+    /// already asked.
     pub(crate) fn add_suppressor(&mut self, link: LinkId) -> bool {
         let by = &mut self.suppression.get_or_insert_default().by;
         let is_new = !by.contains(&link);
@@ -189,7 +196,8 @@ impl Inbound {
         is_new
     }
 
-    /// Marks the stream as needed again, and returns the neighbors that suppress it.
+    /// Marks the stream as needed again, and returns the neighbors that this node had asked to stop pushing
+    /// it.
     pub(crate) fn end_suppression(&mut self) -> Vec<LinkId> {
         self.unused_batches = 0;
         self.suppression.as_mut().map(|suppression| std::mem::take(&mut suppression.by)).unwrap_or_default()

@@ -3,9 +3,10 @@
 //! Neighbors could announce any number of streams, so the table is bounded. Streams that were only announced
 //! are evicted in favor of those with verified messages (docs/protocol.md section 7).
 //!
-//! An origin that has reached `channels_per_origin_max` gets another stream only if an idle one is released.
-//! A released stream stays in the table, since digests, baselines and roll calls need its position. It
-//! counts only against `streams_max` and the origin's share of that.
+//! An origin that has reached `channels_per_origin_max` gets another stream only if one of its streams is
+//! idle. The idle stream is then *released*: it no longer counts against that limit. It stays in the table,
+//! since digests, baselines and acknowledgements need its position. It still counts against `streams_max` and
+//! against the origin's share of `streams_max`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -25,11 +26,12 @@ use crate::links::Links;
 use crate::membership::TOMBSTONE_LIFETIME;
 use crate::time::Time;
 
-/// Number of streams that are always examined in the search for an idle one (a guess).
+/// Number of streams that a search for an idle stream may examine before its rate limit applies (a guess).
 const EXAMINED_MIN: usize = 16;
 
-/// Rate limit on the search for an idle stream to release, in scans of one origin's streams per second. It
-/// bounds the work that refused streams cause (a guess).
+/// Rate limit on the search for an idle stream, in full scans of one origin's streams per second (a guess).
+/// The search runs whenever an origin at its channel limit starts another stream. The limit bounds the work
+/// spent on streams that are then refused.
 const PASSES_PER_SECOND: usize = 4;
 
 /// The evidence that a stream exists.
@@ -37,7 +39,8 @@ const PASSES_PER_SECOND: usize = 4;
 pub(crate) enum Evidence {
     /// A neighbor has advertised the stream.
     Advertised,
-    /// A message of the stream has arrived. In a full table, it evicts a stream that was only advertised.
+    /// A message of the stream has arrived. If the stream table is full, such a stream may evict one that was
+    /// only advertised.
     Received,
 }
 
@@ -58,36 +61,42 @@ pub(crate) struct StreamTable {
     pub(super) local: LocalStreams,
     /// The cached fingerprint. Invariant: `None` whenever a position has changed since it was computed.
     pub(super) fingerprint: Option<CachedFingerprint>,
-    /// Whether this node is a custodian, as last set by `publish`.
+    /// Whether this node is a custodian. The `publish` component sets this flag.
     pub(super) custodian: bool,
-    /// Whether any message was skipped for lack of interest.
+    /// Whether this node has skipped any message because it had opted out of the stream.
     pub(super) skipped: bool,
     pub(super) reports: RecentReports,
     /// The retired epochs of each origin, whose streams have expired.
     floors: BTreeMap<NodeId, Floor>,
     /// The highest retired epoch among the entries that were evicted from `floors`.
     floor_lost: Option<Epoch>,
-    /// The dormant streams, which were idle for so long that only their position is stored. Maps each to its
-    /// key in `dormant_order` and its position. The publisher may still be alive but missing from a sampled
-    /// member table.
+    /// The dormant streams: those that have been idle so long that only their position is stored. The value
+    /// is the stream's key in `dormant_order`, and its position.
+    ///
+    /// The position is retained because the publisher may still be alive, but missing from a sampled member
+    /// table.
     dormant: BTreeMap<StreamId, (u64, Sequence)>,
     // Invariant: the streams of `dormant` in eviction order, the longest idle first.
     dormant_order: BTreeMap<u64, StreamId>,
     /// For each origin, the highest epoch of a stream that was evicted from `dormant`. Further messages of
     /// that epoch could be duplicates, so this node refuses them and reports a possible loss.
     evicted_epochs: BTreeMap<NodeId, Epoch>,
-    /// The channels that count against `per_origin_max`, for each origin and epoch that has reached this
-    /// limit. They are queued in the order in which the search for an idle stream examines them. The token
-    /// bucket rate-limits that search.
+    /// The channels that count against `per_origin_max`, keyed by origin and epoch. An entry exists only once
+    /// the origin has reached that limit.
+    ///
+    /// The search for an idle stream examines the channels in queue order. The token bucket rate-limits that
+    /// search.
     counted: BTreeMap<(NodeId, Epoch), (VecDeque<ChannelName>, TokenBucket)>,
-    /// A range of table indices in which every stream has received a verified message, so that none can be
-    /// evicted. Caching it until the table changes saves a search for every refused message.
+    /// A cached range of table indices that holds no evictable stream, because each stream in it has received
+    /// a verified message. The cache saves a search for every refused message, and is cleared when the table
+    /// changes.
     all_proven: Range<usize>,
     /// Bytes in all hold-back buffers.
     pub(super) held_bytes: usize,
     streams_max: usize,
     per_origin_max: usize,
-    /// Maximum number of streams per origin and epoch, including idle streams that were released.
+    /// Maximum number of streams per origin and epoch. Unlike `per_origin_max`, this limit counts all idle
+    /// streams too.
     per_join_max: usize,
 }
 
@@ -266,8 +275,9 @@ impl StreamTable {
         Ok(())
     }
 
-    /// Frees a slot for a new stream under its origin's limit, by releasing an idle stream. If none is idle
-    /// and a message of the new stream has arrived, evicts a stream that was only advertised.
+    /// Frees a slot under an origin's channel limit for a new stream, by no longer counting one of the
+    /// origin's idle streams. If no stream is idle and a message of the new stream has arrived, evicts a
+    /// stream that was only advertised.
     fn release_idle(&mut self, id: &StreamId, evidence: Evidence, now: Time) -> Result<(), FollowError> {
         let (counted, budget) = self.counted.entry((id.origin, id.epoch)).or_insert_with(|| {
             let siblings = self.table.at(self.table.places_of(id.origin, id.epoch));
@@ -351,8 +361,8 @@ impl StreamTable {
         }
     }
 
-    /// Accepts streams of an epoch in which an origin is known to have joined, even if a higher epoch is
-    /// retired. See [`Floor::exempt`].
+    /// Allows streams of an origin's `epoch` even if a higher epoch is retired. Called when the origin is
+    /// known to have joined in `epoch`. See [`Floor::exempt`].
     pub(crate) fn readmit(&mut self, origin: NodeId, epoch: Epoch) {
         if let Some(floor) = self.floors.get_mut(&origin) {
             floor.exempt(epoch);
@@ -365,7 +375,8 @@ impl StreamTable {
     }
 
     /// Returns the highest known epoch of an origin, from its retired, dormant and followed streams. A
-    /// followed stream is included only if `counts` accepts the time of its last progress.
+    /// followed stream is included only if `counts` returns `true` for the time at which the stream last
+    /// advanced.
     pub(crate) fn highest_epoch(&self, origin: NodeId, counts: impl Fn(Time) -> bool) -> Option<Epoch> {
         let followed =
             self.table.of_origin(origin).filter(|(_, inbound)| inbound.proven && counts(inbound.progress));
@@ -377,13 +388,15 @@ impl StreamTable {
             .max(self.evicted_epochs.get(&origin).copied())
     }
 
-    /// Returns whether an unknown stream may belong to a retired epoch whose entry was evicted from `floors`.
+    /// Returns whether an unknown stream may belong to a retired epoch that this node no longer has a record
+    /// of, because the origin's entry was evicted from `floors`.
     pub(super) fn is_below_lost_floor(&self, id: &StreamId) -> bool {
         self.floor_lost.is_some_and(|lost| id.epoch <= lost) && self.table.get(id).is_none()
     }
 }
 
-/// Counts the streams of each origin and epoch from zero, while a sorted list of streams is iterated.
+/// Numbers the streams of each origin and epoch, starting from zero, as the caller iterates over a sorted
+/// list of streams.
 #[derive(Debug, Default)]
 pub(crate) struct JoinRanks {
     join: Option<(NodeId, Epoch)>,
@@ -398,7 +411,8 @@ impl JoinRanks {
     }
 }
 
-/// Raises the epoch recorded for a stream's origin. Beyond `max` origins, evicts one and returns its epoch.
+/// Raises the epoch that `last` records for a stream's origin. If `last` then holds more than `max` origins,
+/// evicts the one with the lowest epoch and returns that epoch.
 fn raise_epoch(last: &mut BTreeMap<NodeId, Epoch>, id: &StreamId, max: usize) -> Option<Epoch> {
     let epoch = last.entry(id.origin).or_insert(id.epoch);
     *epoch = (*epoch).max(id.epoch);

@@ -17,13 +17,14 @@ use crate::links::{Level, Link, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Time for which messages are forwarded to a new neighbor in a full mesh. A joining node needs a few dials
-/// before it is connected to every publisher.
+/// Time for which a new neighbor counts as a newcomer in a full mesh. This node forwards other publishers'
+/// messages to a newcomer, because a joining node needs a few dials before it is connected to every
+/// publisher.
 const NEWCOMER: Duration = Duration::from_secs(10);
 
 impl Plumtree {
-    /// Pushes a batch to the eager peers and announces it to lazy ones, except those that `have` it. Returns
-    /// whether it has any eager peer.
+    /// Pushes a batch to the eager peers and announces it to lazy ones. Skips the neighbors in `have`, which
+    /// already have the batch. Returns whether this node has any eager peer for the batch.
     pub(crate) fn forward(
         &mut self,
         env: &mut Env<'_>,
@@ -86,8 +87,8 @@ impl Plumtree {
         chunks.record_forwarded(key, eager);
     }
 
-    /// Records the use of a route's tree, and returns its eager and lazy peers, without those that `have` the
-    /// messages.
+    /// Records that a route's tree is in use, and returns the tree's eager and lazy peers. Omits the
+    /// neighbors in `have`, which already have the messages.
     fn partition_peers(
         &mut self,
         env: &mut Env<'_>,
@@ -228,8 +229,9 @@ fn is_edge(
     }
 }
 
-/// Removes from `links` the neighbors that joined after an old, repaired batch was published. Their baseline
-/// may have omitted its stream, so they would deliver the batch as new.
+/// Removes from `links` the neighbors that joined after a batch was published. This matters for an old batch
+/// that repair has recovered. The baseline of such a neighbor may have omitted the stream, so the neighbor
+/// would deliver the batch as new.
 fn omit_later_joiners(
     env: &Env<'_>,
     streams: &StreamTable,

@@ -1,11 +1,14 @@
 //! The eager-push fallback, used while neighbors withhold messages.
 //!
-//! Trees follow the fastest probes, but a peer may forward probes and drop messages. Repair recovers those,
-//! at the cost of a delay at every hop. So when `policy::scores` reports such peers, a node also pushes
-//! small messages to every neighbor that has delivered any, announces to the others at once, and pulls
-//! sooner. It tests silent neighbors by pulling a message that it already has. The worst case costs as much
-//! as flooding every link. Large messages are exempt, and so are busy trees, where honest peers are late
-//! too. The fallback adds no tree edges, so it leaves no state behind.
+//! Trees follow the fastest probes, but a peer may forward probes and drop messages. Repair recovers those
+//! messages, at the cost of a delay at every hop. So when `policy::scores` reports such peers, a node changes
+//! its behavior. It also pushes small messages to every neighbor that has ever delivered a message, announces
+//! them to the other neighbors at once, and pulls sooner. It tests silent neighbors by pulling a message that
+//! it already has.
+//!
+//! The worst case costs as much as flooding every link. The fallback does not apply to large messages. Nor
+//! does it apply to busy trees, where honest peers are late too. It adds no tree edges, so it leaves no state
+//! behind.
 
 use peerchannel_wire::{Flood, NodeId, Route};
 
@@ -37,7 +40,8 @@ impl Plumtree {
             && self.needs_fallback_for(env, now, flood.stream.origin, flood.route)
     }
 
-    /// Removes and returns the lazy peers that also get a batch pushed while neighbors withhold messages.
+    /// Selects the lazy peers to which the fallback pushes a batch instead of announcing it. Removes them
+    /// from the lazy peers, and returns them.
     pub(super) fn take_fallback_peers(
         &self,
         env: &Env<'_>,
@@ -51,8 +55,8 @@ impl Plumtree {
     }
 }
 
-/// Returns whether a neighbor's probes are ignored because it is suspected of withholding. Neighbors that
-/// deliver messages bring the same probes.
+/// Returns whether to ignore a neighbor's tree probes because the neighbor is suspected of withholding
+/// messages. The same probes also arrive from the neighbors that do deliver messages.
 pub(super) fn ignores_probes_from(env: &Env<'_>, now: Time, from: LinkId) -> bool {
     let is_in_doubt =
         env.links.get(from).is_some_and(|link| !env.policy.scores().of(link).unanswered.is_none());

@@ -18,11 +18,12 @@ use crate::input::LinkId;
 use crate::links::Links;
 use crate::time::Time;
 
-/// Minimum interval between two prunes of one link from a tree, since duplicates are still in flight.
+/// Minimum interval between two prunes of the same link from a tree. Duplicates that were in flight keep
+/// arriving after a prune, and must not trigger another.
 const PRUNE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Lower bound of the period whose batches are resent to a new child without a pull. Resending may cause
-/// duplicates, but saves a round trip.
+/// How far back this node resends batches to a new child without being asked. The actual period is two RTTs
+/// if that is longer. Resending may cause duplicates, but saves a round trip.
 const CATCH_UP: Duration = Duration::from_millis(200);
 
 /// Maximum bytes sent to a new child without a pull. If the recent batches are larger, the child usually has
@@ -38,10 +39,11 @@ const GRAFTS_WINDOW: Duration = Duration::from_secs(1);
 /// The trees to graft or prune, by neighbor.
 pub(crate) type Grafts = BTreeMap<LinkId, Vec<Tree>>;
 
-/// The work that an accepted graft leaves to the caller.
+/// The frames and messages that the caller must send after this node has accepted a graft.
 #[derive(Debug)]
 pub(crate) struct Grafted {
-    /// The grafts to send for a new parent, in the trees where the new child was this node's parent.
+    /// The grafts that this node must send to find a new parent. They are needed in each tree in which the
+    /// new child had been this node's parent.
     pub(crate) grafts: Grafts,
     /// Recent messages to send to the new child.
     pub(crate) to_send: Vec<StreamRange>,
@@ -96,7 +98,8 @@ impl Plumtree {
         Some(Grafted { grafts, to_send, to_announce })
     }
 
-    /// Removes a neighbor from `trees`. Returns the grafts that replace it where it was the parent.
+    /// Removes a neighbor from `trees`. Returns the grafts to send for a new parent, in each tree in which
+    /// that neighbor was the parent.
     pub(crate) fn on_prune(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, trees: &[Tree]) -> Grafts {
         if !env.links.supports(from, Features::TREES) {
             env.cx.report_violation(from, "a cut on a link without the feature");
@@ -116,7 +119,8 @@ impl Plumtree {
         grafts
     }
 
-    /// Removes a link from all trees. Returns the grafts that replace it where it led to the parent.
+    /// Removes a link from all trees. Returns the grafts to send for a new parent, in each tree in which that
+    /// neighbor was the parent.
     pub(crate) fn on_neighbor_down(&mut self, links: &Links, id: LinkId) -> Grafts {
         let neighbors = tree_peers_except(links, id);
         let mut grafts = Grafts::new();
@@ -243,8 +247,8 @@ impl Plumtree {
         }
     }
 
-    /// Records that the parent failed to push a message. Returns whether such failures are still few enough
-    /// to keep the parent.
+    /// Records that the parent failed to push a message. Returns `true` if the parent may stay, and `false`
+    /// if it has failed too often.
     pub(crate) fn tolerate_hole(&mut self, origin: NodeId, route: Route) -> bool {
         route.tree(origin).and_then(|tree| self.trees.get_mut(&tree)).is_some_and(TreeState::count_hole)
     }

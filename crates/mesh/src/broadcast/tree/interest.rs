@@ -1,8 +1,9 @@
 //! Interest-based suppression of streams that neither this node nor its subtree subscribes to.
 //!
-//! Only a leaf that is not a neighbor of the publisher opts out of a stream. So inner nodes, subscribers and
-//! the publisher's neighbors all have the messages, and every node that opts out has a neighbor that has
-//! them. History, repair and receipts depend on this (docs/protocol.md section 4.12).
+//! A node opts out of a stream only if it is a leaf of the tree and has no link to the publisher. So inner
+//! nodes, subscribers and the publisher's neighbors all have the messages. Every node that opts out therefore
+//! has a neighbor that can serve them. History, repair and receipts depend on this (docs/protocol.md section
+//! 4.12).
 //!
 //! ```text
 //!            8 unsubscribed batches                  Wanted, by: a subscription, a child,
@@ -23,7 +24,8 @@ use crate::context::Context;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Interval at which a neighbor that has opted out of a stream is sent its position (a guess).
+/// Interval at which this node sends its position in a stream to a neighbor that has opted out of that stream
+/// (a guess).
 pub(super) const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of streams that a neighbor may opt out of. Further streams are pushed in full.
@@ -60,9 +62,11 @@ impl Plumtree {
         self.interest.includes(channel) || self.patterns.iter().any(|pattern| pattern.matches(channel))
     }
 
-    /// Counts a new batch from `sources` towards opting out of its stream, unless the batch was needed.
-    /// `relayed` is set if a neighbor depends on this node for the batch. Returns whether this node must opt
-    /// back in.
+    /// Decides whether to opt out of a stream or back in, after a new batch arrived from `sources`. Opts out
+    /// after several consecutive batches that were not needed. `relayed` is set if a neighbor depends on this
+    /// node for the batch.
+    ///
+    /// Returns whether this node must opt back in.
     pub(crate) fn update_suppression(
         &self,
         env: &mut Env<'_>,
@@ -88,7 +92,8 @@ impl Plumtree {
         false
     }
 
-    /// Handles a position from a neighbor that suppresses the stream. Returns whether the stream advanced.
+    /// Handles a stream position that a neighbor sent instead of messages, because this node opted out of the
+    /// stream. Returns whether the stream advanced.
     pub(crate) fn on_suppressed_position(
         &mut self,
         env: &mut Env<'_>,
@@ -111,8 +116,8 @@ impl Plumtree {
         true
     }
 
-    /// Prunes a former parent that sends only the positions of a suppressed stream. Normally a duplicate
-    /// triggers the prune, but this neighbor sends no messages.
+    /// Prunes a former parent that still sends the positions of a stream that this node opted out of.
+    /// Normally a duplicate message triggers the prune, but this neighbor sends no messages.
     fn prune_former_parent(
         &mut self,
         env: &mut Env<'_>,
@@ -174,7 +179,7 @@ impl Plumtree {
     }
 }
 
-/// Asks the neighbors that suppress these streams to push them again.
+/// Opts back in to the streams in `wanted`, by asking the neighbors that stopped pushing them to resume.
 pub(crate) fn unsuppress(cx: &mut Context, streams: &mut StreamTable, wanted: &[StreamId]) {
     let mut by_link: BTreeMap<LinkId, Vec<StreamId>> = BTreeMap::new();
     for stream in wanted {

@@ -40,7 +40,7 @@ impl Announcements {
         self.ranges.len()
     }
 
-    /// Adds a range that the neighbor was not sent.
+    /// Adds a range of messages that this node did not push to the neighbor.
     fn add(&mut self, stream: &StreamId, first: Sequence, last: Sequence) {
         if let Some(range) = self.ranges.get_mut(stream) {
             if first <= range.1.next() && range.0 <= last.next() {
@@ -58,7 +58,9 @@ impl Announcements {
 
 impl Plumtree {
     /// Announces a batch to a few lazy peers, so that they detect a dead tree link long before its connection
-    /// times out. On a shared tree, the publisher announces a small batch to all lazy peers, since its few
+    /// times out.
+    ///
+    /// On a shared tree, the publisher announces a small batch to all of its lazy peers. Otherwise its few
     /// eager peers could withhold the batch from the whole mesh.
     pub(super) fn lazy_push(
         &mut self,
@@ -87,8 +89,8 @@ impl Plumtree {
         }
     }
 
-    /// Selects the lazy peers to which a stream's new messages are announced. Those with a pending
-    /// announcement come first, so that the streams of many publishers share its packet.
+    /// Selects the lazy peers to which a stream's new messages are announced. Prefers peers that already have
+    /// an announcement pending, so that one packet covers the streams of many publishers.
     fn select_lazy_peers(&self, cx: &mut Context, stream: &StreamId, mut others: Vec<LinkId>) -> Vec<LinkId> {
         let pending = |id: &LinkId| &self.peers.by_id(*id).announce.ranges;
         if others.iter().any(|id| pending(id).contains_key(stream)) {

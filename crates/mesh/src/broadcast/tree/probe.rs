@@ -18,17 +18,19 @@ use crate::input::LinkId;
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Delay before a root starts a new probe round, counted from the message that made the round due. The delay
-/// lets that message arrive first: a node that changes its parent meanwhile may miss it or receive it twice.
+/// Delay between the message that triggers a new probe round and the root's probe. It lets that message reach
+/// all nodes first. A node that changed its parent while the message was in flight could miss it or receive
+/// it twice.
 const RENEW_DELAY: Duration = Duration::from_secs(1);
 
 /// Time after which an unused tree expires. Its next message is then flooded on every link, like the first.
 const TREE_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Maximum number of probes from one neighbor per [`ROUND`]. Half of the limit allows one probe for each
-/// tree. The other half is for new links and for busy trees, which are probed up to six times as often. This
-/// is enough for about 300 busy trees with 2000 messages a second in total. Excess probes are dropped, and a
-/// later round updates those trees.
+/// Maximum number of probes from one neighbor per [`ROUND`].
+///
+/// Half of the limit allows one probe for each tree. The other half is for new links and for busy trees,
+/// which are probed up to six times as often. This is enough for about 300 busy trees with 2000 messages a
+/// second in total. Excess probes are dropped, and a later round updates their trees.
 const PROBES_MAX: usize = 2 * TREES_MAX;
 
 /// Maximum burst of probes for idle trees from one neighbor. It equals the maximum number of trees, since a
@@ -39,7 +41,8 @@ const IDLE_PROBES_MAX: usize = TREES_MAX;
 const IDLE_PROBES_WINDOW: Duration = Duration::from_secs(600);
 
 impl Plumtree {
-    /// Starts a round as the root of a tree, if there is a neighbor to send the probe to.
+    /// Starts a probe round as the root of a tree. Has no effect if this node has no neighbor to send the
+    /// probe to.
     pub(super) fn probe_tree(&mut self, env: &mut Env<'_>, now: Time, tree: Tree) {
         if env.links.flooding().next().is_none() {
             return;
@@ -52,8 +55,8 @@ impl Plumtree {
         flood_probes(env, &[probe], None);
     }
 
-    /// Sends a new neighbor the probes of the trees in use. A joining node attaches to them, and two
-    /// partitions that meet merge their trees.
+    /// Sends a new neighbor the latest probe of each tree in use. This lets a joining node attach to the
+    /// trees, and lets two partitions merge their trees when they reconnect.
     pub(crate) fn advertise_trees(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if !env.links.supports(id, Features::TREES) {
             return;
@@ -189,8 +192,8 @@ pub(super) fn is_gone(env: &Env<'_>, node: NodeId) -> bool {
         && env.membership.members().get(node).is_some_and(|member| member.status != MemberStatus::Alive)
 }
 
-/// Returns whether a probe is for the own tree of a node that is not a member. Shared trees are exempt, since
-/// their root's record may still be in flight.
+/// Returns whether a probe is for a per-publisher tree whose publisher is not a member. Shared trees are not
+/// checked, since the member record of their root may still be in flight.
 fn has_unknown_origin(membership: &Membership, probe: &TreeProbe) -> bool {
     let informed = membership.is_synced() && membership.members().is_complete();
     informed && matches!(probe.tree, Tree::Own(origin) if membership.members().get(origin).is_none())

@@ -11,7 +11,8 @@ use super::state::TreeState;
 use crate::broadcast::env::Env;
 use crate::time::Time;
 
-/// Number of messages within [`ACTIVE_WINDOW`] from which a publisher gets a tree of its own (a guess).
+/// Number of messages that a node must publish within [`ACTIVE_WINDOW`] to get a broadcast tree of its own (a
+/// guess).
 const ACTIVE_MESSAGES: u32 = 8;
 
 /// The window in which [`ACTIVE_MESSAGES`] are counted.

@@ -19,9 +19,11 @@ pub(super) const TREES_MAX: usize = 1024;
 /// churn (a guess).
 pub(super) const ROUND: Duration = Duration::from_secs(60);
 
-/// Interval after which a root probes again if its tree has carried [`BUSY_MESSAGES`]. Every closed link
-/// lengthens the paths below it until the next probe. Measured with `cargo xtask sim hot-origin`, paths grow
-/// from 1.06 to 1.3 times the shortest path within 20 s.
+/// Interval between a root's probe rounds on a busy tree, which is one that has carried [`BUSY_MESSAGES`]
+/// batches since the last round.
+///
+/// Every closed link lengthens the paths below it until the next probe. Measured with
+/// `cargo xtask sim hot-origin`, paths grow from 1.06 to 1.3 times the shortest path within 20 s.
 const BUSY_ROUND: Duration = Duration::from_secs(10);
 
 /// Number of batches per probe round at which a tree counts as busy. A probe costs a node about eight small
@@ -31,8 +33,8 @@ const BUSY_MESSAGES: u32 = 64;
 /// How long a root's next probe may be overdue before the root is assumed to be gone or partitioned.
 const OVERDUE: Duration = Duration::from_secs(10);
 
-/// Time from a tree's first probe until it carries this node's messages: enough for the probe to cross the
-/// mesh and be answered (a guess).
+/// Time that this node waits after a tree's first probe before it publishes on the tree (a guess). It lets
+/// the probe cross the mesh and the grafts come back.
 const SETUP_TIME: Duration = Duration::from_secs(2);
 
 /// Time after its last message for which a tree counts as in use.
@@ -49,19 +51,19 @@ struct ProbePath {
     limb: u32,
 }
 
-/// Maximum number of recent batches recorded per tree, for a new child that may lack them.
+/// Maximum number of recent batches that are remembered per tree, so that they can be resent to a new child.
 const LATEST_MAX: usize = 16;
 
-/// Number of times per probe round that the parent may fail to push a message before it is assumed to drop
-/// messages (a guess).
+/// Maximum number of messages per probe round that the parent may fail to push (a guess). Beyond that, this
+/// node assumes that the parent drops messages.
 const HOLES_MAX: u8 = 16;
 
 /// The classification of a received probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProbeOutcome {
-    /// The probe starts a new round or has a better root, and is followed and forwarded.
+    /// The probe starts a new round or names a better root. This node adopts and forwards it.
     New,
-    /// The probe is a copy of the current round's, from another neighbor.
+    /// The probe belongs to the current round, and has arrived again through another neighbor.
     Copy,
     /// The probe names another root, but the current root takes precedence.
     Worse,
@@ -84,27 +86,27 @@ pub(crate) struct TreeState {
     pub(super) parent: Option<LinkId>,
     /// The neighbors to which this node pushes the root's messages.
     pub(super) children: Vec<LinkId>,
-    /// The neighbors that have pruned their link while the tree had no probe.
+    /// The neighbors that pruned their link to this node before the tree's first probe.
     pub(super) declined: Vec<LinkId>,
-    /// The paths on which the last probe arrived.
+    /// The paths from the root on which the latest probe arrived, one per neighbor.
     paths: Vec<ProbePath>,
     /// A neighbor other than the parent that delivered the last message first.
     pub(super) faster: Option<LinkId>,
     /// The link that was pruned last, and when.
     pub(super) last_pruned: Option<(LinkId, Time)>,
-    /// When the last round began here.
+    /// When this node started or received the latest probe round.
     pub(super) heard: Time,
-    /// Since when the next round is due.
+    /// When the next probe round became due, or `None` if it is not due yet.
     due: Option<Time>,
     /// When the tree last carried a message, or `Time::ZERO` if it never has.
     pub(super) used: Time,
-    /// The time from which the tree carries this node's messages.
+    /// The time from which this node may publish its messages on the tree.
     established_at: Time,
     /// Number of batches that the tree has carried since the last round.
     carried: u32,
     /// Whether the tree was busy in the previous round.
     pub(super) busy: bool,
-    /// Number of holes in the messages that the parent pushed since the last round.
+    /// Number of times since the last probe round that the parent failed to push a message.
     holes: u8,
     /// The tree's most recent batches with their times, at most [`LATEST_MAX`].
     latest: VecDeque<(Time, StreamRange)>,
@@ -205,8 +207,11 @@ impl TreeState {
     }
 
     /// Returns the best replacement parent: the neighbor with the shortest path from the root, excluding this
-    /// node's descendants. A neighbor qualifies if it is nearer to the root or in another subtree. If it has
-    /// changed its parent since the last probe, a loop may form, which the next round breaks.
+    /// node's descendants. A neighbor qualifies if it is nearer to the root than this node, or in another
+    /// subtree.
+    ///
+    /// If the neighbor has changed its parent since the last probe, a loop may form. The next probe round
+    /// breaks such a loop.
     fn next_parent(&self) -> Option<LinkId> {
         let apart = |path: &&ProbePath| path.distance_us < self.distance_us || path.limb != self.limb;
         let candidates = self.paths.iter().filter(apart).filter(|path| !self.children.contains(&path.link));
@@ -227,7 +232,8 @@ impl TreeState {
         was_parent
     }
 
-    /// Switches to the next best parent, if the last round revealed one.
+    /// Switches to the next best parent that the last probe round found, and returns it. Returns `None` if
+    /// there is none.
     pub(super) fn change_parent(&mut self) -> Option<LinkId> {
         self.parent = self.next_parent();
         self.parent
@@ -260,7 +266,7 @@ impl TreeState {
         self.due.is_some() || (self.round > 0 && busy)
     }
 
-    /// Counts a hole in the messages that the parent pushed. Returns whether the count is within the limit.
+    /// Counts a message that the parent failed to push. Returns whether the count is still within the limit.
     pub(super) fn count_hole(&mut self) -> bool {
         self.holes = self.holes.saturating_add(1);
         self.holes <= HOLES_MAX
@@ -277,7 +283,7 @@ impl TreeState {
         self.round > 0 && self.parent.is_none() && self.root != Some(me)
     }
 
-    /// Returns whether the first probe is so recent that the tree carries no message yet.
+    /// Returns whether the tree is still being built, because its first probe was only just sent.
     pub(super) fn is_forming(&self, now: Time) -> bool {
         self.round > 0 && now < self.established_at
     }
@@ -313,8 +319,9 @@ impl TreeState {
     }
 }
 
-/// Returns the rank of a shared tree's root. The lower rank wins. Node ids are uniformly distributed, so the
-/// roots of the eight trees are not biased towards any kind of node.
+/// Returns the rank of a candidate root for a shared tree. The candidate with the lower rank becomes the
+/// root. Node ids are uniformly distributed, so the roots of the eight trees are not biased towards any kind
+/// of node.
 fn rank(root: &NodeId) -> &[u8; 32] {
     root.as_bytes()
 }

@@ -1,4 +1,4 @@
-//! Tests of [`Plumtree`] with the parts below it.
+//! Tests of [`Plumtree`] together with the subcomponents that it depends on.
 
 use peerchannel_wire::{ControlFrame, Route, StreamRange, Tree, TreeProbe};
 
@@ -10,7 +10,8 @@ use crate::time::Time;
 
 const NOW: Time = Time::ZERO;
 
-/// Joins the own tree of node 9, whose probe arrives on link 1 and then on link 2.
+/// Attaches the node under test to the tree of publisher 9. That tree's probe arrives on link 1 and then on
+/// link 2.
 fn join(lower: &mut Lower) -> (Plumtree, StreamId, Tree) {
     let (mut plumtree, stream) = (Plumtree::default(), lower.stream(9));
     let tree = Tree::Own(stream.origin);
