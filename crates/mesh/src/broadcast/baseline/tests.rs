@@ -44,7 +44,7 @@ fn baseline_wait_ends_if_all_neighbors_are_joining() {
 }
 
 #[test]
-fn full_timeline_frame_extends_the_baseline_timeout() {
+fn baseline_timeout_is_extended_while_full_frames_arrive() {
     let mut baseline = JoinBaseline::new(at(0));
     assert!(!baseline.has_timed_out(at(4), at(0)) && baseline.has_timed_out(at(5), at(0)));
     baseline.record_timeline_frame(at(4), EXTENSION_STREAMS_MAX);

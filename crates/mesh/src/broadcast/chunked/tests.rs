@@ -48,7 +48,7 @@ fn last_chunk_completes_and_removes_the_reassembly() {
 }
 
 #[test]
-fn reassembly_times_out_at_the_repair_limit() {
+fn stalled_reassembly_times_out_after_the_configured_limit() {
     let mut lower = Lower::new();
     let (mut chunks, key, _) = begin(&mut lower);
     let limit = lower.cx.config.repair_limit;

@@ -28,7 +28,7 @@ fn batches_are_delivered_once_the_hole_is_filled() {
 }
 
 #[test]
-fn batches_are_held_until_the_baseline_is_fixed() {
+fn batches_are_held_back_until_the_baseline_is_known() {
     let mut lower = Lower::new();
     let mut broadcast = Broadcast::new(&lower.cx);
     let batch = flood(&lower.stream(1), 1, 1, Route::AllLinks);

@@ -35,7 +35,7 @@ fn after_first_pull(test: impl FnOnce(&mut LossRecovery, &mut Env<'_>, &mut Reco
 }
 
 #[test]
-fn unanswered_pull_is_a_loss_at_the_repair_limit() {
+fn unanswered_pull_is_reported_as_loss_when_repair_times_out() {
     after_first_pull(|recovery, env, parts, range| {
         let limit = at(0) + env.cx.config.repair_limit;
         let loss = Loss { last: seq(1), reason: GapReason::TimedOut };
@@ -44,7 +44,7 @@ fn unanswered_pull_is_a_loss_at_the_repair_limit() {
 }
 
 #[test]
-fn refused_pull_is_a_loss_after_the_grace_period() {
+fn refused_pull_is_reported_as_loss_after_the_grace_period() {
     after_first_pull(|recovery, env, parts, range| {
         recovery.on_refused_range(
             env,

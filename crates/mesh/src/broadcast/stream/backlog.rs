@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_time_follows_the_parents_rate() {
+    fn expected_time_per_batch_follows_the_parents_throughput() {
         let ms = |ms| Some(Duration::from_millis(ms));
         for (pushed, after, expected) in [
             (0, 999, Some(SECOND)),
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn no_second_trial_starts_while_the_parent_delivers() {
+    fn speed_tests_do_not_overlap_while_the_parent_delivers() {
         let mut backlog = Backlog::new(at(0), at(250));
         assert!(!backlog.is_due(at(249)) && backlog.is_due(at(250)));
         backlog.trial = Some((LinkId(1), at(250)));

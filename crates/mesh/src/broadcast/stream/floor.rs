@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_never_retired_epochs_are_exempted() {
+    fn old_epoch_is_readmitted_only_if_it_was_never_retired() {
         let epoch = |n| Epoch::new(n).unwrap();
         let mut floor = Floor::default();
         (1..=20).for_each(|n| floor.retire(epoch(10 * n)));

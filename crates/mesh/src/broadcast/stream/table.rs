@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_with_a_message_evicts_one_only_advertised() {
+    fn stream_with_a_message_evicts_a_merely_advertised_stream() {
         let id = |channel: &str| StreamId {
             origin: NodeId::from_bytes([1; 32]),
             epoch: Epoch::new(1).unwrap(),

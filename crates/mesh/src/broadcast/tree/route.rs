@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn publish_rate_counts_as_high_from_eighth_message_until_idle() {
+    fn eight_messages_in_a_minute_make_the_rate_high_until_idle() {
         let at = |secs| Time::ZERO + Duration::from_secs(secs);
         let mut publish_rate = PublishRate::default();
         for second in 0..7 {

@@ -401,7 +401,7 @@ mod tests {
 
     /// A new root is not bound by the round that the previous root claimed.
     #[test]
-    fn new_root_ignores_the_previous_roots_round() {
+    fn new_root_does_not_inherit_the_old_roots_round_number() {
         let mut state = TreeState::new(at(0));
         let probe = |root, round| TreeProbe { tree: Tree::Shared(1), root, round, distance_us: 1, limb: 1 };
         state.follow(&probe(id(5), u64::MAX), LinkId(1), (2, 1), at(0));
