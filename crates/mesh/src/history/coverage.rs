@@ -10,8 +10,8 @@ pub(crate) struct Coverage {
     custodian_answered: bool,
     custodian_lost: bool,
     any_custodian_answered: bool,
-    /// The neighbors whose list was truncated and may omit unread messages. `None` stands for this node's own
-    /// list.
+    /// The neighbors that sent a truncated list of retained messages, which may omit unread ones. `None`
+    /// stands for this node's own list.
     truncated: BTreeSet<Option<LinkId>>,
     overflowed: bool,
 }
@@ -36,13 +36,15 @@ impl Coverage {
         self.custodian_lost = true;
     }
 
-    /// Records that a list omits its oldest entries.
+    /// Records that a neighbor's list of retained messages (this node's, for `None`) omits its oldest
+    /// entries.
     pub(super) fn note_truncated_list(&mut self, of: Option<LinkId>) {
         self.truncated.insert(of);
     }
 
-    /// Marks a truncated list as complete enough. The subscriber has already read one of its streams to the
-    /// end, so it has also read the older entries that the list omits.
+    /// Stops treating a neighbor's list of retained messages as truncated. Called when the subscriber has
+    /// already read all listed messages of one stream. The subscriber has then also read the older entries
+    /// that the list omits.
     pub(super) fn note_read_stream(&mut self, of: Option<LinkId>) {
         self.truncated.remove(&of);
     }
@@ -51,7 +53,7 @@ impl Coverage {
         self.overflowed |= self.truncated.remove(&Some(link));
     }
 
-    /// Records that a listed entry exceeded this node's limits.
+    /// Records that a listed stream or value was ignored because the request has reached its size limit.
     pub(super) const fn note_overflow(&mut self) {
         self.overflowed = true;
     }

@@ -27,8 +27,8 @@ pub(crate) type Key = (NodeId, Epoch);
 /// Maximum number of streams per history (a guess). Neighbors could otherwise list any number.
 const PARTS_MAX: usize = 4096;
 
-/// Maximum number of latest values per history request. It is twice the number that a neighbor of this
-/// release lists.
+/// Maximum number of keyed values that one `Wanted::Latest` request fetches. This is twice as many as a
+/// neighbor running this release lists.
 const VALUES_MAX: u64 = 16_384;
 
 /// Maximum number of ranges per pull.
@@ -38,8 +38,8 @@ const PULL_RANGES_MAX: usize = 32;
 /// many ranges.
 const PULL_VALUES_MAX: usize = 128;
 
-/// Maximum number of streams that stay in a cursor although no neighbor knows them. Such streams have usually
-/// ended, and must not crowd out active streams.
+/// Maximum number of streams unknown to all neighbors that a cursor keeps. Such streams have usually ended,
+/// and must not crowd out active streams.
 const UNKNOWN_KEPT_MAX: usize = CURSOR_STREAMS_MAX / 4;
 
 /// The requested part of a channel's history.
@@ -95,7 +95,7 @@ impl Pulling {
 pub(crate) struct Fetch {
     pub(super) channel: ChannelName,
     pub(super) wanted: Wanted,
-    /// Start of the fetch, once the baseline is known, as monotonic time and wall clock ms.
+    /// When the fetch began, as monotonic time and wall clock ms. `None` until the baseline is known.
     pub(super) began: Option<(Time, u64)>,
     /// Stream positions at the start of the fetch. Later messages are delivered live.
     cut: BTreeMap<Key, Sequence>,
@@ -107,7 +107,7 @@ pub(crate) struct Fetch {
     bytes_max: usize,
     /// Publish time up to which batches were evicted, in ms since 1970.
     evicted_through_ms: u64,
-    /// Number of latest values wanted.
+    /// Number of keyed values that a `Wanted::Latest` request has to fetch.
     values: u64,
     /// Neighbors with an outstanding list request, and the deadline of each.
     pub(super) asked: BTreeMap<LinkId, Time>,
@@ -116,8 +116,8 @@ pub(crate) struct Fetch {
     pub(super) enough: bool,
     unlisted_wanted: bool,
     pub(super) coverage: Coverage,
-    /// The publisher whose messages are omitted. It is this node if a subscription resumes from a cursor with
-    /// echo disabled, which matches live delivery.
+    /// The publisher whose messages are omitted. Set to this node when a subscription resumes from a cursor
+    /// with echo disabled, because live delivery then omits this node's messages too.
     excluded_origin: Option<NodeId>,
     pub(super) pulling: Option<Pulling>,
     /// Consecutive empty answers per neighbor. At `IDLE_MAX`, the neighbor is skipped.
@@ -322,9 +322,9 @@ impl Fetch {
         }
     }
 
-    /// Adds the last messages of each known stream that no neighbor has listed to the wanted ranges. A
-    /// neighbor may have skipped such a stream, and can fetch it on demand. Runs once per fetch, and returns
-    /// whether there are such streams.
+    /// Marks the last messages of known streams as wanted if no neighbor has listed those streams. A neighbor
+    /// may have skipped such a stream, and can fetch it on demand. Runs once per fetch, and returns whether
+    /// there are such streams.
     pub(super) fn want_unlisted(&mut self) -> bool {
         let Wanted::Last(count) = self.wanted else { return false };
         if self.enough || std::mem::replace(&mut self.unlisted_wanted, true) {
@@ -380,8 +380,8 @@ impl Fetch {
         while (self.bytes > self.bytes_max || self.evicted_through_ms > 0) && self.evict_oldest() {}
     }
 
-    /// Evicts the oldest batch if the memory limit is exceeded or a newer batch was evicted, so that the
-    /// history has no hole. Returns whether it evicted one.
+    /// Evicts the oldest batch and returns `true` if the memory limit is exceeded. Also does so if a newer
+    /// batch was already evicted, because the history would otherwise have a hole.
     fn evict_oldest(&mut self) -> bool {
         // Clamp publish times, so that a future-dated message cannot cause others to be evicted.
         let latest = self.began.map_or(u64::MAX, |(_, wall_ms)| wall_ms.saturating_add(CLOCKS_DIFFER_MS));
@@ -439,7 +439,7 @@ impl Fetch {
         })
     }
 
-    /// Records ranges that the pulled neighbor refused, or deferred if `reason` is `None`.
+    /// Records ranges that the neighbor refused in answer to a pull, or deferred if `reason` is `None`.
     pub(super) fn refuse(&mut self, ranges: &[StreamRange], reason: Option<GapReason>) {
         let Some(pulling) = &mut self.pulling else { return };
         for range in ranges {
@@ -474,9 +474,9 @@ impl Fetch {
         self.pulling.take_if(|pulling| pulling.link == link);
     }
 
-    // ---- the end -----------------------------------------------------------
+    // ---- assembling the result ---------------------------------------------
 
-    /// Excludes streams that are delivered live from their first message.
+    /// Omits from the history each stream that live delivery covers from its first message.
     pub(super) fn exclude_live_streams(&mut self, comes_live: impl Fn(&StreamId) -> bool) {
         let keys: Vec<Key> = self.parts.keys().filter(|key| !self.cut.contains_key(key)).copied().collect();
         for key in keys {
@@ -487,8 +487,8 @@ impl Fetch {
         }
     }
 
-    /// Returns the history items in order, and the cursor just before them. Skips messages that `is_for`
-    /// rejects.
+    /// Returns the history items in order, and a cursor positioned before the first item. Skips messages for
+    /// which `is_for` returns `false`.
     pub(super) fn assemble(
         mut self,
         mut is_for: impl FnMut(Key, &Bytes, &Bytes, u32) -> bool,
@@ -567,7 +567,7 @@ impl Fetch {
                     None => {}
                 }
             }
-            // Their publishers may appear later, and messages already read must not be redelivered.
+            // Keep unknown streams: their publishers may appear later, and must not cause redelivery.
             unknown.sort_unstable_by_key(|((_, epoch), _)| Reverse(*epoch));
             let room = (CURSOR_STREAMS_MAX / 2).saturating_sub(positions.len());
             positions.extend(unknown.into_iter().take(room.min(UNKNOWN_KEPT_MAX)));

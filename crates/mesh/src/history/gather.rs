@@ -32,28 +32,30 @@ use crate::publish::Publisher;
 use crate::store::Retained;
 use crate::time::Time;
 
-/// Timeout for the neighbors' lists of retained ranges (a guess: a few round trips).
+/// Timeout for a neighbor to list the message ranges that it retains (a guess: a few round trips).
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
-/// Timeout for the neighbors' lists of retained ranges if the fetch must report every gap. By then a stalled
-/// neighbor has recovered or its link is lost.
+/// Timeout for a neighbor to list the message ranges that it retains. Applies to fetches that must report
+/// every missing message as a gap. Within this time, a stalled neighbor either recovers or loses its link.
 const LIST_WAIT_EXHAUSTIVE: Duration = Duration::from_secs(10);
 
-/// How long a fetch waits for neighbors that retain more messages, while this node is still connecting (a
-/// guess).
+/// Maximum time that a new fetch waits for more neighbors to connect (a guess). Applies while this node is
+/// still connecting, because later neighbors may retain more messages.
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// Time after the join by which resolvers have been queried three times.
+/// Length of the initial peer discovery after a join. The node queries its resolvers three times in this
+/// period.
 const DISCOVERY: Duration = Duration::from_secs(5);
 
-/// Poll interval while a fetch waits for more neighbors or for a signature.
+/// Poll interval while a fetch waits for more neighbors to connect, or for a local message to be signed.
 const SETTLING_POLL: Duration = Duration::from_millis(50);
 
-/// Timeout for a pull without progress (a guess: a message of 1 MiB at 2 Mbit/s).
+/// Timeout for a pull that makes no progress. A guess: long enough to transfer a 1 MiB message at 2 Mbit/s.
 const PULL_WAIT: Duration = Duration::from_secs(5);
 
-/// Maximum time by which a fetch may exceed `repair_limit` while data keeps arriving at `min_rate`. Live
-/// messages wait meanwhile. A guess: enough to transfer the default retention at 2 Mbit/s.
+/// Maximum extension of a fetch's deadline beyond `repair_limit`. The deadline is extended while data keeps
+/// arriving at `min_rate`, and live messages wait meanwhile. The value is a guess: enough to transfer the
+/// default retention at 2 Mbit/s.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(270);
 
 /// Delay before the next pull after a neighbor postponed all requested ranges instead of sending them.
@@ -148,7 +150,7 @@ impl Histories {
         self.advance_fetch(env, now, token);
     }
 
-    /// Requests a neighbor's retained ranges for every open history request.
+    /// Asks a neighbor to list the message ranges that it retains, once for each open history request.
     pub(crate) fn request_lists(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         let tokens: Vec<u64> = self.fetches.keys().copied().collect();
         for token in tokens {
@@ -337,8 +339,8 @@ impl Histories {
         self.advance_fetch(env, now, answer.nonce);
     }
 
-    /// Returns whether this node has pulled the message from this neighbor, for a history request or a
-    /// custody handoff, and still waits for it.
+    /// Returns whether this node has requested the message from this neighbor and is still waiting for it.
+    /// The request may be a history pull or part of a custody handoff.
     pub(crate) fn awaits_history(&self, publish: &Publisher, from: LinkId, key: &MessageId) -> bool {
         let (stream, sequence) = key;
         let of = (stream.origin, stream.epoch);
@@ -347,7 +349,7 @@ impl Histories {
         self.fetches.values().any(awaits) || publish.backfills().awaits(from, stream, (*sequence, *sequence))
     }
 
-    /// Extends the channel's pull deadlines after a chunk of a pulled message arrived.
+    /// Extends the deadlines of the channel's outstanding pulls when a chunk of a pulled message arrives.
     pub(crate) fn on_history_chunk(&mut self, now: Time, stream: &StreamId) {
         for fetch in self.fetches.values_mut().filter(|fetch| fetch.channel == stream.channel) {
             if let Some(pulling) = &mut fetch.pulling {

@@ -1,4 +1,4 @@
-//! History for subscriptions that begin late, and the same service for neighbors.
+//! Fetches past messages for subscriptions that begin late, and serves past messages to neighbors.
 //!
 //! Owns the open history requests. Each records the current stream positions (the *cut*), asks neighbors what
 //! they retain, pulls what is missing locally, and merges the streams by publish time. `gather` has the
@@ -45,7 +45,7 @@ pub(crate) struct Histories {
     events: VecDeque<HistoryEvent>,
 }
 
-/// The lower components that [`Histories`] works with during one call.
+/// The lower-layer components that [`Histories`] borrows for the duration of one call.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -56,7 +56,7 @@ pub(crate) struct Env<'a> {
     pub(crate) publish: &'a Publisher,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from the given struct.
 macro_rules! history_env {
     ($owner:expr) => {
         $crate::history::Env {
@@ -86,7 +86,7 @@ impl Histories {
 /// Events that `node` routes from this component to others.
 #[derive(Debug)]
 pub(crate) enum HistoryEvent {
-    /// Pulled messages of a stream are in retention.
+    /// Messages of this stream were pulled from a neighbor and added to retention.
     Retained(StreamId),
 }
 

@@ -35,12 +35,12 @@ pub(crate) struct Part {
     pub(super) last: Sequence,
     /// For a latest-values request, the sequences of the wanted values. Messages between them are not wanted.
     pub(super) values: Option<Vec<Span>>,
-    /// Values evicted at the memory limit.
+    /// Sequences of the keyed values that were evicted because the fetch reached its memory limit.
     pub(super) values_evicted: Vec<Span>,
-    /// The values that each neighbor has listed and not refused since.
+    /// For each neighbor, the sequences of the keyed values that it has listed and has not refused to send.
     pub(super) offered: BTreeMap<LinkId, Vec<Span>>,
-    /// The values that were listed by neighbors whose links have closed. They are a subset of the wanted
-    /// values, so the size is bounded however many links close.
+    /// Sequences of the keyed values that neighbors listed before their links closed. This is a subset of the
+    /// wanted values, so its size is bounded however many links close.
     pub(super) orphaned: Vec<Span>,
     /// The value of `first` before any batch was evicted.
     pub(super) began: Sequence,
@@ -62,7 +62,8 @@ impl Part {
         }
     }
 
-    /// Returns a batch's memory cost: its encoded size plus an overhead for each wanted message in `bodies`.
+    /// Returns the bytes that a batch counts against the memory limit: its encoded size, plus an overhead for
+    /// each wanted message in `bodies`.
     pub(super) fn cost_of(&self, batch: &Batch, bodies: &[Span]) -> usize {
         let wanted = |(first, last): &Span| {
             (self.last.min(*last).get() + 1).saturating_sub(self.first.max(*first).get()) as usize
@@ -116,7 +117,7 @@ impl Part {
         }
     }
 
-    /// Returns whether messages are missing that no neighbor sent or refused.
+    /// Returns whether any wanted message has been neither received nor refused.
     pub(super) fn has_timed_out(&self) -> bool {
         self.missing().iter().any(|(first, _)| self.reason(*first) == GapReason::TimedOut)
     }
@@ -166,9 +167,10 @@ fn split_into_singles(spans: &[Span]) -> Vec<Span> {
     numbers.filter_map(Sequence::new).map(|sequence| (sequence, sequence)).collect()
 }
 
-/// Returns the gaps for a stream's missing latest values, followed by the received values in order, with
-/// publish times. If every neighbor that listed a value has refused it, the value was superseded and is not a
-/// gap.
+/// Returns a stream's items for a latest-values request, each with its publish time. Gaps for missing values
+/// come first, followed by the received values in order.
+///
+/// A value that was refused by every neighbor that listed it has been superseded, so it causes no gap.
 pub(super) fn values(part: &Part) -> Vec<(u64, HistoryItem)> {
     let wanted = part.values.iter().flatten().flat_map(|(first, last)| first.get()..=last.get());
     let value = |number| {

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use peerchannel_wire::limits::{CURSOR_STREAMS_MAX, WIDE_CURSOR_STREAMS_MAX};
 use peerchannel_wire::{Coverage, Cursor, Epoch, NodeId, Sequence};
 
-/// Maximum clock skew between members that cursors tolerate, in ms (a guess, as for baselines).
+/// Maximum clock skew between members that cursors tolerate, in ms. The value is a guess, as is the tolerance
+/// for baselines.
 pub const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// Idle time after which a stream may be dropped from a large cursor: one day (a guess: partitions heal
-/// sooner).
+/// Idle time after which a stream may be dropped from a large cursor, in ms. One day is a guess, which
+/// assumes that network partitions heal sooner.
 const IDLE_MS: u64 = 24 * 3600 * 1000;
 
 /// The read position of a subscription to one channel.
@@ -58,16 +59,17 @@ impl Reader {
         reader
     }
 
-    /// Marks a stream's position as unverified, because only another member reported it. If an earlier
-    /// message still arrives, it is treated as unread.
+    /// Marks a stream's position as unverified, because only another member reported it. A message at or
+    /// before that position is still treated as unread if it arrives.
     pub fn doubt(&mut self, origin: NodeId, epoch: Epoch) {
         if self.cursor.positions.contains_key(&(origin, epoch)) {
             self.before_gap.insert((origin, epoch), Sequence::ZERO);
         }
     }
 
-    /// Compacts a wide cursor by dropping streams that were idle for a day. The cursor's time then marks them
-    /// as read. Call it only after all history was read. `now_ms` gives the time in ms since 1970.
+    /// Compacts a large cursor by dropping streams that were idle for a day. Their messages still count as
+    /// read, because they predate the cursor's timestamp. Call it only after all history was read. `now_ms`
+    /// gives the time in ms since 1970.
     #[deprecated(
         since = "0.3.0",
         note = "it skips messages that arrive late: use `forget` and `set_coverage`"
@@ -145,8 +147,8 @@ impl Reader {
         &self.cursor
     }
 
-    /// Evicts the longest idle streams from an oversized cursor, and advances its time so that they count as
-    /// read.
+    /// Evicts the longest-idle streams from an oversized cursor. Advances the cursor's timestamp past them,
+    /// so that their messages still count as read.
     fn shrink(&mut self) {
         if self.cursor.positions.len() > WIDE_CURSOR_STREAMS_MAX && !self.published.is_empty() {
             // Evict an eighth at a time, because finding the oldest takes a full scan.

@@ -26,15 +26,17 @@ use crate::time::Time;
 /// on a fast link, and a tenth of a second on a slow one.
 const PULL_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum number of list requests answered per neighbor in [`ASKS_WINDOW`]. Each scans all retained streams,
-/// but a program may subscribe to a few hundred channels at once.
+/// Maximum number of requests for retained ranges that this node answers per neighbor in [`ASKS_WINDOW`].
+/// Each request scans all retained streams. The limit is still high, because a program may subscribe to a few
+/// hundred channels at once.
 const ASKS_MAX: usize = 512;
 
-/// See [`ASKS_MAX`].
+/// The period over which [`ASKS_MAX`] applies.
 const ASKS_WINDOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of refused ranges in an answer, after which the rest of the pull is deferred. The same
-/// limit applies to the ranges refused within one batch. A frame holds 256 ranges in total.
+/// Maximum number of refused ranges in the answer to one pull. Once the limit is reached, this node defers
+/// the rest of the pull. The same limit applies to the ranges refused within one batch. A frame holds 256
+/// ranges in total.
 const REFUSED_RANGES_MAX: usize = 64;
 
 impl Histories {
@@ -73,7 +75,8 @@ impl Histories {
     ) -> (Vec<StreamRange>, Vec<Position>) {
         let (mut ranges, ends) = env.broadcast.streams().retained_history(env.store, channel, part);
         if let HistoryPart::Since { ms, ends: true } = part {
-            // The request allows for clock skew. Half of that margin is for timelines, whose times lag.
+            // The request includes a margin for clock skew. Keep half of it, because a stream's timeline only
+            // gives upper bounds on publish times.
             let since = env.cx.moment_of(now, ms.saturating_add(CLOCKS_DIFFER_MS / 2));
             let evicted = env
                 .broadcast

@@ -17,13 +17,15 @@ use crate::overlay::{OverlayEvent, overlay_env};
 use crate::publish::{PublishEvent, publish_env};
 use crate::time::Time;
 
-/// Interval between bursts of paced control frames, in which the driver can report a congested lane.
+/// Interval between bursts of paced control frames. The pause gives the driver time to report a congested
+/// lane.
 const PACING_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Node {
-    /// Routes all pending events, including those that routing causes. Lower components go first.
+    /// Routes all pending events, including any that are emitted during routing. Events of lower-layer
+    /// components go first.
     ///
-    /// It runs only when no call into a component is in progress, so none is re-entered.
+    /// This method runs only when no call into a component is in progress, so no component is re-entered.
     pub(super) fn dispatch(&mut self, now: Time) {
         loop {
             if let Some(Violation { link, what }) = self.cx.poll_violation() {

@@ -175,9 +175,10 @@ impl Node {
         self.links.get(id).is_some_and(Link::opened_by_us)
     }
 
-    /// Handles a frame that is meant for neighbors but arrived on a direct link. Earlier releases forward a
-    /// report about a member to that member over any link, so such reports can occur here. They never send
-    /// broadcast messages on a direct link.
+    /// Handles a frame that is meant for neighbors but arrived on a direct link.
+    ///
+    /// Earlier releases forward a membership report to the member that it concerns over any link, including a
+    /// direct one. Those releases never send broadcast messages on a direct link.
     fn on_neighbor_frame_on_direct_link(&mut self, now: Time, id: LinkId, frame: ControlFrame) {
         match frame {
             ControlFrame::Members(mut members) => {

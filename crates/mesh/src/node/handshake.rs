@@ -78,8 +78,8 @@ impl Node {
         }
     }
 
-    /// Adopts this node's newly signed record, and resumes the handshakes or the suspension that waited for
-    /// it.
+    /// Adopts this node's newly signed member record. Continues any handshakes and any suspend that were
+    /// waiting for the signature.
     pub(super) fn on_record_signed(&mut self, now: Time, record: MemberRecord) {
         let suspended = record.facts().suspended;
         if !self.membership.adopt_record(&mut membership_env!(self), now, record) {
@@ -161,8 +161,8 @@ impl Node {
         }
     }
 
-    /// Handles a timed-out liveness test of the older of two duplicate links. The newer link replaces it,
-    /// unless a third link has come up meanwhile and takes precedence.
+    /// Handles the timeout of the ping that tests the older of two links to the same peer. The newer link
+    /// replaces the older one, unless a third link has come up meanwhile and takes precedence.
     pub(super) fn on_duplicate_test_timeout(
         &mut self,
         now: Time,
@@ -190,7 +190,7 @@ impl Node {
         }
     }
 
-    /// Refuses the newer duplicates of a link that passed its liveness test.
+    /// Keeps a link that answered its liveness ping, and refuses the newer links to the same peer.
     pub(super) fn on_duplicate_test_passed(&mut self, now: Time, old: LinkId) {
         for id in self.links.waiting_for(old) {
             self.refuse(now, id, RefuseReason::DuplicateNeighbor);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn probed_peer_becomes_neighbor_when_below_target() {
+    fn node_short_of_neighbors_connects_to_the_peer_it_probed() {
         let mut node = node_with_one_member();
         node.overlay.probe_liveness(&mut overlay_env!(node), Time::ZERO);
         let dialed = std::iter::from_fn(|| node.poll_output()).find_map(|output| match output {

@@ -10,7 +10,8 @@ use crate::broadcast::broadcast_env;
 use crate::context::{Depth, Leaving, Timer, check_bound};
 use crate::membership::membership_env;
 
-/// Number of calls between expensive checks. The period is longer with hundreds of streams.
+/// Number of calls into the node between two runs of the expensive invariant checks. The actual interval is
+/// longer when there are hundreds of streams.
 const FULL_CHECK_PERIOD: u32 = 64;
 
 impl Node {

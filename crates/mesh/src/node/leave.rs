@@ -13,12 +13,13 @@ use crate::publish::publish_env;
 use crate::time::Time;
 
 impl Node {
-    /// Leaves the mesh gracefully. Waits up to `leave_timeout` for a custodian to take this node's own
-    /// messages and those in its custody, then disconnects. It does not wait to hand off messages in custody
-    /// if no known member is staying.
+    /// Leaves the mesh gracefully.
     ///
-    /// [`Event::Left`] follows within twice `leave_timeout`, after [`Event::Uncommitted`] and
-    /// [`Event::HandoffFailed`] for any messages that no custodian took.
+    /// Before disconnecting, the node waits up to `leave_timeout` for a custodian to take its own messages
+    /// and the messages in its custody. If no known member is staying, it does not wait for the latter.
+    ///
+    /// [`Event::Left`] follows within twice `leave_timeout`. Any messages that no custodian took are reported
+    /// first, by [`Event::Uncommitted`] and [`Event::HandoffFailed`].
     pub fn leave(&mut self, now: Time) {
         self.begin_leaving(now, self.cx.config.leave_timeout, Handoff::WhileOthersStay);
     }
@@ -50,8 +51,9 @@ impl Node {
         self.check_invariants();
     }
 
-    /// Returns whether the node may disconnect: reliable messages are committed or handed off, best-effort
-    /// messages are sent, and no link is awaited.
+    /// Returns whether a leaving node may disconnect. Its reliable messages must be committed or handed off,
+    /// and its best-effort messages sent. It must also not be waiting for a link on which to announce the
+    /// leave.
     fn is_ready_to_disconnect(&self) -> bool {
         self.publish.all_committed()
             && !self.cx.jobs.is_signing_aside()
@@ -73,8 +75,8 @@ impl Node {
         }
     }
 
-    /// Continues the leave of a node that was suspended, once it has a neighbor to which it can announce the
-    /// leave.
+    /// Continues a leave that began while the node was suspended. Called once the node has a neighbor to
+    /// announce the leave to.
     pub(super) fn continue_leave_on_link_up(&mut self, now: Time) {
         if std::mem::take(&mut self.leave_needs_link) {
             self.disconnect_if_ready(now);

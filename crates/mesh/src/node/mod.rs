@@ -63,7 +63,8 @@ pub struct Node {
     publish: Publisher,
     history: Histories,
     direct: Direct,
-    /// Whether a node that left while suspended still needs a link to announce its leave.
+    /// Whether the node still needs a link to announce its leave. Set when it starts to leave while
+    /// suspended.
     leave_needs_link: bool,
     /// Counts calls in debug builds, to pace the expensive invariant checks.
     calls: u32,

@@ -1,4 +1,4 @@
-//! Routes a move to a higher epoch through links, publishing and membership.
+//! Rejoining under a higher epoch: updates the link, publishing and membership components.
 
 use std::sync::Arc;
 
@@ -15,8 +15,9 @@ impl Node {
     /// Moves to a higher epoch, in response to [`Event::EpochStale`](crate::Event::EpochStale). A mesh with
     /// certificates needs a certificate delegated for the new epoch. Execute all earlier outputs first.
     ///
-    /// Links are reopened. Uncommitted messages move to the new epoch and are renumbered from 1: a channel's
-    /// sequences decrease by the sequence of its last [`Event::Committed`](crate::Event::Committed).
+    /// Links are reopened. Uncommitted messages move to the new epoch and are renumbered from 1. To get a
+    /// message's new sequence, subtract the sequence of its channel's last
+    /// [`Event::Committed`](crate::Event::Committed).
     ///
     /// Returns `false`, and changes nothing, if the epoch is not higher or the node has left.
     pub fn rejoin(&mut self, now: Time, epoch: Epoch, certificate: Option<Arc<MemberCertificate>>) -> bool {

@@ -82,8 +82,9 @@ impl Node {
             }
         }
     }
-    /// Returns whether suspending must wait for outgoing handshakes. It must if a Connect is outstanding to
-    /// every neighbor. The wait ends when those links fail, or come up and can carry the announcement.
+    /// Returns whether the node must finish its outgoing handshakes before it suspends. That is the case if a
+    /// handshake is in progress, and every current neighbor also has an unanswered Connect from this node.
+    /// The wait ends when the new links fail, or come up and can announce the suspension.
     fn awaits_resume_handshakes(&self) -> bool {
         let asked = |link: &Link| link.counts() && link.state == LinkState::Connecting;
         let asks = |peer: NodeId| self.links.iter().any(|link| link.peer == peer && asked(link));

@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Disconnects and suspects a neighbor that lacks the mesh's new password.
+    /// Disconnects a neighbor that does not know the mesh's new password, and marks it as suspected.
     pub(super) fn on_password_outdated(&mut self, now: Time, node: NodeId) {
         self.end_links(now, node, None, DisconnectReason::OldPassword);
         // The node stops being a member once no peer has a link to it.
@@ -183,7 +183,8 @@ impl Node {
         }
     }
 
-    /// Closes a duplicate link once its replacement is up or has failed.
+    /// Closes a link that a newer link to the same peer is replacing, once the newer link is up or has
+    /// failed.
     pub(super) fn sweep_replaced(&mut self, now: Time, peer: NodeId) {
         if let Some(id) = self.links.replaced_link(peer) {
             self.on_link_closed(now, id, NeighborLoss::Disconnected(DisconnectReason::DuplicateNeighbor));

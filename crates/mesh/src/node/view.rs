@@ -22,10 +22,10 @@ pub struct NeighborView {
     pub rtt: Duration,
     /// Whether this node dialed it.
     pub opened_by_us: bool,
-    /// Whether this is a far link: the dialing node chose the peer uniformly from all known nodes, or from
-    /// past members to repair a partition.
+    /// Whether this is a far link. For a far link, the dialing node picks the peer uniformly at random from
+    /// all known nodes, or picks a past member to heal a partition.
     pub far: bool,
-    /// The protocol features beyond the first release that both ends support.
+    /// The protocol features that both ends support, in addition to those of the first release.
     pub features: Features,
     /// Number of messages first received from this neighbor.
     pub useful: u64,

@@ -13,20 +13,22 @@ use crate::membership::membership_env;
 use crate::output::{CloseCause, NeighborLoss, Output};
 use crate::time::Time;
 
-/// Minimum timeout for the ping that checks each link after a pause or a network change.
+/// Lower bound on the timeout of a link check. The node checks each link with a ping after a process pause or
+/// a network change.
 const CONFIRM_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum timeout for the ping that checks each link after a pause or a network change. A paused node must
-/// recover within 5 s.
+/// Upper bound on the timeout of a link check. The node checks each link with a ping after a process pause or
+/// a network change. The bound lets a paused node recover within 5 s.
 const CONFIRM_MAX: Duration = Duration::from_secs(2);
 
-/// Minimum process pause after which this node pings all neighbors to check its links. After a shorter pause,
-/// connections are still open at both ends (idle timeout 6.3 s). Their own timers are then more reliable than
-/// a ping, since the peer may be paused too.
+/// Minimum length of a process pause after which this node pings all neighbors to check its links.
+///
+/// After a shorter pause, the connections are still open at both ends, because their idle timeout is 6.3 s.
+/// That timeout then detects dead links more reliably than a ping, since the peer may be paused too.
 const CONFIRM_AFTER: Duration = Duration::from_secs(6);
 
-/// Delay between checking the links after a pause and suspecting members again, so that gossip can arrive
-/// first.
+/// How long this node refrains from suspecting members after it has checked its links following a pause. The
+/// delay lets membership gossip arrive first.
 const SUSPICION_DELAY: Duration = Duration::from_secs(2);
 
 impl Node {

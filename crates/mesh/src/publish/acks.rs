@@ -1,4 +1,5 @@
-//! Acknowledgements: sending them, committing own messages on those received, and detecting slow neighbors.
+//! Sends acknowledgements, commits this node's messages when custodians acknowledge them, and detects slow
+//! neighbors.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use crate::links::{Level, Link, Links};
 use crate::output::Event;
 use crate::time::Time;
 
-/// Interval between checks for slow neighbors while messages are unconfirmed.
+/// Interval between checks for slow neighbors. The checks run while local messages await acknowledgements.
 const SLOW_CHECK: Duration = Duration::from_secs(1);
 
 /// Maximum number of custody requests accepted from one neighbor per second. It is enough to hand off 32,768
 /// streams.
 const REQUESTS_PER_SECOND: usize = 512;
 
-/// Minimum interval between position probes of a neighbor without `Features::CUSTODY`. Each reply lists every
-/// stream.
+/// Minimum interval between requests for a neighbor's stream positions. Such probes replace custody requests
+/// for a neighbor without `Features::CUSTODY`. They are rate limited because each reply lists every stream.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Flow control state and rate limits for one neighbor.
@@ -30,15 +31,16 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Receiver {
     /// Whether the neighbor has stalled, and so no longer applies backpressure to `publish`.
     slow: bool,
-    /// Whether the neighbor has caught up with the messages of all origins, or receives them at `min_rate` or
-    /// faster. Publishers wait only for neighbors that do.
+    /// Whether the neighbor keeps up with all origins: it either has their messages, or receives them at
+    /// `min_rate` or faster. Publishers do not wait for a neighbor that falls behind.
     pub(super) keeps_up: bool,
     /// When the neighbor last acknowledged something new, or had nothing to acknowledge.
     pub(super) progress: Time,
     pub(super) lag: Lag,
     /// Rate limit for the roll calls (requests for aggregated acknowledgements) that the neighbor sends.
     pub(super) calls: TokenBucket,
-    /// Rate limit for the neighbor's custody requests, or for probes to it if it lacks `Features::CUSTODY`.
+    /// Rate limit for custody requests from the neighbor. If the neighbor lacks `Features::CUSTODY`, it
+    /// limits this node's requests for the neighbor's stream positions instead.
     requests: TokenBucket,
 }
 
@@ -56,7 +58,7 @@ impl Default for Receiver {
 }
 
 impl Receiver {
-    /// Returns whether the publish window waits for this neighbor.
+    /// Returns whether local messages stay in the publish window until this neighbor acknowledges them.
     pub(super) fn is_waited_for(&self) -> bool {
         !self.slow && self.keeps_up && !self.lag.is_lagging()
     }
@@ -72,7 +74,8 @@ impl Receiver {
 }
 
 impl Publisher {
-    /// Acknowledges a stream's progress to its publisher if that is a neighbor, and updates open roll calls.
+    /// Handles an advance of this node's position in a stream. Acknowledges the new position if the publisher
+    /// is a neighbor, and updates the open roll calls (aggregated acknowledgements).
     pub(crate) fn on_advanced(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         let publisher =
             env.links.flooding().find(|link| link.peer == stream.origin && link.epoch == Some(stream.epoch));
@@ -97,7 +100,7 @@ impl Publisher {
         self.peers.remove(id);
     }
 
-    /// Acknowledges to a neighbor this node's positions in all of that neighbor's streams.
+    /// Sends a neighbor acknowledgements for all streams that the neighbor publishes.
     pub(crate) fn send_acks(&mut self, env: &mut Env<'_>, id: LinkId) {
         let Some(link) = env.links.get(id) else { return };
         let positions: Vec<Position> = env
@@ -117,9 +120,9 @@ impl Publisher {
 
     /// Acknowledges the baseline positions to each neighbor that publishes in many channels.
     ///
-    /// With few channels, the acknowledgement of the next message covers the skipped ones. With many, a
-    /// channel may never get another message, and the skipped messages would stay in the neighbor's publish
-    /// window.
+    /// This node skips the messages before its baseline. Normally, acknowledging a channel's next message
+    /// covers them. A publisher with many channels may never use a channel again, so the skipped messages
+    /// would stay in its publish window.
     pub(crate) fn ack_baseline(&mut self, env: &mut Env<'_>) {
         for link in env.links.flooding() {
             if link
@@ -193,8 +196,8 @@ impl Publisher {
         self.after_acknowledgement(env, now);
     }
 
-    /// Commits local messages up to `through`, which a custodian has. Returns whether the committed position
-    /// advanced.
+    /// Marks a channel's local messages up to `through` as committed, because a custodian has them. Returns
+    /// whether the committed position advanced.
     pub(super) fn commit(
         &mut self,
         env: &mut Env<'_>,
@@ -279,8 +282,8 @@ impl Publisher {
     }
 }
 
-/// Returns a neighbor's acknowledged position in a local channel, or `None` if it may never acknowledge that
-/// channel.
+/// Returns how far a neighbor has acknowledged this node's messages in a channel. Returns `None` if the
+/// neighbor runs an old release that may be ignoring the channel because of its stream limit.
 fn owed_ack(env: &Env<'_>, link: &Link, channel: &ChannelName) -> Option<Sequence> {
     let acked = env.broadcast.acked_by(link.id, channel);
     let refused = acked == Sequence::ZERO

@@ -10,7 +10,8 @@ use peerchannel_wire::NodeId;
 use super::{Env, Publisher};
 use crate::time::Time;
 
-/// An origin counts as active if it published within this time and occupies more than 1/64 of retention.
+/// Period used to count active publishers. An origin is active if it has published within this period and its
+/// messages occupy more than 1/64 of retention.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(10);
 
 /// Minimum interval between recounts of the active publishers.

@@ -21,8 +21,10 @@ use crate::context::{Context, Leaving, Timer};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Maximum bytes of local messages in outputs that the driver has not taken. The driver may still be sending
-/// one full budget while the next is emitted, so the value lets two budgets fit into a half-full 1 MiB queue.
+/// Maximum bytes of local messages in outputs that the driver has not taken yet.
+///
+/// The driver may still be sending one full budget while the core emits the next. The value is chosen so that
+/// two budgets fit into a 1 MiB link queue that is already half full.
 const BUDGET_MAX: usize = 3 * BATCH_BYTES_MAX;
 
 /// Maximum time that a burst waits for a neighbor whose queue is more than half full. The burst then
@@ -33,7 +35,8 @@ const HIGH_QUEUE_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Retry interval for waiting channels, in case the driver does not call `send_waiting` sooner.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The bytes of own messages on their way to the driver, and the channels that wait for budget.
+/// Limits the bytes of local messages that are handed to the driver at once, and queues the channels that
+/// must wait.
 #[derive(Debug, Default)]
 pub(crate) struct SendBudget {
     interactive: LaneBudget,
@@ -60,8 +63,9 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Returns the cost of a batch that is being signed. Even a small batch has a minimum cost. Otherwise
-    /// many small batches could fill the signature queue and leave no capacity for verifications.
+    /// Returns the send budget that a batch consumes while it is being signed. Even a small batch has a
+    /// minimum cost. Otherwise many small batches could fill the signature queue and leave no capacity for
+    /// verifications.
     pub(super) fn of_signing(lane: DataLane, bytes: usize) -> Self {
         Self { lane, bytes: bytes.max(BATCH_COST_MIN) }
     }
@@ -81,7 +85,7 @@ impl SendBudget {
         }
     }
 
-    /// Notes a batch that is about to be sent.
+    /// Charges a batch that is about to be sent to the send budget.
     pub(super) fn note_sent(&mut self, flood: &Flood) {
         if !is_sent_in_chunks(flood.batch.payload_bytes()) {
             let lane = if flood.is_bulk() { DataLane::Bulk } else { DataLane::Interactive };
@@ -135,8 +139,8 @@ impl Publisher {
         }
     }
 
-    /// Queues a channel and returns `true` if its next batch must wait for the driver, for link queues, or
-    /// behind other waiting channels.
+    /// Queues a channel and returns `true` if its next batch cannot be sent yet. The batch may have to wait
+    /// for the driver to take outputs, for link queues to drain, or for channels that were queued earlier.
     pub(super) fn queue_if_blocked(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let Some(cost) = self.next_cost(channel) else { return false };
         if self.publishing.budget.of(cost.lane).waiting.is_empty() && !self.must_wait(env, now, cost) {
@@ -162,7 +166,8 @@ impl Publisher {
         cx.timers.set_by(Timer::SendQueued, now + RETRY_INTERVAL);
     }
 
-    /// Returns the maximum cost of a channel's next batch, or `None` if there is no batch or it is chunked.
+    /// Returns the most send budget that a channel's next batch can consume. Returns `None` if there is no
+    /// next batch or it will be sent in chunks.
     pub(super) fn next_cost(&self, channel: &ChannelName) -> Option<Cost> {
         let outgoing = self.publishing.channels.get(channel)?;
         let size = outgoing.next_size().filter(|size| !is_sent_in_chunks(*size))?;

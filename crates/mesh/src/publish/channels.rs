@@ -1,12 +1,13 @@
-//! The table of this node's own channels, with running totals, so that no message costs a pass over it.
+//! The channels that this node publishes in. Running totals avoid a scan of all channels for each message.
 //!
 //! ```text
 //!          publish           committed and confirmed         room is needed, or a minute passed
 //!  (new) ──────────► Busy ◄──────────────────────────► Idle ◄──────────────────────────────────► Released
 //!                                    publish                              publish
 //! ```
-//! Busy and idle channels count against `channels_per_origin_max`. A released one keeps only its sequence
-//! numbers and priority, and counts against `Config::channels_per_join`.
+//! Busy and idle channels count against `channels_per_origin_max`. A *released* channel has had its send
+//! state freed. It keeps only its sequence numbers and priority, and counts against
+//! `Config::channels_per_join`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,17 +23,19 @@ use crate::input::LinkId;
 use crate::publish_error::PublishError;
 
 /// Maximum number of channels that each get their own roll call (request for aggregated acknowledgements).
-/// With more channels, one call covers several, because a neighbor forwards only 1024 calls per second.
+/// Above this number, one call covers several channels. The reason is that a neighbor forwards only 1024
+/// calls per second.
 pub(super) const SEPARATE_CALLS_MAX: usize = 64;
 
-/// Number of expiry sweeps for which a channel may be idle before it is released. Sweeps are 30 s apart.
+/// Number of expiry sweeps that a channel may stay idle before its send state is freed. Sweeps are 30 s
+/// apart.
 const IDLE_SWEEPS: u8 = 2;
 
 /// All channels this node publishes in.
 #[derive(Debug, Default)]
 pub(crate) struct Publishing {
-    /// The busy and idle channels. Any field that contributes to [`Load`] must be changed through
-    /// [`Self::update`].
+    /// The send state of each open channel, whether busy or idle. Any field that contributes to [`Load`] must
+    /// be changed through [`Self::update`].
     pub(super) channels: BTreeMap<ChannelName, Outgoing>,
     released: BTreeMap<ChannelName, Released>,
     // Invariant: each set holds the channels whose `Load` has that property.
@@ -42,27 +45,29 @@ pub(crate) struct Publishing {
     uncalled: BTreeSet<ChannelName>,
     // Invariant: the sums of all loads, by priority.
     totals: [(usize, u64); 2],
-    /// Bytes that released channels had sent but that were not yet acknowledged mesh-wide, by priority. They
-    /// are added to the count of the next batch.
+    /// Bytes that were still unacknowledged mesh-wide when their channel's send state was freed, indexed by
+    /// priority. They are charged to the next batch of that priority.
     orphaned: [u64; 2],
-    /// Number of channels with a reliable message in this epoch, including released channels.
+    /// Number of channels in which this node has published a reliable message in this epoch, including
+    /// channels whose send state was freed.
     pub(super) streams: usize,
-    /// Number of channels that stayed in `uncalled` when `note_flooded` last moved their byte counts to
-    /// another channel.
+    /// Size of `uncalled` after `note_flooded` last merged its channels' byte counts into one channel. The
+    /// next merge happens once the set has grown by `SEPARATE_CALLS_MAX`.
     unmerged: usize,
-    /// The neighbors whose acknowledgements were awaited when the confirmed positions of all busy channels
-    /// were last recomputed.
+    /// The neighbors that the publish window waited for at its last full update. If this set changes, the
+    /// acknowledged position of every busy channel must be recomputed.
     pub(super) waited_for: Vec<LinkId>,
-    /// Channels acknowledged or committed since confirmed positions were last recomputed.
+    /// Channels that received an acknowledgement or a commit since the publish window was last updated.
     pub(super) acknowledged: Vec<ChannelName>,
     pub(super) rejected: RejectedSizes,
-    /// Whether a publish was rejected because every channel was busy.
+    /// Whether a publish was rejected because the maximum number of channels had messages in flight.
     pub(super) wants_channel: bool,
     pub(super) active_publishers: ActivePublishers,
     pub(super) budget: SendBudget,
 }
 
-/// The state needed to reopen a released channel.
+/// The sequence numbers and priority that an idle channel keeps after its send state is freed, so that it can
+/// be reopened.
 #[derive(Debug, Default, Clone, Copy)]
 struct Released {
     last: Sequence,
@@ -71,7 +76,7 @@ struct Released {
     priority: Priority,
 }
 
-/// What one channel contributes to the totals and indexes.
+/// One channel's contribution to the byte totals and channel sets of `Publishing`.
 #[derive(Debug, Default, Clone, Copy)]
 struct Load {
     priority: Priority,
@@ -100,7 +105,8 @@ impl Load {
 }
 
 impl Publishing {
-    /// Changes a channel that is not released.
+    /// Applies `change` to an open channel's send state, and updates the running totals and channel sets.
+    /// Returns `None` if the channel is not open.
     pub(super) fn update<T>(
         &mut self,
         channel: &ChannelName,
@@ -133,8 +139,8 @@ impl Publishing {
         }
     }
 
-    /// Checks that a channel is open or can be opened. If all channels are busy, `Event::PublishReady`
-    /// follows later.
+    /// Checks that a channel is open or can be opened. If the check fails because too many channels have
+    /// messages in flight, `Event::PublishReady` is emitted later.
     pub(super) fn check_room(&mut self, config: &Config, channel: &ChannelName) -> Result<(), PublishError> {
         if self.channels.contains_key(channel) {
             return Ok(());
@@ -153,7 +159,8 @@ impl Publishing {
         self.busy.len() < config.active_channels()
     }
 
-    /// Opens a new or released channel in the idle state.
+    /// Creates the send state of a channel, restoring its sequence numbers and priority if it was used
+    /// before.
     fn open(&mut self, channel: &ChannelName) {
         let Released { last, local, volatile, priority } = self.released.remove(channel).unwrap_or_default();
         let mut outgoing = Outgoing::after(last);
@@ -162,7 +169,8 @@ impl Publishing {
         self.channels.insert(channel.clone(), outgoing);
     }
 
-    /// Releases an idle channel, and returns its last load.
+    /// Frees an idle channel's send state, keeping only its sequence numbers and priority. Returns what the
+    /// channel contributed to the totals.
     fn release(&mut self, channel: &ChannelName) -> Load {
         let Some(outgoing) = self.channels.remove(channel) else { return Load::default() };
         let Outgoing { accepted: last, local, volatile, priority, .. } = outgoing;
@@ -172,7 +180,8 @@ impl Publishing {
         load
     }
 
-    /// Sets a channel's priority. Has no effect on a new channel once the join has reached its channel limit.
+    /// Sets a channel's priority. Has no effect on a new channel if `Config::channels_per_join` channels have
+    /// already been used.
     pub(super) fn set_priority(&mut self, config: &Config, channel: &ChannelName, priority: Priority) {
         if self.update(channel, |outgoing| outgoing.priority = priority).is_none()
             && (self.used() < config.channels_per_join() || self.released.contains_key(channel))
@@ -181,12 +190,12 @@ impl Publishing {
         }
     }
 
-    /// Charges a sent batch to the mesh-wide flow control window, which roll calls (aggregated
-    /// acknowledgements) reopen.
+    /// Charges a sent batch to the mesh-wide flow control window. Roll calls (aggregated acknowledgements)
+    /// reopen that window.
     ///
-    /// With many channels, this channel also takes over the bytes of other channels that no roll call covers
-    /// yet. Those bytes were sent earlier along the same route, so a call about this batch covers them too. A
-    /// channel with an open call keeps its bytes, because a slow consumer may be delaying that call.
+    /// If many channels have sent bytes that no roll call covers yet, their byte counts are moved to this
+    /// channel. Those bytes were sent earlier along the same route, so a call about this batch covers them
+    /// too. A channel with an open call keeps its count, because a slow consumer may be delaying that call.
     pub(super) fn note_flooded(&mut self, channel: &ChannelName, last: Sequence, bytes: u64) {
         let priority = self.priority(channel);
         let mut adopted = std::mem::take(&mut self.orphaned[priority as usize]);
@@ -209,7 +218,7 @@ impl Publishing {
         });
     }
 
-    /// Resets the sequence numbers of released channels for a new epoch.
+    /// Resets, for a new epoch, the sequence numbers saved for channels whose send state was freed.
     pub(super) fn restart_released(&mut self) {
         self.released.retain(|_, released| {
             *released = Released { priority: released.priority, ..Released::default() };
@@ -218,12 +227,13 @@ impl Publishing {
         self.streams = self.channels.values().filter(|outgoing| outgoing.accepted > Sequence::ZERO).count();
     }
 
-    /// Returns the number of channels used in this join, including released ones.
+    /// Returns the number of channels used since this node joined, whether or not they are still open.
     pub(super) fn used(&self) -> usize {
         self.channels.len() + self.released.len()
     }
 
-    /// Returns the channel position selected by `of`. In a released channel, all positions are equal.
+    /// Returns the sequence that `of` selects from a channel's send state. If that state was freed, returns
+    /// the channel's last sequence, since all its messages were sent and acknowledged.
     pub(super) fn position(
         &self,
         channel: &ChannelName,
@@ -246,7 +256,8 @@ impl Publishing {
         open.or_else(|| self.released.get(channel).map(|released| released.priority)).unwrap_or_default()
     }
 
-    /// Returns the channels with messages that are uncommitted or unconfirmed.
+    /// Returns the channels with messages that are not yet committed, or not yet acknowledged by the
+    /// neighbors.
     pub(super) fn busy(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.busy.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
@@ -255,8 +266,8 @@ impl Publishing {
         self.uncommitted.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
 
-    /// Returns the channels with sent bytes for which no mesh-wide acknowledgement (roll call) has been
-    /// requested yet.
+    /// Returns the channels that have sent data since their last roll call (request for aggregated
+    /// acknowledgements).
     pub(super) fn uncalled(&self) -> impl Iterator<Item = (&ChannelName, &Outgoing)> {
         self.uncalled.iter().filter_map(|channel| self.channels.get_key_value(channel))
     }
@@ -270,8 +281,8 @@ impl Publishing {
         self.totals[0].1 + self.totals[1].1
     }
 
-    /// Returns the bytes of background channels that neighbors have not acknowledged, and the bytes that are
-    /// not acknowledged mesh-wide.
+    /// Returns two byte counts for background channels: the bytes that neighbors have not acknowledged, and
+    /// the bytes that are not acknowledged mesh-wide.
     pub(super) const fn in_background(&self) -> (usize, u64) {
         self.totals[Priority::Background as usize]
     }
@@ -280,7 +291,7 @@ impl Publishing {
         self.uncommitted.is_empty()
     }
 
-    /// Panics in a debug build if a total or an index is wrong.
+    /// Panics in a debug build if the running totals or channel sets do not match the channels' states.
     pub(super) fn check(&self) {
         let (mut totals, mut sizes) = ([(0, 0); 2], [0; 4]);
         for load in self.channels.values().map(Load::of) {
@@ -299,8 +310,8 @@ impl Publishing {
 }
 
 impl Publisher {
-    /// Opens and updates a channel that passed [`Publishing::check_room`]. Releases an idle channel if a slot
-    /// is needed.
+    /// Opens a channel if necessary, and updates its send state. The channel must have passed
+    /// [`Publishing::check_room`]. At the limit of open channels, an idle channel's state is freed first.
     pub(super) fn use_channel(
         &mut self,
         env: &mut Env<'_>,
@@ -325,7 +336,7 @@ impl Publisher {
         publishing.update(channel, number).unwrap_or_default()
     }
 
-    /// Releases the channels that have been idle for a minute.
+    /// Frees the send state of channels that have been idle for a minute.
     pub(crate) fn release_idle(&mut self, env: &mut Env<'_>) {
         for channel in self.publishing.idle.clone() {
             let Some(outgoing) = self.publishing.channels.get_mut(&channel) else { continue };

@@ -12,7 +12,7 @@ use super::budget::Cost;
 use super::{Env, Publisher};
 use crate::time::Time;
 
-/// A signed batch that is neither retained nor sent.
+/// A signed local batch that waits for the driver's permission to be sent. It is not in retention yet.
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) batch: Arc<Batch>,

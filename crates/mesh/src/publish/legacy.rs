@@ -1,7 +1,8 @@
-//! Publishing while only neighbors of release 0.1.0 can commit messages.
+//! Publishing while all neighboring custodians run release 0.1.0.
 //!
-//! They follow a fixed number of streams per origin and drop the rest without an answer. Messages of further
-//! channels stay uncommitted until another custodian appears, and must not block the channels that work.
+//! Such a neighbor tracks a fixed number of streams per origin, and silently drops messages of further
+//! streams. Those messages stay uncommitted until another custodian appears. They must not block the channels
+//! that the neighbor does acknowledge.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +33,8 @@ impl Publisher {
         Err(PublishError::TooManyChannels(streams))
     }
 
-    /// Returns the unconfirmed bytes that count against the publish window. Bytes in channels that no
-    /// custodian follows are exempt, up to the size of one window.
+    /// Returns the unacknowledged bytes that count against the publish window. If all neighboring custodians
+    /// run release 0.1.0, bytes in the channels that they ignore are exempt, up to the size of one window.
     pub(super) fn window_bytes(&self, env: &Env<'_>) -> usize {
         let (all, window) = (self.publishing.unconfirmed_bytes(), env.cx.config.publish_window_bytes);
         let may_block = all > window / 8 && self.publishing.streams > env.cx.config.legacy_channels();

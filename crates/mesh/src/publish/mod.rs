@@ -46,7 +46,7 @@ use crate::membership::Membership;
 use crate::policy::Policy;
 use crate::store::Store;
 
-/// Own streams and their acknowledgements.
+/// The publishing component: sends this node's messages, and tracks their acknowledgement and custody.
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     publishing: Publishing,
@@ -55,12 +55,12 @@ pub(crate) struct Publisher {
     custody: Custody,
     peers: PerLink<Receiver>,
     events: VecDeque<PublishEvent>,
-    /// The signed batches that the driver has not taken yet, or `None` if batches are sent without being
-    /// held.
+    /// The signed batches that the driver has not taken yet. `None` unless the driver has called
+    /// `Node::hold_signed`.
     signed: Option<Vec<LoggedBatch>>,
 }
 
-/// The lower components that [`Publisher`] works with during one call.
+/// The lower-layer components that [`Publisher`] borrows for the duration of one call.
 pub(crate) struct Env<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) links: &'a Links,
@@ -72,7 +72,7 @@ pub(crate) struct Env<'a> {
     pub(crate) best_effort: &'a mut BestEffort,
 }
 
-/// Borrows an [`Env`] from the fields of a value that has them all.
+/// Builds an [`Env`] by borrowing the fields of the same names from the given struct.
 macro_rules! publish_env {
     ($owner:expr) => {
         $crate::publish::Env {
@@ -109,7 +109,7 @@ impl Publisher {
 pub(crate) enum PublishEvent {
     /// No neighbor takes custody of messages, so other members have to be found.
     CustodianWanted,
-    /// A leaving node may have nothing left to hand off.
+    /// A handoff made progress, so a leaving node should check whether it can disconnect.
     HandoffProgress,
 }
 

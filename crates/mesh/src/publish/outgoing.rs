@@ -14,9 +14,11 @@ use super::striping::Striping;
 use super::window::Priority;
 use crate::time::Time;
 
-/// Number of batches per stream that are signed without delay. Further batches are limited to one per
-/// [`PACE`], unless all earlier ones are acknowledged. Each batch costs every receiver a signature check,
-/// about 50 µs (measured), which would otherwise limit a loop of small messages.
+/// Number of batches per stream that may be signed back to back. After that, one batch is signed per
+/// [`PACE`], unless all earlier ones are acknowledged.
+///
+/// Each batch costs every receiver a signature check of about 50 µs (measured). Without pacing, those checks
+/// would limit the throughput of small messages.
 const BURST: u32 = 4;
 
 /// Interval between batches after a [`BURST`]. An isolated message is never delayed.
@@ -26,14 +28,14 @@ const PACE: Duration = Duration::from_millis(1);
 const MESSAGE_COST_MIN: usize = 64;
 
 /// Minimum bytes that a batch counts against the publish window. A batch of one small message takes about 550
-/// bytes of retention, and a full window of such batches must still fit in retention.
+/// bytes of retention. This minimum ensures that a full window of such batches fits in retention.
 pub(super) const BATCH_COST_MIN: usize = 192;
 
 /// Pending bytes at which a batch is full and is signed without pacing.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX;
 
-/// Maximum difference between a keyed value's timestamp and the clock, in ms, at which unkeyed messages may
-/// still share the value's batch.
+/// Maximum distance of a keyed value's timestamp from the current time, in ms, for the value to share a batch
+/// with unkeyed messages.
 const STAMP_SHARED_MS: u64 = 1000;
 
 /// A reliable message that is in no batch yet.
@@ -42,7 +44,8 @@ pub(crate) struct Unsent {
     /// The key, or empty for an unkeyed message.
     pub(crate) key: Bytes,
     pub(crate) payload: Bytes,
-    /// The publish time of a value. Other messages are dated when their batch is signed.
+    /// The timestamp of a keyed value, in ms since 1970. Other messages are timestamped when their batch is
+    /// signed.
     pub(crate) stamp_ms: Option<u64>,
 }
 
@@ -71,17 +74,18 @@ pub(crate) struct Outgoing {
     pending_values: BTreeMap<Bytes, (Sequence, u64)>,
     // The pacer's virtual time: when the next batch would be due without the burst allowance.
     turn: Time,
-    /// The last message of an earlier run that this stream continues from. The stream's first batch declares
-    /// it.
+    /// The last message that an earlier run published in this channel. This stream's first batch names that
+    /// message as its predecessor.
     pub(super) follows: Option<Box<Position>>,
     signing: Option<UnsignedBatch>,
     /// The send budget held by the batch that is being signed.
     pub(super) signing_cost: Option<Cost>,
     /// Signed and not yet sent, in order.
     pub(super) held: VecDeque<Held>,
-    // (last sequence, bytes) of batches above `confirmed`.
+    // The sequence and window cost of each message above `confirmed`.
     unconfirmed: VecDeque<(Sequence, usize)>,
-    /// Payload bytes above `confirmed`, small messages counted as [`MESSAGE_COST_MIN`].
+    /// Payload bytes that neighbors have yet to acknowledge. Each message counts as at least
+    /// [`MESSAGE_COST_MIN`].
     pub(super) unconfirmed_bytes: usize,
     /// Mesh-wide delivery progress.
     pub(super) spread: MeshProgress,
@@ -91,23 +95,23 @@ pub(crate) struct Outgoing {
     /// The sequences of the last hop-limited (`local`) and the last `volatile` message.
     pub(super) local: Sequence,
     pub(super) volatile: Sequence,
-    /// Number of sweeps that found the channel idle since its last use.
+    /// Number of periodic expiry sweeps since the channel was last used.
     pub(super) idle_sweeps: u8,
 }
 
-/// Mesh-wide delivery progress of a stream, as byte offsets. Small messages count at their minimum window
-/// cost.
+/// How far all members have acknowledged a local stream, as byte offsets. Bytes are counted as in the publish
+/// window, where small messages have a minimum cost.
 #[derive(Debug, Default)]
 pub(crate) struct MeshProgress {
-    /// Bytes sent, adjusted for byte counts that were moved to or from other channels so that they share a
-    /// roll call.
+    /// Total bytes sent. When channels share a roll call (aggregated acknowledgement), their bytes move to
+    /// the total of the channel that makes the call.
     pub(super) flooded: u64,
     /// Byte offset up to which a mesh-wide acknowledgement (roll call) has been requested.
     pub(super) called: u64,
     /// Byte offset that all members have acknowledged, not counting slow members.
     pub(super) reached: u64,
-    /// Bytes that this channel has sent since its last roll call, including bytes whose count was moved to
-    /// other channels.
+    /// Bytes that this channel has sent since its last roll call (aggregated acknowledgement). Unlike
+    /// `flooded`, this count is not affected when channels share a call.
     pub(super) own_uncalled: u64,
 }
 
@@ -121,7 +125,7 @@ pub(super) fn window_cost(batch: &Batch) -> u64 {
 }
 
 impl Outgoing {
-    /// Returns a channel whose messages up to `last` are committed and confirmed.
+    /// Creates the state of a channel whose messages up to `last` are all committed and acknowledged.
     pub(super) fn after(last: Sequence) -> Self {
         Self { accepted: last, flooded: last, committed: last, confirmed: last, ..Self::default() }
     }
@@ -140,7 +144,7 @@ impl Outgoing {
         self.accepted
     }
 
-    /// Returns the stamp of a key's last value, if that value is not yet retained.
+    /// Returns the timestamp of the newest value published for a key, if that value is not in retention yet.
     pub(super) fn pending_stamp(&self, key: &[u8]) -> Option<u64> {
         self.pending_values.get(key).map(|(_, stamp_ms)| *stamp_ms)
     }
@@ -153,7 +157,8 @@ impl Outgoing {
         }
     }
 
-    /// Returns when the next batch may be signed, or `None` if it need not wait for more messages.
+    /// Returns the time until which the next batch should collect more messages before it is signed, or
+    /// `None` if it need not wait.
     pub(super) fn gather_until(&self, now: Time) -> Option<Time> {
         if (self.committed == self.flooded && self.held.is_empty()) || self.gathering.is_empty() {
             return None;
@@ -226,13 +231,14 @@ impl Outgoing {
         Some(self.signing.insert(batch))
     }
 
-    /// Returns the bytes of the largest message above `confirmed`.
+    /// Returns the size in bytes of the largest message that neighbors have yet to acknowledge.
     pub(super) fn largest_unconfirmed(&self) -> usize {
         self.unconfirmed.iter().map(|(_, bytes)| *bytes).max().unwrap_or_default()
     }
 
-    /// Starts the stream of a new epoch with the uncommitted messages, numbered from 1. `signed` holds their
-    /// batches. A message that retention has evicted still takes a number, so that receivers report a gap.
+    /// Restarts the stream for a new epoch, and renumbers its uncommitted messages from 1. `signed` holds the
+    /// batches of those messages. A message that retention has evicted still takes a number, so that
+    /// receivers report a gap.
     pub(super) fn restart(&mut self, signed: Vec<Arc<Batch>>) {
         let old = std::mem::take(self);
         let mut messages = Vec::new();
@@ -357,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmed_bytes_leave_the_window() {
+    fn acknowledged_bytes_are_released_from_the_publish_window() {
         let mut outgoing = Outgoing::default();
         for _ in 0..4 {
             outgoing.accept(Unsent::new(Bytes::new(), Bytes::from_static(b"12345")));

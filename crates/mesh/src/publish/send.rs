@@ -254,8 +254,8 @@ impl Publisher {
         }
     }
 
-    /// Returns whether the next batch of a channel waits for more messages or for the striping window. If so,
-    /// a timer signs it.
+    /// Returns whether a channel's next batch must wait, either to collect more messages or because too many
+    /// bytes are in flight. If so, sets a timer to sign the batch later.
     pub(super) fn coalesces(&mut self, env: &mut Env<'_>, now: Time, channel: &ChannelName) -> bool {
         let gathers = self.publishing.channels.get(channel).and_then(|outgoing| outgoing.gather_until(now));
         let Some(until) = gathers.or_else(|| self.waits_for_window(env, now, channel)) else { return false };
@@ -385,7 +385,7 @@ impl Publisher {
         self.publishing.uncommitted().any(|(_, own)| own.committed < own.flooded)
     }
 
-    /// Returns the number of channels that are not released.
+    /// Returns the number of open channels. Idle channels whose send state was freed are not counted.
     pub(crate) fn channel_count(&self) -> usize {
         self.publishing.channels.len()
     }

@@ -1,4 +1,5 @@
-//! Decides when a channel is striped, so that the members' uplinks carry what the publisher's cannot.
+//! Decides when to stripe a channel. A striping publisher sends each batch to one neighbor, which forwards it
+//! to the others. This uses the members' uplinks when the publisher's own is the bottleneck.
 //!
 //! ```text
 //!             window full, and the rate has stopped growing
@@ -6,11 +7,13 @@
 //!     ▲◄──────────── the load fell, or 60 s have passed ──────────────┤
 //!     └◄── no faster, or stalled: exponential backoff until the next ─┘
 //! ```
-//! A copy that QUIC has buffered cannot be taken back, so the bytes in flight are limited to a window of a few
-//! rounds at the measured rate. A full window with a rate that stops growing marks the bottleneck, as in the
-//! startup of BBR (Cardwell et al., 2016). The direct rate is that of the fastest custodian, so one slow
-//! member does not start striping. The striped rate is that of the second fastest neighbor, because a
-//! forwarder that withholds its stripes receives everything itself. `broadcast::stripes` sends and forwards
+//! Data that QUIC has buffered cannot be taken back. The bytes in flight are therefore limited to a window,
+//! sized to a few measurement rounds at the measured rate. The uplink is saturated when the window is full
+//! and the rate stops growing, as in the startup of BBR (Cardwell et al., 2016).
+//!
+//! Without striping, the rate is measured at the fastest custodian, so that one slow member does not trigger
+//! striping. With striping, it is measured at the second fastest neighbor, because a forwarder that withholds
+//! its stripes still receives everything itself. `broadcast::stripes` sends and forwards the stripes
 //! (docs/protocol.md section 4.17).
 
 use std::collections::VecDeque;
@@ -26,44 +29,47 @@ use crate::input::LinkId;
 use crate::links::{Link, Links};
 use crate::time::Time;
 
-/// Base duration of a rate measurement round, to which two round trips are added. A home uplink sends several
-/// batches in this time.
+/// Minimum duration of a rate measurement round. The actual duration is two round-trip times longer. A home
+/// uplink sends several batches in this time.
 const ROUND_MIN: Duration = Duration::from_millis(200);
 
-/// Minimum limit on a channel's bytes in flight. It is far above QUIC's initial congestion window, so slow
-/// start is not delayed.
+/// Lower bound on a channel's window of bytes in flight. It is far above QUIC's initial congestion window, so
+/// it does not delay slow start.
 const WINDOW_MIN: u64 = 4 * BATCH_BYTES_MAX as u64;
 
 /// Number of measurement rounds over which the striped rate is evaluated. One round is too short, since one
 /// lost packet can stall all stripes for most of it.
 const EVALUATION_ROUNDS: u32 = 5;
 
-/// Striping ends after this long under full load, so that the direct rate is measured again (a guess).
+/// Maximum time that a channel stays striped under full load (a guess). Striping then stops, so that the rate
+/// without it can be measured again.
 const STRIPED_MAX: Duration = Duration::from_secs(60);
 
-/// Initial and maximum backoff after striping did not help (a guess).
+/// Initial and maximum delay before striping is tried again after it failed to raise the rate (a guess).
 const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(256));
 
-/// The delivery rate of one own channel, and how its batches are sent.
+/// The measured delivery rate of one local channel, and whether its batches are striped.
 #[derive(Debug, Default)]
 pub(crate) struct Striping {
     mode: Mode,
     /// The last message and the bytes of each batch in flight. Bounded by the publish window.
     in_flight: VecDeque<(Sequence, u64)>,
     in_flight_bytes: u64,
-    /// Batches of the previous mode that are still in flight. Nothing is measured until there are none.
+    /// Number of batches still in flight from before striping was last switched on or off. Rate measurement
+    /// resumes when this reaches zero.
     draining: usize,
-    /// When a batch last arrived, or was sent with none in flight.
+    /// When delivery last made progress: a batch was acknowledged, or was sent while no other was in flight.
     progress: Time,
     round: Round,
     /// Bytes delivered per measurement round at the recent rate.
     round_bytes: u64,
-    /// Failures in a row, and the end of the backoff.
+    /// Number of consecutive striping attempts that failed. `not_before` is the earliest time of the next
+    /// attempt.
     failures: u32,
     not_before: Time,
 }
 
-/// Whether a channel's batches are sent directly or striped. Rates are in bytes per second.
+/// How a channel's batches are sent: directly to each neighbor, or striped. Rates are in bytes per second.
 #[derive(Debug, Clone, Copy)]
 enum Mode {
     /// The channel is not striped. Holds the rate of the last measurement round, if the in-flight limit was
@@ -77,7 +83,7 @@ struct Striped {
     since: Time,
     direct_rate: u64,
     batches: usize,
-    /// The sum of the rounds since the last evaluation.
+    /// The combined measurement of all rounds since the striped rate was last evaluated.
     period: Round,
 }
 
@@ -100,7 +106,7 @@ impl Round {
         Self { since: now, bytes: 0, limited: false }
     }
 
-    /// Returns the bytes delivered in `span` at this round's rate so far.
+    /// Returns the bytes that would be delivered in `span` at the rate measured so far in this round.
     fn bytes_in(self, span: Duration, now: Time) -> u64 {
         let bytes = u128::from(self.bytes) * span.as_micros() / now.since(self.since).as_micros().max(1);
         u64::try_from(bytes).unwrap_or(u64::MAX)
@@ -148,8 +154,8 @@ impl Striping {
         Some(striped.batches)
     }
 
-    /// Records the delivery of messages up to `through`. `busy` is whether the application is blocked on
-    /// publishing.
+    /// Records the delivery of messages up to `through`. `busy` is `true` if backpressure is blocking the
+    /// application's publishes.
     fn note_arrived(&mut self, now: Time, round: Duration, through: Sequence, busy: bool) {
         self.round.limited |= busy && self.is_striped();
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|(last, _)| *last <= through) {
@@ -237,7 +243,8 @@ fn round_time(links: &Links) -> Duration {
 }
 
 impl Publisher {
-    /// Returns the deadline of the wait if a channel's next batch is blocked by the limit on bytes in flight.
+    /// If the limit on bytes in flight blocks a channel's next batch, returns the time at which the batch is
+    /// sent anyway.
     pub(super) fn waits_for_window(
         &mut self,
         env: &Env<'_>,
@@ -388,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn without_acknowledgements_the_window_opens_after_the_timeout() {
+    fn full_window_reopens_after_a_timeout_without_acknowledgements() {
         let mut path = Path::default();
         (0..6).for_each(|_| path.send());
         assert!(path.striping.is_window_full(Time::ZERO, ROUND));

@@ -32,8 +32,8 @@ impl Priority {
     const ALL: [Self; 2] = [Self::Normal, Self::Background];
 }
 
-/// The size of the smallest rejected message per priority, which determines when to emit
-/// `Event::PublishReady`.
+/// For each priority, the size of the smallest message that was rejected by backpressure. The size determines
+/// when to emit `Event::PublishReady`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RejectedSizes([Option<usize>; 2]);
 
@@ -59,8 +59,8 @@ impl Publisher {
         self.publishing.priority(channel)
     }
 
-    /// Checks that a channel can be used now. If all channels are busy, a reliable message gets the same
-    /// backpressure as for a full window.
+    /// Checks that a channel can be used now. If too many channels have messages in flight, a reliable
+    /// message is rejected with the same backpressure error as for a full window.
     pub(super) fn check_channel(
         &mut self,
         env: &mut Env<'_>,
@@ -121,8 +121,8 @@ impl Publisher {
         fits && in_share && !self.queues_are_high(env, priority, size)
     }
 
-    /// Returns whether an awaited neighbor's queue is high on the lane that this message would use. Local
-    /// messages then wait rather than overflow it.
+    /// Returns whether a neighbor's send queue is above its high watermark on the lane that this message
+    /// would use. Slow neighbors are ignored. Publishing then blocks, so that the queue does not overflow.
     fn queues_are_high(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let takes_bulk = size > INTERACTIVE_BODY_MAX || priority == Priority::Background;
         let is_high = |link: &Link| {
@@ -151,8 +151,8 @@ impl Publisher {
         }
     }
 
-    /// Returns whether half of the window is free, so that publishers are not woken for one message at a
-    /// time.
+    /// Returns whether enough capacity is free to wake a blocked publisher. Half of the window must be free,
+    /// so that the publisher is not woken for one message at a time.
     fn has_wakeup_capacity(&self, env: &Env<'_>, priority: Priority, size: usize) -> bool {
         let unconfirmed = self.window_bytes(env);
         if !env.links.has_neighbors() {

@@ -35,7 +35,7 @@ fn offer(fetch: &mut Fetch, link: u64, epoch: u64) -> Key {
 }
 
 #[test]
-fn value_listed_only_on_closed_links_becomes_one_gap() {
+fn value_offered_only_by_disconnected_neighbors_becomes_one_gap() {
     let mut fetch = started(Wanted::Latest);
     for link in 0..1000 {
         offer(&mut fetch, link, 1);

@@ -32,13 +32,14 @@ impl Node {
         self.store.keep(&logged.stream, replayed(logged));
     }
 
-    /// Like [`retain`](Self::retain), for only the latest values in a batch.
+    /// Like [`retain`](Self::retain), but keeps only the batch's keyed values, as the latest values of their
+    /// keys.
     pub fn retain_values(&mut self, logged: &LoggedBatch) {
         self.store.keep_values(&logged.stream, &replayed(logged));
     }
 
     /// Records the timestamp of a key's verified value, so that this node's future values of the key get
-    /// later timestamps. Use it for a value that this node may not retain, such as a banned member's.
+    /// later timestamps. Use it for values that this node must not retain, such as those of a banned member.
     /// `published_ms` is in ms since 1970.
     pub fn note_value_date(&mut self, channel: &ChannelName, key: &[u8], published_ms: u64) {
         self.store.note_value_publish_time(channel, key, published_ms);
@@ -119,8 +120,8 @@ impl Node {
         self.publish.last_accepted(channel)
     }
 
-    /// Requests delivery of streams that are discovered later, if they have messages since `since_ms`, in ms
-    /// since 1970.
+    /// Requests delivery of the messages published in `channels` since `since_ms`, even in streams that this
+    /// node only discovers later. `since_ms` is in ms since 1970.
     pub fn want_since(&mut self, now: Time, channels: Channels, since_ms: u64) {
         self.broadcast.want_since(channels, self.cx.moment_of(now, since_ms));
     }

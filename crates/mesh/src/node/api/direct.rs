@@ -21,9 +21,11 @@ impl Node {
         result
     }
 
-    /// Asks other members to broker a link to a member that is unreachable at the addresses from
-    /// [`way_for_stream`](Self::way_for_stream), or has none. [`Event::DirectDone`](crate::Event::DirectDone)
-    /// with the returned token reports when the link is up. Returns `None` if a link already exists.
+    /// Asks other members to broker a link to `member`. Use it if [`way_for_stream`](Self::way_for_stream)
+    /// returns no address, or only unreachable ones.
+    ///
+    /// [`Event::DirectDone`](crate::Event::DirectDone) with the returned token reports when the link is up.
+    /// Returns `None` if a link already exists.
     ///
     /// # Errors
     /// Returns [`DirectError`] if no introduction is possible.

@@ -1,4 +1,5 @@
-//! Public methods of `Node` that one component implements. Each calls it, then routes its events.
+//! Public methods of `Node` that delegate to a single component. Each method calls the component, then routes
+//! the resulting events.
 
 pub(super) mod archive;
 mod direct;

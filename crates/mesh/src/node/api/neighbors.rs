@@ -5,18 +5,18 @@ use crate::node::Node;
 use crate::time::Time;
 
 impl Node {
-    /// Returns the current neighbor limit: `neighbors_high`, or `dialable_high` once the node knows that it
-    /// is dialable and the mesh has more than nine members.
+    /// Returns the current maximum number of neighbors. This is `neighbors_high` at first. It becomes
+    /// `dialable_high` once the node knows that it is dialable and the mesh has more than nine members.
     ///
-    /// An excess link is dropped in the call that established it, except as allowed by
-    /// [`neighbors_at_most`](Self::neighbors_at_most).
+    /// A link above the limit is dropped as soon as it is established, except for the extra links that
+    /// [`neighbors_at_most`](Self::neighbors_at_most) allows.
     #[must_use]
     pub fn neighbors_max_now(&self) -> usize {
         self.overlay.neighbors_max_now(&self.cx, &self.membership)
     }
 
-    /// Returns the current neighbor limit including the extra links that repair a partition: up to four, each
-    /// for 30 s.
+    /// Returns the current maximum number of neighbors, including temporary links for healing a network
+    /// partition. There are up to four such links, and each is allowed for 30 s.
     #[must_use]
     pub fn neighbors_at_most(&self) -> usize {
         self.overlay.neighbors_at_most(&self.cx, &self.links, &self.membership)
@@ -36,14 +36,15 @@ impl Node {
         self.dispatch(now);
     }
 
-    /// Sets whether the resolvers allow members to refer each other to further peers. If not, the resolver
-    /// controls the topology and [`Config::referrals`](crate::Config::referrals) is treated as off.
+    /// Sets whether members may refer each other to further peers, as decided by the resolvers. With `false`,
+    /// the resolver controls the topology and [`Config::referrals`](crate::Config::referrals) is treated as
+    /// off.
     pub fn allow_referrals(&mut self, allowed: bool) {
         self.overlay.allow_referrals(&self.cx, allowed);
     }
 
-    /// Sets whether the resolvers' first answer may be incomplete, as on a LAN. If so, a joining node soon
-    /// queries again before it concludes that the other joining nodes are the whole mesh.
+    /// Sets whether the resolvers' first answer may be incomplete, as on a LAN. If so, a joining node that
+    /// finds only other joining nodes soon queries again, instead of assuming that they are the whole mesh.
     pub const fn resolve_in_parts(&mut self, in_parts: bool) {
         self.overlay.resolve_in_parts(in_parts);
     }

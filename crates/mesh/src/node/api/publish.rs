@@ -20,8 +20,8 @@ impl Node {
         self.cx.outputs.len() > before || self.publish.has_signed()
     }
 
-    /// Holds each local batch after signing, from now on, until [`send_signed`](Self::send_signed) releases
-    /// it.
+    /// Stops sending local batches as soon as they are signed. From now on, each signed batch is held until
+    /// [`send_signed`](Self::send_signed) releases it.
     pub fn hold_signed(&mut self) {
         self.publish.hold_signed();
     }
@@ -195,9 +195,10 @@ impl Node {
         published
     }
 
-    /// Sets a channel's priority relative to this node's other channels, from the next message on. Has no
-    /// effect on a new channel once this join has reached its channel limit, since publishing there would
-    /// fail.
+    /// Sets a channel's priority relative to this node's other channels, from the next message on.
+    ///
+    /// Has no effect on a new channel if this node has already used the maximum number of channels since it
+    /// joined, because publishing in that channel would fail.
     pub fn set_priority(&mut self, channel: &ChannelName, priority: Priority) {
         self.publish.set_priority(&self.cx, channel, priority);
     }

@@ -9,8 +9,8 @@ use crate::output::PastItem;
 use crate::time::Time;
 
 impl Node {
-    /// Sets the last message of a stream that the application has consumed, or `None` once it has caught up.
-    /// The publisher waits for that position as long as it advances at `min_rate`.
+    /// Reports how far a slow application has consumed a stream. Pass `None` once it has caught up. The
+    /// stream's publisher slows down to match, as long as the application consumes at least `min_rate`.
     pub fn set_consumed(&mut self, now: Time, stream: &StreamId, through: Option<Sequence>) {
         self.broadcast.set_consumed(stream, through);
         self.dispatch(now);

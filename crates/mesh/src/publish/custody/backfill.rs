@@ -1,7 +1,8 @@
-//! Backfill of messages that this node skipped and now fetches from a leaving custodian.
+//! Backfill: fetches messages that this node skipped earlier from a leaving custodian, to take custody of
+//! them.
 //!
-//! Like history, they go straight into retention. They are neither delivered nor forwarded, and do not delay
-//! the stream's live messages.
+//! Like history, the messages go straight into retention. They are neither delivered nor forwarded, and do
+//! not delay the stream's live messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::input::LinkId;
 use crate::store::Store;
 use crate::time::Time;
 
-/// The nonce of backfill pulls. The nonces of subscription history pulls count up from zero.
+/// The nonce that identifies a history pull as a backfill. It cannot collide with the nonces of
+/// subscriptions' pulls, which count up from zero.
 pub(crate) const BACKFILL_NONCE: u64 = u64::MAX;
 
 /// Time without progress after which a pull is repeated. Repairs use the same timeout.
@@ -33,7 +35,7 @@ struct Backfill {
     retry_at: Time,
 }
 
-/// The backfills in progress, at most one per followed stream.
+/// The backfills in progress, by stream. There is at most one for each stream that this node tracks.
 #[derive(Debug, Default)]
 pub(crate) struct Backfills(BTreeMap<StreamId, Backfill>);
 

@@ -30,9 +30,10 @@ use self::search::{ReplyRoutes, Retry};
 #[derive(Debug, Default)]
 pub(crate) struct Custody {
     role: RoleState,
-    /// The last sequence of each stream in this node's custody. Pruned with the stream table.
+    /// For each stream, the last sequence that this node has custody of. An entry is removed when this node
+    /// stops tracking the stream.
     held: BTreeMap<StreamId, Sequence>,
-    /// Set while this node looks for a custodian.
+    /// The retry state of the search for a custodian, or `None` if no search is in progress.
     retry: Option<Retry>,
     routes: ReplyRoutes,
     backfills: Backfills,
@@ -43,7 +44,7 @@ impl Custody {
         self.role.is_custodian()
     }
 
-    /// Drops the streams that are no longer followed.
+    /// Drops custody of each stream for which `followed` returns `false`.
     fn retain(&mut self, followed: impl Fn(&StreamId) -> bool) {
         self.held.retain(|stream, _| followed(stream));
         self.backfills.retain(followed);

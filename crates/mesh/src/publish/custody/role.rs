@@ -7,13 +7,15 @@ use peerchannel_wire::ChannelName;
 
 use crate::time::Time;
 
-/// Idle time after which a node with `Role::Auto` becomes a custodian. A one-shot publisher is assumed to
-/// publish within this time of its first link, and to leave within this time of its last commit (a guess).
-/// The value is half of the default `leave_timeout`, so an idle node can commit a leaving publisher's
-/// messages in time.
+/// Idle time after which a node with `Role::Auto` becomes a custodian.
+///
+/// A one-shot publisher is assumed never to be idle for this long (a guess): it publishes soon after its
+/// first link is up, and leaves soon after its last commit. The value is half of the default `leave_timeout`,
+/// so an idle node becomes a custodian in time to commit a leaving publisher's messages.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// Uptime after which a node no longer counts as a one-shot publisher: twice the CLI's publish timeout.
+/// Uptime after which a node with `Role::Auto` becomes a custodian even if it was never idle. The value is
+/// twice the CLI's publish timeout, so a one-shot publisher has exited by then.
 const ESTABLISHED: Duration = Duration::from_secs(60);
 
 /// Whether other members may rely on a node to keep their messages.
@@ -32,7 +34,7 @@ pub enum Role {
 #[derive(Debug)]
 pub(super) struct RoleState {
     role: Role,
-    /// Since when the node has been linked and without uncommitted messages.
+    /// Start of the current idle period, in which the node has a neighbor and no uncommitted messages.
     idle_since: Option<Time>,
     custodian: bool,
     /// Channels for which the node is a custodian regardless of its role.

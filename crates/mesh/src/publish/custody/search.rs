@@ -10,13 +10,14 @@ use crate::context::TokenBucket;
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Minimum retry interval: a request can overtake its messages by about this much.
+/// Minimum interval between attempts to find a custodian. A custody request can arrive about this much
+/// earlier than the messages that it asks about.
 const RETRY_MIN: Duration = Duration::from_millis(25);
 
 /// Maximum retry interval. It equals the maximum interval between the resolver queries of an isolated node.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Minimum interval between attempts to discover other members: the rate limit of mDNS answers.
+/// Minimum interval between attempts to discover other members. It matches the rate limit of mDNS answers.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of stored reply routes. An evicted request is retried by its sender (a guess).
@@ -32,23 +33,25 @@ const PAGE_STREAMS: usize = 512;
 /// Minimum interval between two groups (pages) of custody requests.
 const PAGE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum number of requests in a burst and per [`REQUESTS_WINDOW`], or 400 per second. A neighbor accepts
-/// 512 per burst and per second.
+/// Maximum number of custody requests that this node sends per [`REQUESTS_WINDOW`], and also the burst size.
+/// That is 400 per second on average. It stays below a neighbor's limit of 512 per burst and per second.
 const REQUESTS_MAX: usize = 480;
 
-/// See [`REQUESTS_MAX`].
+/// The period over which [`REQUESTS_MAX`] applies.
 const REQUESTS_WINDOW: Duration = Duration::from_millis(1200);
 
-/// The backoff of one search: each delay is a quarter of the time spent so far.
+/// Retry state of one search for a custodian. Each retry delay is a quarter of the time that the search has
+/// taken so far.
 #[derive(Debug)]
 pub(super) struct Retry {
     since: Time,
     due: Time,
     discovered: Time,
-    /// Ranges that the current attempt has yet to request. Bounded by local channels and followed streams.
+    /// Ranges that the current attempt has yet to request. There is at most one for each local channel and
+    /// each stream that this node tracks.
     unasked: VecDeque<StreamRange>,
-    /// When the next group (page) of requests is due. After the last of several pages, it is the deadline for
-    /// the replies.
+    /// When the next group (page) of custody requests may be sent. After the last page of an attempt, this
+    /// holds the deadline for the replies instead.
     page_due: Time,
     /// Time allowed for replies after the last group (page) of requests. Zero if the attempt fits in one
     /// page.
@@ -77,7 +80,7 @@ impl Retry {
         self.unasked.is_empty() && self.due() <= now
     }
 
-    /// Begins an attempt that asks about these ranges.
+    /// Begins a new attempt to find a custodian for `ranges`.
     pub(super) fn attempt(&mut self, now: Time, rtt: Duration, ranges: VecDeque<StreamRange>) {
         self.elapsed = now.since(self.since);
         self.reply_time =
@@ -145,7 +148,7 @@ pub(super) enum Requester {
     Neighbor(LinkId),
 }
 
-/// The senders of recent requests, by nonce.
+/// Maps the nonce of each recent custody request to its sender, so that replies can be routed back.
 #[derive(Debug, Default)]
 pub(super) struct ReplyRoutes {
     routes: BTreeMap<u64, (Requester, u8)>,
@@ -185,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reply_routing_limits_stored_requests_and_replies() {
+    fn reply_routes_cap_the_number_of_requests_and_replies() {
         let mut routes = ReplyRoutes::default();
         assert!((0..=ROUTES_MAX as u64).all(|nonce| routes.insert(nonce, Requester::Local)));
         assert!(!routes.insert(1, Requester::Neighbor(LinkId(1))));
@@ -194,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_requesting_many_streams_precedes_leave_timeout() {
+    fn retry_comes_before_leave_timeout_even_with_many_streams() {
         let stream = crate::context::Context::for_tests().own_stream(&ChannelName::new("c").unwrap());
         let range = StreamRange::new(stream, Sequence::ZERO.next(), Sequence::ZERO.next()).unwrap();
         let (mut now, mut retry, mut limit) = (Time::ZERO, Retry::new(Time::ZERO), TokenBucket::default());

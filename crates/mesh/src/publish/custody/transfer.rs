@@ -18,8 +18,8 @@ use crate::publish::{Env, PublishEvent, Publisher};
 use crate::store::Store;
 use crate::time::Time;
 
-/// Maximum number of non-custodian nodes that may forward a custody request. It exceeds the diameter of a
-/// mesh of 10,000 nodes.
+/// Maximum number of hops for which non-custodian nodes forward a custody request. The value exceeds the
+/// diameter of a mesh of 10,000 nodes.
 const HOPS_MAX: u32 = 8;
 
 impl Publisher {
@@ -100,8 +100,8 @@ impl Publisher {
         }
     }
 
-    /// Builds the acknowledgement for a publisher. Takes custody of the messages if the publisher will treat
-    /// the acknowledgement as a commit.
+    /// Builds an acknowledgement to send to a publisher. If the publisher will treat it as a commit, this
+    /// node also takes custody of the messages.
     pub(in crate::publish) fn acknowledge(
         &mut self,
         env: &Env<'_>,
@@ -152,9 +152,10 @@ impl Publisher {
         }
     }
 
-    /// Sends a custody request to all neighbors but `except`. A neighbor without `Features::CUSTODY` is asked
-    /// for its positions instead, which the next attempt uses. Returns the requested positions that such
-    /// neighbors are already known to hold.
+    /// Sends a custody request to all neighbors but `except`.
+    ///
+    /// A neighbor without `Features::CUSTODY` is asked for its stream positions instead, and the next attempt
+    /// uses its reply. Returns the requested positions that such neighbors are already known to have reached.
     fn ask_neighbors(
         &mut self,
         env: &mut Env<'_>,
@@ -181,13 +182,15 @@ impl Publisher {
         placed
     }
 
-    /// Returns whether the frames of a neighbor without `Features::CUSTODY` show that it has a range.
+    /// Returns whether a neighbor without `Features::CUSTODY` is known to have all messages in `range`,
+    /// judging by its acknowledgements, announcements and digests.
     fn legacy_neighbor_has(&self, env: &Env<'_>, now: Time, link: &Link, range: &StreamRange) -> bool {
         if env.cx.is_own(range.stream()) {
             return env.broadcast.acked_by(link.id, &range.stream().channel) >= range.last();
         }
         env.broadcast.streams().get(range.stream()).is_some_and(|inbound| {
-            // Digests no longer list an ended stream, but were compared for the whole time that they did.
+            // An ended stream drops out of the digests. If the link was up for the whole time that the stream
+            // was still listed, both ends have compared their positions.
             let compared =
                 link.since <= inbound.progress() && now.since(inbound.progress()) >= COMPARED_AFTER_END;
             compared || inbound.sources().has(link.id, range.last())
@@ -309,7 +312,7 @@ impl Publisher {
         }
     }
 
-    /// Drops custody of streams that are no longer followed.
+    /// Drops custody of the streams that this node no longer tracks.
     pub(crate) fn forget_custody(&mut self, env: &Env<'_>) {
         self.custody.retain(|stream| {
             stream.origin == env.cx.me.node || env.broadcast.streams().get(stream).is_some()
@@ -325,8 +328,8 @@ impl Publisher {
         &self.custody.backfills
     }
 
-    /// Reports the messages that no custodian took. The result is final at disconnect, however long the links
-    /// take to close.
+    /// Reports the messages that no custodian took from this leaving node. The outcome is decided when the
+    /// node disconnects, even if its links take longer to close.
     pub(crate) fn report_failed_handoff(&mut self, env: &mut Env<'_>) {
         let events: Vec<Event> = self
             .publishing

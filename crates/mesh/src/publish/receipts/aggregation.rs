@@ -1,4 +1,5 @@
-//! The state of open roll calls: the queried neighbors, their answers, and their receive rates.
+//! The state of open roll calls (requests for aggregated acknowledgements): the queried neighbors, their
+//! answers, and their receive rates.
 //!
 //! This file only holds state. `roll_call` decides what is sent (docs/protocol.md section 4.6).
 
@@ -10,8 +11,10 @@ use peerchannel_wire::{Sequence, StreamId, StreamRange};
 use crate::input::LinkId;
 use crate::time::Time;
 
-/// Maximum number of open roll calls, and also of ended calls that are remembered. At the limit, this node
-/// picks the neighbor with the most open calls, and answers its oldest call with a partial result.
+/// Maximum number of open roll calls. The same limit applies to the record of ended calls.
+///
+/// When too many calls are open, this node picks the neighbor that sent the most, and answers that neighbor's
+/// oldest call with a partial result.
 pub(in crate::publish) const CALLS_MAX: usize = 1024;
 
 /// A downstream neighbor that a roll call was sent to.
@@ -28,7 +31,7 @@ pub(crate) struct Downstream {
     /// Start time and start position of the current rate measurement.
     since: Time,
     from: Option<Sequence>,
-    /// When the neighbor was first known to be at `from`.
+    /// When this node first learned that the neighbor had reached position `from`.
     heard: Time,
     /// The position that the neighbor must reach to count as caught up: this node's own position at the start
     /// of the measurement.
@@ -54,7 +57,8 @@ impl Downstream {
         self.position.unwrap_or_default()
     }
 
-    /// Evaluates the neighbor's progress over periods of length `span`.
+    /// Checks whether the neighbor has caught up within `span` of the start of the measurement. If it has,
+    /// starts a new measurement with this node's position `here` as the goal.
     pub(super) fn pace(&mut self, now: Time, span: Duration, here: Sequence) -> Pace {
         if self.complete || self.position.unwrap_or_default() >= self.goal {
             self.restart(now, here);
@@ -64,8 +68,8 @@ impl Downstream {
         Pace::Fine
     }
 
-    /// Returns the neighbor's first and latest reported positions, if it is still behind and the first report
-    /// is at least `span` old.
+    /// Returns the neighbor's first and latest reported positions in the current measurement. Returns `None`
+    /// if the neighbor has caught up, or its first report is more recent than `span`.
     pub(super) fn progress_over(&self, now: Time, span: Duration) -> Option<(Sequence, Sequence)> {
         let measured = !self.complete && self.position() < self.goal && now.since(self.heard) >= span;
         self.from.filter(|_| measured).map(|from| (from, self.position()))
@@ -97,17 +101,18 @@ pub(crate) struct Call {
     pub(in crate::publish) count: bool,
     pub(in crate::publish) since: Time,
     pub(super) asked: Vec<Downstream>,
-    /// For a local call, the byte offset in the stream that it covers.
+    /// For a roll call that this node started, the byte offset in the stream up to which the call requests
+    /// acknowledgement.
     pub(in crate::publish) bytes: u64,
-    /// The store's cumulative count of retained bytes when the call began.
+    /// Total bytes that had ever been added to retention when the call began.
     pub(super) kept: u64,
     /// The position and member count last reported upstream.
     pub(super) reported: (Sequence, u32),
 }
 
 impl Call {
-    /// Returns the number of members that have the messages, in the subtrees of the links selected by
-    /// `counts`.
+    /// Returns the number of downstream members that have the call's messages. Only the subtrees of links for
+    /// which `counts` returns `true` are included.
     pub(super) fn downstream_members(&self, counts: impl Fn(LinkId) -> bool) -> u32 {
         let asked = self.asked.iter().filter(|asked| counts(asked.link));
         asked.fold(0, |sum, asked| sum.saturating_add(asked.members))
@@ -129,8 +134,8 @@ struct Ended {
     had: Sequence,
 }
 
-/// A summary of the older roll calls about one stream: this node's position when they began, and the
-/// neighbors that they queried.
+/// A summary of the older roll calls about one stream. Holds this node's highest position at the start of any
+/// of those calls, and the neighbors that the calls were sent to.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierCalls {
     pub(super) had: Sequence,
@@ -187,8 +192,8 @@ impl AckAggregation {
         Some(call)
     }
 
-    /// Summarizes the calls that are at least `age` old, per stream. Each summary holds this node's position
-    /// when the calls began, and the neighbors that the still open calls have queried.
+    /// Summarizes, per stream, the roll calls that began at least `age` ago. Only calls that are still open
+    /// contribute to a summary's set of queried neighbors.
     pub(super) fn before(&self, now: Time, age: Duration) -> BTreeMap<StreamId, EarlierCalls> {
         let old = |since: Time| now.since(since) >= age;
         let mut before: BTreeMap<StreamId, EarlierCalls> = BTreeMap::new();
@@ -289,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn member_count_of_a_lost_link_becomes_final() {
+    fn losing_a_link_freezes_the_member_count_that_it_reported() {
         let mut calls = AckAggregation::default();
         calls.begin(call(7, 1, &[2, 3]));
         assert_eq!(calls.note(LinkId(2), 7, seq(10), (5, false), at(1)), Some((at(0), seq(10))));
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn full_table_evicts_call_of_busiest_neighbor() {
+    fn full_call_table_evicts_from_the_neighbor_with_most_calls() {
         let mut calls = AckAggregation::default();
         calls.begin(call(0, 1, &[]));
         for nonce in 1..CALLS_MAX as u64 {

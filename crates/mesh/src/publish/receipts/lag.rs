@@ -24,19 +24,21 @@ use crate::publish::outgoing::window_cost;
 use crate::publish::{Env, Publisher};
 use crate::time::Time;
 
-/// Interval between checks of neighbors with an unanswered roll call, and the idle time before one is pinged.
+/// Interval between checks of the neighbors that have not answered a roll call. A check pings each such
+/// neighbor that has sent nothing for this long.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Minimum interval between pings on a link.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Minimum ping timeout. Four round trips apply if that is longer (a guess).
+/// Minimum ping timeout (a guess). The timeout is four round-trip times if that is longer.
 const TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Divisor for the fraction of retention reserved for accepted but unsent messages.
+/// Retention capacity divided by this value is reserved for messages that were accepted but not yet sent.
 const RESERVE_DIVISOR: u64 = 32;
 
-/// Minimum reserve in bytes: one batch being signed and one being filled.
+/// Minimum bytes of retention reserved for unsent messages. This covers one batch being signed and one being
+/// filled.
 const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 
 /// How far one neighbor is behind in answering roll calls (requests for aggregated acknowledgements).
@@ -44,7 +46,8 @@ const RESERVE_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 pub(crate) struct Lag {
     pinged: Option<Time>,
     silent: bool,
-    /// Calls that ended without the neighbor's answer, oldest first: their nonces and [`Call::kept`].
+    /// The roll calls that ended without the neighbor's answer, oldest first. Each entry holds a call's nonce
+    /// and its [`Call::kept`].
     excused: VecDeque<(u64, u64)>,
 }
 
@@ -53,14 +56,14 @@ impl Lag {
         self.silent || !self.excused.is_empty()
     }
 
-    /// Returns how many retained bytes the neighbor may lack. `kept` is the store's cumulative byte count at
-    /// the time in question.
+    /// Returns how many bytes of retained messages the neighbor may be missing. `kept` is the total number of
+    /// bytes added to retention up to the moment of interest.
     fn bytes_at(&self, kept: u64) -> u64 {
         self.excused.front().map_or(0, |(_, oldest)| kept.saturating_sub(*oldest))
     }
 
-    /// Records the neighbor's final receipt for a call. It stops lagging once it is within `tolerated` bytes
-    /// of the newest call.
+    /// Records the neighbor's final answer to a roll call. The neighbor stops counting as lagging once its
+    /// unanswered calls span at most `tolerated` bytes.
     pub(super) fn note_answer(&mut self, nonce: u64, tolerated: u64) {
         self.silent = false;
         self.excused.retain(|(excused, _)| *excused != nonce);

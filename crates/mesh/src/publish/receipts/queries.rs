@@ -1,5 +1,7 @@
-//! The publisher's uses of roll calls: flow control that paces it to the members that keep up, and delivery
-//! queries that count the members that have a message (docs/protocol.md section 4.6).
+//! The two uses that a publisher makes of roll calls (requests for aggregated acknowledgements).
+//!
+//! Flow control paces the publisher to the members that keep up. Delivery queries count the members that have
+//! a message (docs/protocol.md section 4.6).
 
 use std::time::Duration;
 
@@ -31,20 +33,21 @@ const CALLS_AT_ONCE: usize = 16;
 /// Initial delay before a query is retried because some members lacked the message. Doubles with each retry.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 
-/// Maximum retry delay of a query. Also the timeout of an unfinished call, which may be waiting for a
-/// departed member.
+/// Maximum delay before a delivery query is retried. A query is also retried if its roll call has not
+/// finished within this time, because the call may be waiting for a departed member.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum roll calls per second when this node has many channels: one limit for delivery queries, and one
-/// for a blocked publisher. Their sum stays below the 1024 calls per second that a neighbor forwards.
+/// Maximum roll calls per second, indexed by `Purpose`: for delivery queries, and for reopening a full
+/// window. The limits apply only when this node publishes in many channels. Their sum stays below the 1024
+/// calls per second that a neighbor forwards.
 const CALLS_PER_SECOND: [usize; 2] = [384, 128];
 
-/// Number of pending delivery queries above which scanning all of them on every event costs too much (a
-/// guess).
+/// Threshold of pending delivery queries for rate limiting their scans (a guess). With more queries, scanning
+/// all of them on every event costs too much.
 const MANY_QUERIES: usize = 64;
 
-/// Minimum interval between scans of the delivery queries when there are many channels and many queries. Also
-/// the retry delay for a roll call that was rate limited.
+/// Minimum interval between scans of the pending delivery queries. Applies only when there are many channels
+/// and many queries. A rate-limited roll call is also retried after this interval.
 const SCAN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The limit of pending delivery queries was reached. Holds the limit.
@@ -63,18 +66,19 @@ struct DeliveryQuery {
     of: Option<usize>,
     /// Highest number of other members seen during the query.
     most: usize,
-    /// Highest number of members with the message that any single roll call has counted.
+    /// The largest count of members with the message that a single roll call has returned.
     have: usize,
-    /// Highest delivery count since the member count last changed.
+    /// The largest count of members with the message since the size of the mesh last changed.
     confirmed: usize,
-    /// The last seen number of other members, and whether it has changed during the query.
+    /// The number of other members at the last check. `churned` records whether it has changed during the
+    /// query.
     members: Option<usize>,
     churned: bool,
     /// Nonce of the query's latest roll call.
     call: Option<u64>,
     /// Whether a roll call for the query has completed.
     answered: bool,
-    /// When the next roll call is due, and the backoff after it.
+    /// When the query's next roll call is due. `pause` is the backoff that follows that call.
     again: Time,
     pause: Duration,
 }
@@ -100,8 +104,8 @@ pub(crate) struct DeliveryQueries {
     waiting: Vec<DeliveryQuery>,
     /// Earliest time of the next scan, when there are many channels and many queries.
     next_scan: Time,
-    /// The roll call rate limits that apply with many channels: one for delivery queries, and one for a
-    /// blocked publisher.
+    /// Rate limiters for this node's roll calls, indexed by `Purpose`. They apply only when this node
+    /// publishes in many channels.
     calls: [TokenBucket; 2],
 }
 
@@ -131,7 +135,7 @@ pub(super) fn call_interval(cx: &Context) -> u64 {
 }
 
 impl Publisher {
-    // ---- how many have a message -------------------------------------------
+    // ---- delivery queries --------------------------------------------------
 
     /// Implements `Node::count_members_with`.
     pub(crate) fn count_members_with(
@@ -278,7 +282,7 @@ impl Publisher {
         }
     }
 
-    // ---- how far all are ---------------------------------------------------
+    // ---- flow control ------------------------------------------------------
 
     /// Starts a roll call once a channel has published another `call_interval` bytes.
     pub(in crate::publish) fn call_after_batch(
@@ -320,7 +324,7 @@ impl Publisher {
         }
     }
 
-    /// Returns whether the rate limit allows another call. If not, a timer tries again.
+    /// Returns whether the rate limit allows another roll call. If not, sets a timer to retry.
     fn may_call(&mut self, env: &mut Env<'_>, now: Time, purpose: Purpose) -> bool {
         let (bucket, rate) = (&mut self.queries.calls[purpose as usize], CALLS_PER_SECOND[purpose as usize]);
         let may =
@@ -341,9 +345,11 @@ impl Publisher {
     /// Returns the mesh-wide flow control window: the maximum bytes that this node may send ahead of the
     /// slowest member that it waits for.
     ///
-    /// The window is twice the neighbor window, since these bytes are in flight for longer. Active publishers
-    /// share three quarters of retention, and the window is capped at half of this node's share, since
-    /// earlier publishers had larger shares. It always fits two messages of the maximum size.
+    /// The window is twice the publish window for neighbors, because mesh-wide acknowledgements take longer.
+    ///
+    /// It is capped so that the bytes in flight fit in retention. The active publishers share three quarters
+    /// of retention equally. Each uses only half of its share, because publishers that started earlier had
+    /// larger shares. The window always fits two messages of the maximum size.
     pub(in crate::publish) fn mesh_window(&self, cx: &Context) -> u64 {
         self.mesh_window_for(cx, self.publishing.active_publishers.count())
     }
@@ -372,7 +378,8 @@ impl Publisher {
         self.begin_call(env, now, None, call, bytes);
     }
 
-    /// Applies the result of a completed local roll call to the window and the queries.
+    /// Applies the result of a roll call that this node started to the flow control window and the delivery
+    /// queries.
     pub(super) fn on_local_call_ended(&mut self, env: &mut Env<'_>, now: Time, call: &Call) {
         let channel = &call.messages.stream().channel;
         // The byte count restarts if the channel was released meanwhile.
@@ -390,8 +397,8 @@ impl Publisher {
         self.notify_if_ready(env);
     }
 
-    /// Returns the number of members known to have the messages of a local call. Neighbors of earlier
-    /// releases get no roll calls, and are counted by their acknowledgements.
+    /// Returns the number of members known to have the messages of a roll call that this node started.
+    /// Neighbors that run earlier releases get no roll calls, so they are counted by their acknowledgements.
     fn members_with(&self, env: &Env<'_>, call: &Call) -> usize {
         let channel = &call.messages.stream().channel;
         let older = |link: &&Link| !link.features.contains(Features::RECEIPTS);

@@ -22,27 +22,31 @@ use crate::time::Time;
 /// Interval between progress reports and rate checks while a call is open.
 const TICK: Duration = Duration::from_millis(250);
 
-/// How long a roll call that counts members waits for neighbors marked as slow, in case they have caught up.
+/// How long a roll call for a delivery query waits for neighbors that are marked as slow. They may have
+/// caught up since they were marked.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Probation period for a neighbor that was already behind when it switched to this node as its upstream (a
-/// guess). Such a neighbor lacks messages from [`slow_after`](crate::Config::slow_after) ago, and this node
-/// did not query it then. It must reach a quarter of `min_rate` within this period. Without the probation,
-/// each new upstream would wait for it as long as the first one did.
+/// Time in which a lagging neighbor must show progress after it switches to this node as its upstream (a
+/// guess).
+///
+/// Probation applies if the neighbor lacks messages that this node had
+/// [`slow_after`](crate::Config::slow_after) ago, and this node's roll calls did not include the neighbor
+/// then. The neighbor is marked as slow unless it receives at a quarter of `min_rate` or faster. Without
+/// probation, it could stall the publisher for a full `slow_after` at every new upstream.
 const PROBATION: Duration = Duration::from_secs(2);
 
-/// Maximum lifetime of a roll call: 8 MiB at 64 KiB/s take 128 s.
+/// Maximum lifetime of a roll call. It must cover a slow transfer: 8 MiB at 64 KiB/s take 128 s.
 const LIFETIME: Duration = Duration::from_secs(180);
 
-/// Maximum number of calls that one neighbor may send per [`RATE_WINDOW`]. At 16 calls per 8 MiB, this allows
-/// 500 MB/s from all origins behind it.
+/// Maximum number of roll calls that one neighbor may send per [`RATE_WINDOW`]. Publishers make 16 calls per
+/// 8 MiB, so the limit allows a total of 500 MB/s through that neighbor.
 const CALLS_PER_LINK_MAX: usize = 1024;
 
-/// See [`CALLS_PER_LINK_MAX`].
+/// The period over which [`CALLS_PER_LINK_MAX`] applies.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 impl Publisher {
-    // ---- being asked -------------------------------------------------------
+    // ---- receiving calls ---------------------------------------------------
 
     pub(crate) fn on_roll_call(&mut self, env: &mut Env<'_>, now: Time, from: LinkId, call: RollCall) {
         let Some(link) = env.links.get(from) else { return };
@@ -112,9 +116,10 @@ impl Publisher {
         self.end_if_done(env, now, nonce);
     }
 
-    /// Returns this node's position in a roll call's stream. If this node has opted out of the stream at the
-    /// upstream neighbor, the messages count as received, since that neighbor knows whether it has them
-    /// itself.
+    /// Returns this node's position in a roll call's stream.
+    ///
+    /// If this node has asked the upstream neighbor not to push the stream, the call's messages count as
+    /// received. The upstream neighbor then checks that it has the messages itself.
     fn effective_position(
         &self,
         env: &Env<'_>,
@@ -127,8 +132,8 @@ impl Publisher {
         if kept { position.max(messages.last()) } else { position }
     }
 
-    /// Returns the position to report for a call. A flow control call also waits for the application to
-    /// consume the messages.
+    /// Returns the position to report for a roll call. For a flow control call, the position includes only
+    /// messages that the application has consumed.
     fn position_for(&self, env: &Env<'_>, call: &Call) -> Sequence {
         let position = self.effective_position(env, call.upstream, &call.messages);
         let consumed =
@@ -142,7 +147,7 @@ impl Publisher {
 
     // ---- answering ---------------------------------------------------------
 
-    /// Ends the roll calls that a stream's progress has completed.
+    /// Ends the roll calls about a stream that are complete now that the stream has advanced.
     pub(crate) fn answer_calls(&mut self, env: &mut Env<'_>, now: Time, stream: &StreamId) {
         if self.roll_calls.is_empty() {
             return;
@@ -186,7 +191,8 @@ impl Publisher {
         }
     }
 
-    /// Ends a call once this node and all downstream members that keep up have reached its last message.
+    /// Ends a roll call once this node and its downstream members have the call's last message. Members that
+    /// do not keep up are ignored.
     fn end_if_done(&mut self, env: &mut Env<'_>, now: Time, nonce: u64) {
         let Some(call) = self.roll_calls.get(nonce) else { return };
         let patient = call.count && now.since(call.since) < GRACE;
@@ -229,7 +235,7 @@ impl Publisher {
         (position, call.downstream_members(|link| !waits(link)).saturating_add(u32::from(has_all)))
     }
 
-    // ---- time --------------------------------------------------------------
+    // ---- timers ------------------------------------------------------------
 
     /// Runs the periodic work of all open roll calls and delivery queries.
     pub(crate) fn poll_roll_calls(&mut self, env: &mut Env<'_>, now: Time) {
@@ -243,8 +249,8 @@ impl Publisher {
         }
     }
 
-    /// Marks a neighbor as too slow if it lacks messages that this node had 10 s ago and has received less
-    /// than `min_rate` since. Publishers then stop waiting for it.
+    /// Marks neighbors as slow, so that publishers stop waiting for them. A neighbor is slow if it still
+    /// lacks messages that this node had 10 s ago, and has been receiving at less than `min_rate` since then.
     fn detect_slow_neighbors(&mut self, env: &mut Env<'_>, now: Time) {
         let mut calls = std::mem::take(&mut self.roll_calls);
         let within = |span: Duration| env.cx.config.min_rate as u128 * span.as_millis() / 1000;
