@@ -1,12 +1,12 @@
-//! Best-effort messages: hop-limited and volatile ones, outside the reliable sequence.
+//! Best-effort messages: hop-limited and volatile ones, which are not part of a reliable stream.
 //!
-//! Owns the caches of recently seen messages and of the latest volatile value per key. Both kinds are
-//! flooded over all links with duplicate suppression, limited by hop count (as in WCF Peer Channel) or by
-//! lifetime. They are never stored or repaired.
+//! Both kinds are flooded over all links with duplicate suppression, and are never stored or repaired. A hop
+//! count (as in WCF Peer Channel) or a lifetime limits how far they travel. This module owns the caches of
+//! recently seen messages and of the latest volatile value per key.
 //!
 //! # Invariants
 //! - A message is delivered at most once while it is in the cache, and both caches are bounded.
-//! - Of one key, a volatile value never follows a later one.
+//! - A volatile value is never delivered after a newer value of the same key.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -74,9 +74,9 @@ pub(crate) struct SeenMessages {
 enum Novelty {
     /// Never seen.
     New,
-    /// Already seen, but this copy has more hops left.
+    /// The message was seen before, but this copy has more hops left.
     Further,
-    /// A duplicate with no more hops left than before.
+    /// The message was seen before, with at least as many hops left as this copy.
     Old,
 }
 
@@ -316,7 +316,8 @@ impl BestEffort {
         cx.report_violation(from, "a message with a bad signature");
     }
 
-    /// Evaluates the filter once, delivers the message if allowed, and returns whether to forward it.
+    /// Evaluates the propagation filter once, and delivers the message if the filter allows that. Returns
+    /// whether to forward the message.
     fn filter_and_deliver(
         &mut self,
         env: &mut Env<'_>,

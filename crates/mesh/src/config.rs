@@ -20,9 +20,10 @@ pub struct Config {
     /// Number of neighbors above which the least useful link is dropped and new peers are refused. Default
     /// 12.
     pub neighbors_high: usize,
-    /// Replaces `neighbors_high` for a node that has been dialed since it joined, in meshes of ten or more
-    /// members. Default 32: nodes that cannot be dialed depend on those that can (protocol.md section 3.4).
-    /// Links above the target are closed as soon as neither end needs them.
+    /// The neighbor limit of a node that accepts inbound connections. It replaces `neighbors_high` once the
+    /// node has been dialed, in meshes of ten or more members. Default 32: nodes that cannot be dialed depend
+    /// on those that can (protocol.md section 3.4). Links above the target are closed as soon as neither end
+    /// needs them.
     pub dialable_high: usize,
     /// Maximum number of members that form a full mesh, with a link between every pair. Default 9: most
     /// meshes are small, and one hop is the best route. The effective value is at most `neighbors_high + 1`.
@@ -42,7 +43,8 @@ pub struct Config {
     pub echo: bool,
     /// Whether this node exchanges referrals with other members and dials the referred nodes. Default on. If
     /// off, it links only to nodes that its resolvers return and to nodes that dial it, so the resolvers
-    /// determine the topology and must repair it. A resolver that shapes the mesh also turns referrals off.
+    /// determine the topology and must repair it. A resolver that controls the topology also turns referrals
+    /// off.
     pub referrals: bool,
     /// Bytes of messages retained to serve other members, shared fairly among the origins. Default 64 MiB.
     pub retention_bytes: usize,
@@ -66,23 +68,23 @@ pub struct Config {
     /// count. Default 0, which means half of `streams_max`, at most 16 384. The value is capped at
     /// `streams_max`.
     ///
-    /// Neighbors that run release 0.1.0 track fewer channels. While they are the only ones that can commit
-    /// this node's messages, the node opens at most this many channels in total, or 256 with the default.
+    /// Neighbors that run release 0.1.0 track fewer channels. If only such neighbors can commit this node's
+    /// messages, idle channels count against this limit too, and the default is 256.
     pub channels_per_origin_max: usize,
     /// Maximum number of member records that a node stores. Default 10 000 (protocol.md section 5). In a
     /// larger mesh, the node stores a uniform sample of about this size and estimates the total. All members
     /// should agree, because a node forwards only the records that it stores.
     pub members_max: usize,
-    /// Capacity of the passive view: potential neighbors learned from other members. Default 64: if 90 % of
-    /// the nodes fail at once, one node in a thousand knows no live peer (0.9^64).
+    /// Capacity of the passive view: potential neighbors learned from other members. Default 64. With that
+    /// many, only one node in a thousand (0.9^64) knows no live peer after 90 % of the nodes fail at once.
     pub passive_max: usize,
     /// Maximum number of stored candidates from resolvers. Default 256 (a guess).
     pub candidates_max: usize,
     /// Timeout for the Connect and Welcome handshake after admission. Default 10 s (protocol.md section 3.1;
     /// Peer Channel: 60 s).
     pub connect_timeout: Duration,
-    /// Time without progress after which a neighbor no longer applies backpressure to `publish`. It then has
-    /// to pull messages and may see gaps. Default 10 s (protocol.md section 4, flow control).
+    /// Time for which a neighbor may make no progress before `publish` stops waiting for it. The neighbor
+    /// then has to pull messages and may see gaps. Default 10 s (protocol.md section 4, flow control).
     pub slow_after: Duration,
     /// Minimum rate, in bytes per second, at which a member must accept messages. Publishers do not wait for
     /// a slower member, which may then see gaps. This node checks the rate of its own neighbors. Default 64
@@ -94,8 +96,8 @@ pub struct Config {
     /// Interval between liveness checks of a random member that is not linked to this node, with 25 % jitter.
     /// Default 5 min: a dial costs about 6 KB, or 20 B/s (a guess).
     pub audit_interval: Duration,
-    /// Time after which a missing range that no peer could serve is reported as a gap. Default 30 s (a
-    /// guess).
+    /// Time for which the node tries to fetch missing messages before it reports them as a gap. Default 30 s
+    /// (a guess).
     pub repair_limit: Duration,
     /// Maximum time that `leave` waits for messages to be committed. Default 1 s, which keeps the whole of
     /// leaving within 2 s.
@@ -211,15 +213,16 @@ pub const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Minimum configurable interval or timeout, so that periodic work cannot saturate a node.
 const TIME_MIN: Duration = Duration::from_millis(100);
 
-/// Default limit on one origin's active channels, unless `streams_max` is low (a guess).
+/// Default limit on the channels in which one origin has messages in flight (a guess). Half of `streams_max`
+/// applies instead if that is lower.
 const ACTIVE_CHANNELS_DEFAULT: usize = 16_384;
 
 /// Upper limit of the retention and hold-back buffers: 16 GiB, or 1 GiB on a 32-bit target, where both must
 /// fit the address space.
 const BUFFER_BYTES_MAX: usize = 1 << if usize::BITS >= 64 { 34 } else { 30 };
 
-/// Default number of streams per origin that a member running release 0.1.0 tracks. Such a member lacks the
-/// custody feature.
+/// Default number of streams per origin that release 0.1.0 tracks. Members that run this release can be
+/// recognized because they lack the custody feature.
 pub(crate) const LEGACY_CHANNELS_MAX: usize = 256;
 
 /// Maximum configurable number of neighbors. Further connections cost more than they are worth (29 to 36 KB

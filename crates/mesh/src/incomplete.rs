@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The reason why a subscription may have missed messages that no gap reports.
+/// The reason why a subscription may have missed messages without receiving a gap report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum IncompleteReason {
@@ -14,8 +14,8 @@ pub enum IncompleteReason {
     LongAbsence,
     /// A history request was not answered.
     HistoryUnanswered,
-    /// The history has more streams or keys than a member retains or lists, or an archive has lost records to
-    /// corruption.
+    /// The history is truncated. Either it has more streams or keys than a member retains or lists, or an
+    /// archive has lost records to corruption.
     HistoryTruncated,
     /// The channel name is invalid, so nothing can be received.
     InvalidChannel,

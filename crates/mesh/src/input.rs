@@ -179,8 +179,8 @@ pub enum Input {
         /// Whether the signature is valid.
         valid: bool,
     },
-    /// A member record has a valid signature, but its certificate does not admit the node to the mesh. The
-    /// peer that forwarded the record is not at fault.
+    /// Verification found that a member record has a valid signature, but that its certificate does not admit
+    /// the node to the mesh. The peer that forwarded the record is not at fault.
     Unwelcome {
         /// The verification job.
         job: JobId,
@@ -190,7 +190,7 @@ pub enum Input {
         /// The member.
         node: NodeId,
     },
-    /// The mesh's password was changed, and a linked node did not prove the new one.
+    /// The mesh's password was changed, and a linked node did not prove that it knows the new one.
     PasswordOutdated {
         /// The node.
         node: NodeId,

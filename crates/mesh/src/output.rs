@@ -144,7 +144,7 @@ pub enum DeliveryLane {
     Reliable,
     /// Hop-limited.
     Local {
-        /// The number of further hops that the message was allowed.
+        /// The number of hops that the message had left when it was delivered.
         hops_left: u32,
     },
     /// Best effort, only the latest value of a key.
@@ -156,8 +156,8 @@ pub enum DeliveryLane {
 pub struct Delivery {
     /// Origin, epoch and channel.
     pub stream: StreamId,
-    /// The sequence number in the stream, counted separately for each lane. It is zero for a message of this
-    /// node that the propagation filter kept from being sent.
+    /// The sequence number in the stream, counted separately for each lane. It is zero if this node published
+    /// the message and the propagation filter prevented sending it.
     pub sequence: Sequence,
     /// The delivery mode.
     pub lane: DeliveryLane,
@@ -198,9 +198,9 @@ pub enum PastItem {
         last: Sequence,
         /// The reason why the messages are missing.
         reason: GapReason,
-        /// Whether this node knows of the messages only because a neighbor listed them. Such a gap is
-        /// reported to the application but not to its [`Reader`](crate::Reader). Otherwise a false listing
-        /// would move the cursor past future messages.
+        /// Whether a neighbor's listing is the only evidence that the messages exist. Such a gap is reported
+        /// to the application but not to its [`Reader`](crate::Reader). Otherwise a false listing would move
+        /// the cursor past future messages.
         hearsay: bool,
     },
 }
@@ -212,13 +212,13 @@ pub enum GapReason {
     Gone,
     /// The propagation filters of all neighbors prevent serving the messages.
     Filtered,
-    /// No peer served the messages within the repair limit.
+    /// No peer served the messages in time (`Config::repair_limit`).
     TimedOut,
     /// The message exceeds `Config::hold_back_bytes`: this node is configured for smaller messages than the
     /// origin.
     TooLarge,
-    /// The history, or the set of latest values, is larger than a subscription may start with. Its oldest
-    /// messages were omitted.
+    /// The history, or the set of latest values, exceeds the subscription's size limit. The oldest messages
+    /// were omitted.
     TooMuch,
 }
 
@@ -280,7 +280,7 @@ pub enum DirectError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Too many direct messages wait for an acknowledgement.
+    /// Too many direct messages are waiting for an acknowledgement.
     #[error("{0} direct messages are unacknowledged, which is the limit: try again later")]
     TooMany(usize),
     /// The node is leaving the mesh.
@@ -313,10 +313,10 @@ pub enum Event {
     /// A member joined with a new epoch, or returned after being declared failed. A return is reported at
     /// least 10 s after the failure, because the record that shows the member alive may predate a crash.
     ///
-    /// In a mesh larger than `members_max`, only members in this node's sample are reported. No event is
-    /// emitted when a member enters or exits the sample because the mesh shrank or grew; `Node::members`
-    /// lists the current sample. For five minutes after the sample grows, joins in the added part are not
-    /// reported either.
+    /// In a mesh larger than `members_max`, this node stores only a sample of the members, and reports only
+    /// those. No event is emitted when a member enters or exits the sample because the mesh shrank or grew;
+    /// `Node::members` lists the current sample. For five minutes after the sample grows, joins in the added
+    /// part are not reported either.
     MemberUp {
         /// The node.
         node: NodeId,
@@ -341,8 +341,10 @@ pub enum Event {
         /// Whether the table holds every member. If not, `members` is an estimate.
         complete: bool,
     },
-    /// A member left or failed. This is not emitted when a member only drops out of this node's sample. It
-    /// may come without an earlier `MemberUp`, if the member entered the sample without an event.
+    /// A member left or failed.
+    ///
+    /// In a mesh larger than `members_max`, this node stores only a sample of the members, and members can
+    /// enter or exit the sample without an event. So this event may come without an earlier `MemberUp`.
     MemberDown {
         /// The node.
         node: NodeId,
@@ -394,9 +396,9 @@ pub enum Event {
         token: u64,
         /// The number of members that have the message, excluding this node.
         members: usize,
-        /// The number of members that should have the message, excluding this node. These are the members
-        /// that were present at the time of the query and still are. An estimate if the member table is a
-        /// sample.
+        /// The number of members that should have the message, excluding this node. It counts the members
+        /// that were present at the time of the query and are still present. It is an estimate if this node
+        /// stores only a sample of the members.
         of: usize,
     },
     /// This node has left, and no custodian acknowledged this range of its messages. They are lost unless a
@@ -441,14 +443,14 @@ pub enum Event {
     /// This node has left without finding another custodian for these messages. A member that lacks
     /// them may never get them.
     HandoffFailed(StreamRange),
-    /// Messages may be missing that no [`Gap`](Self::Gap) reports.
+    /// Messages may be missing, although no [`Gap`](Self::Gap) reports them.
     Incomplete {
         /// The affected channel, or `None` if any channel may be affected.
         channel: Option<ChannelName>,
         /// The reason why messages may be missing.
         reason: IncompleteReason,
     },
-    /// The following [`Output::History`] may lack messages that its gaps do not report.
+    /// The [`Output::History`] that follows this event may lack messages without reporting them as gaps.
     HistoryIncomplete {
         /// The token that `Node::history` returned.
         token: u64,

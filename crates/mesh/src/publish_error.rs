@@ -59,7 +59,7 @@ pub enum PublishError {
     /// The number of channels with unacknowledged messages has reached `channels_per_origin_max`. While there
     /// is a neighbor, a reliable message gets [`Busy`](Self::Busy) instead.
     ///
-    /// This error also occurs if all neighbors that can commit messages run release 0.1.0, and they cannot
+    /// This error also occurs if only neighbors that run release 0.1.0 can commit messages, and those cannot
     /// track another channel. In that case no `Event::PublishReady` follows.
     #[error(
         "{0} channels are in use by this node, which is the limit: wait for acknowledgements, upgrade neighbors of release 0.1.0, or raise channels_per_origin_max at all members"
@@ -68,7 +68,7 @@ pub enum PublishError {
     /// The node is leaving the mesh.
     #[error("the node is leaving the mesh")]
     Leaving,
-    /// Since it joined, this node has used as many channels as members track per origin. It cannot publish in
+    /// This node has reached the limit on channels that one origin may use in one epoch. It cannot publish in
     /// a new channel, but the existing ones still work.
     #[error(
         "{0} channels were used in this join, which is the limit: reuse channels, join again, or raise streams_max at all members"

@@ -20,19 +20,19 @@ pub struct Stats {
     pub published: u64,
     /// Payload bytes of messages received for the first time.
     pub payload_bytes_in: u64,
-    /// Probes that this node sent to build or renew a broadcast tree rooted at itself.
+    /// Probe rounds that this node started to build or renew a broadcast tree of which it is the root.
     pub tree_rounds: u64,
     /// Grafts: times this node chose a new parent in a broadcast tree.
     pub grafts: u64,
     /// Links pruned from a broadcast tree because they delivered duplicates.
     pub cuts: u64,
-    /// Roll calls that this node started, to learn which of its messages all members have.
+    /// Roll calls that this node started. A roll call asks all members to acknowledge this node's messages.
     pub roll_calls: u64,
     /// Times a neighbor fell behind on forwarded messages and was excluded from flow control.
     pub left_behind: u64,
-    /// Messages that arrived by pull.
+    /// Missing messages that this node fetched from neighbors.
     pub repairs: u64,
-    /// Messages served by pull.
+    /// Messages that this node sent to neighbors on their request.
     pub served: u64,
     /// Messages reported as gaps.
     pub gaps: u64,
@@ -52,7 +52,7 @@ pub struct Stats {
     pub queue_full: u64,
     /// Outbound neighbor links that were established.
     pub links_made: u64,
-    /// Dials made after this node had been without neighbors for a while.
+    /// Dials that this node made while it had no neighbor, not counting the first 5 s after joining.
     pub isolated_retries: u64,
     /// Inbound links refused because the neighbor limit was reached.
     pub refused_full: u64,
@@ -79,17 +79,18 @@ pub struct Stats {
     pub shuffles_received: u64,
     /// Members this node reported as failed.
     pub members_failed: u64,
-    /// Times another member reported a link to a member that this node suspected of having failed.
+    /// Times this node suspected a member of having failed, and another member replied that it still had a
+    /// link to the suspect.
     pub suspects_vouched: u64,
     /// Suspicions cleared because the suspect proved to be alive.
     pub suspects_refuted: u64,
-    /// Reports of its own failure that this node refuted.
+    /// Times this node refuted a report that it had failed.
     pub refutations: u64,
     /// Comparisons of member tables that found a difference.
     pub members_merged: u64,
-    /// Times this node asked a member to refute a neighbor's report that it had failed.
+    /// Times a neighbor reported a member as failed, and this node asked that member to refute the report.
     pub members_doubted: u64,
-    /// Neighbor-only frames that arrived on direct links and were ignored.
+    /// Frames that were ignored because they arrived on a direct link but are meant for neighbor links.
     pub direct_ignored: u64,
     /// Times this node lengthened its failure detection timeouts after a late timer or an unanswered ping.
     pub health_raised: u64,
@@ -109,7 +110,7 @@ pub struct Stats {
     pub audits_failed: u64,
     /// Batches of reliable messages that this node published. Each costs every receiver one signature check.
     pub batches_sent: u64,
-    /// Published batches that this node sent to only one neighbor, which forwarded them to the others. This
-    /// happens when this node's uplink is the bottleneck.
+    /// Batches that this node published by sending them to only one neighbor, which forwarded them to the
+    /// other neighbors. The node does this when its uplink is the bottleneck.
     pub batches_striped: u64,
 }

@@ -8,18 +8,20 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// Timer delay that counts against local health. The usual delays of a busy machine are far shorter.
+/// Timer delay that raises the local health score, and so lengthens failure detection timeouts. The usual
+/// delays of a busy machine are far shorter.
 pub(crate) const LATE: Duration = Duration::from_millis(500);
 
-/// Timer delay from which the node assumes that its process was stopped and that neighbors may have dropped
-/// it. A driver reports pauses of at least this length ([`Input::Resumed`](crate::Input::Resumed),
-/// docs/protocol.md section 3.10).
+/// Minimum length of a pause that counts as a stopped process. If a timer fires this late, the node assumes
+/// that its neighbors may have dropped it. A driver reports pauses of at least this length
+/// ([`Input::Resumed`](crate::Input::Resumed), docs/protocol.md section 3.10).
 pub const STOPPED: Duration = Duration::from_secs(2);
 
-/// Maximum score, at which timeouts are 8 times as long (Lifeguard's value).
+/// Maximum local health score. At this score, timeouts are 8 times as long (Lifeguard's value).
 const SCORE_MAX: u32 = 7;
 
-/// Time without incidents that lowers the score by one point (a guess).
+/// Time without a late timer or an unanswered ping after which the local health score drops by one point (a
+/// guess).
 const SCORE_DECAY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -32,7 +34,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// Records that a timer fired `by` late. Returns whether the score rose.
+    /// Records a timer that fired late, with a delay of `by`. Returns whether the health score rose.
     pub(crate) fn late(&mut self, now: Time, by: Duration) -> bool {
         let points = 1 + u32::try_from(by.as_secs()).unwrap_or(SCORE_MAX).min(SCORE_MAX);
         // Both the node's timers and the driver report the same pause: count it once.

@@ -5,7 +5,7 @@
 pub(crate) enum Depth {
     /// Checks that take at most one pass over the links.
     Quick,
-    /// Also checks that scan a whole table.
+    /// Runs the quick checks, and also those that scan a whole table.
     Full,
 }
 

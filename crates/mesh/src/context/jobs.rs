@@ -10,8 +10,8 @@ use peerchannel_wire::{
 use super::stream_list::MessageId;
 use crate::input::{JobId, LinkId};
 
-/// Maximum number of verifications in flight. Further messages are dropped and repaired later, so a neighbor
-/// cannot queue more than about 0.2 s of work.
+/// Maximum number of pending signature verifications. A neighbor therefore cannot queue more than about 0.2 s
+/// of work. Further messages are dropped, and fetched again later.
 const VERIFY_JOBS_MAX: usize = 4096;
 
 /// A pending job, with the data needed to handle its result.
@@ -44,7 +44,7 @@ impl Job {
         )
     }
 
-    /// Returns the origin whose fair share this job counts against.
+    /// Returns the origin whose share of the verification capacity this job uses, if any.
     fn origin(&self) -> Option<NodeId> {
         match self {
             Self::VerifyBatch(flood) => Some(flood.stream.origin),

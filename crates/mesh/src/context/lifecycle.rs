@@ -11,10 +11,10 @@ pub(crate) enum Leaving {
     Done,
 }
 
-/// How long a leaving node tries to hand over the messages that it is responsible for.
+/// The condition under which a leaving node stops trying to hand over its messages to a custodian.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Handoff {
-    /// Until the timeout, or until no known member remains in the mesh.
+    /// The node stops at the timeout, or earlier if no known member remains in the mesh.
     WhileOthersStay,
     UntilTimeout,
 }
@@ -22,8 +22,8 @@ pub(crate) enum Handoff {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suspension {
     Active,
-    /// The node is about to suspend. The member record that announces this is still being signed, or there is
-    /// no neighbor to send it to.
+    /// The node is about to suspend, but has not announced that yet. Either its new member record is still
+    /// being signed, or it has no neighbor to send the record to.
     Pausing,
     Suspended,
 }

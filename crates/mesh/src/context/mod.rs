@@ -65,7 +65,8 @@ pub(crate) struct Context {
     pub(crate) leaving: Leaving,
     pub(crate) suspension: Suspension,
     pub(crate) health: Health,
-    /// No member is suspected before this time, because this node was paused or its network changed.
+    /// The time until which this node suspects no member of having failed. It is set after this node was
+    /// paused or its network changed.
     pub(crate) suspicion_paused_until: Time,
     /// Whether this node treats link failures before `suspicion_paused_until` as its own fault, not the
     /// peer's.
@@ -144,7 +145,7 @@ impl Context {
         self.me.wall_ms.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Converts a time of this node's wall clock to a `Moment`.
+    /// Converts a wall-clock timestamp of this node, in milliseconds, to a `Moment` on its monotonic clock.
     pub(crate) fn moment_of(&self, now: Time, wall_ms: u64) -> Moment {
         Moment::at(now).minus(Duration::from_millis(self.wall_ms(now).saturating_sub(wall_ms)))
     }
@@ -164,7 +165,7 @@ impl Context {
         matches!(self.leaving, Leaving::Closing | Leaving::Done)
     }
 
-    /// Implements `Node::is_suspended`.
+    /// Returns whether the node is suspended. Implements `Node::is_suspended`.
     pub(crate) fn is_suspended(&self) -> bool {
         self.suspension != Suspension::Active
     }

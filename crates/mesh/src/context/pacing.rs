@@ -1,8 +1,8 @@
 //! Paces the control frames whose volume grows with the number of streams.
 //!
-//! A control lane queues 256 KiB, and a link whose lane overflows is ended. Acknowledgements, digests and
-//! pulls for thousands of streams exceed that, so they wait here while the lane is busy. They keep their
-//! order on each link; other control frames overtake them.
+//! A control lane queues 256 KiB, and a link is closed if that queue overflows. Acknowledgements, digests and
+//! pulls for thousands of streams would overflow it, so this module holds them while the lane is busy. The
+//! held frames keep their order on each link, but other control frames overtake them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,7 +14,8 @@ use crate::input::LinkId;
 use crate::output::Output;
 
 /// Maximum bytes to output on a link before the driver gets a chance to report congestion. The driver reports
-/// it when the control queue is half full. One burst plus one 64 KiB frame fits into the other half.
+/// congestion when the control queue is half full. This many bytes plus one 64 KiB frame fit into the other
+/// half.
 const BURST: usize = 32 * 1024;
 
 /// Maximum bytes queued for one link. Enough for one acknowledgement in each of 16,384 busy channels.
@@ -23,11 +24,12 @@ const LINK_MAX: usize = 4 << 20;
 /// Maximum bytes queued for all links together (a guess).
 const TOTAL_MAX: usize = 16 << 20;
 
-/// Divisor of `LINK_MAX` and `TOTAL_MAX` that gives the limits for `Paced::Repeatable` frames.
+/// Divisor that lowers the queue limits for `Paced::Repeatable` frames. They may fill only a quarter of
+/// `LINK_MAX` and `TOTAL_MAX`.
 const REPEATABLE_SHARE: usize = 4;
 
-/// Size in bytes of one per-stream entry in a frame, excluding the channel name. Used for both the wire and
-/// memory.
+/// Assumed size in bytes of one per-stream entry in a frame, excluding the channel name. The same figure
+/// serves as the size on the wire and in memory.
 const ENTRY_BYTES: usize = 72;
 
 /// The pacing class of a frame, with its size in bytes.
@@ -38,9 +40,9 @@ pub(crate) enum Paced {
     /// A frame that is never dropped. If the pacing queue is full, the frame goes straight to the driver,
     /// which may then close the link.
     Essential(usize),
-    /// One frame of a sequence that lists all streams. It stays queued as long as necessary and counts
-    /// against no limit. The sender bounds the memory: each link has at most one baseline and one list of
-    /// acknowledgements queued.
+    /// One frame of a multi-frame list of all streams. It stays queued as long as necessary and counts
+    /// against no queue limit. Memory is still bounded, because the sender queues at most one baseline and
+    /// one list of acknowledgements per link.
     Listing(usize),
 }
 
@@ -139,7 +141,7 @@ impl Pacing {
             .for_each(|Waiting { frame, .. }| outputs.push(Output::Control { link, frame }));
     }
 
-    /// Outputs one burst on each link that is not congested.
+    /// Outputs about `BURST` bytes of queued frames on each link that is not congested.
     pub(crate) fn flush(&mut self, outputs: &mut Outputs) {
         for (&link, queue) in self.queues.iter_mut().filter(|(link, _)| !self.congested.contains(link)) {
             let output_bytes = output_bytes_on(&mut self.output_bytes, link);

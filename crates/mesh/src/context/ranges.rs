@@ -5,7 +5,8 @@ use peerchannel_wire::Sequence;
 /// An inclusive range of sequence numbers: first and last.
 pub(crate) type Span = (Sequence, Sequence);
 
-/// Returns `spans` minus `holes`. Both must be ascending and contain no empty range.
+/// Returns the parts of `spans` that are not in `holes`. Both lists must be ascending and contain no empty
+/// range.
 pub(crate) fn without(spans: &[Span], holes: &[Span]) -> Vec<Span> {
     let mut left = Vec::new();
     let mut holes = holes.iter().peekable();

@@ -27,7 +27,8 @@ fn head(id: &StreamId) -> u64 {
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Returns an id that sorts before all of an origin's streams with a positive epoch, for range queries.
+/// Returns a stream id to use as the start of a range query. It sorts before every stream of `origin` whose
+/// epoch is above zero.
 pub(crate) fn lower_bound(origin: NodeId) -> Option<StreamId> {
     Some(StreamId { origin, epoch: Epoch::new(0)?, channel: ChannelName::new("0").ok()? })
 }

@@ -1,7 +1,8 @@
-//! A stream's timeline: upper bounds on when its messages were published, on this node's clock.
+//! Stream timelines, which record the latest time at which each message of a stream can have been published.
 //!
-//! A joining node skips a message only if a timeline proves that it was published before the join. Nodes send
-//! timelines as ages, so their clocks need not agree. Every approximation (transit time, rounding, dropped
+//! A timeline is a list of *checkpoints*, each a sequence number and a time on this node's clock. A joining
+//! node skips a message only if a timeline proves that it was published before the join. Nodes exchange
+//! checkpoints as ages, so their clocks need not agree. Every approximation (transit time, rounding, dropped
 //! checkpoints, clock drift) makes a message look younger. That can cause an extra delivery, but never a
 //! loss. See docs/protocol.md section 4.16.
 
@@ -12,15 +13,16 @@ use peerchannel_wire::{Checkpoint, Sequence};
 
 use crate::time::Time;
 
-/// Maximum clock drift as a divisor: elapsed time may be off by `1 / DRIFT`. That is twice NTP's slew limit
-/// of 500 ppm.
+/// Divisor for the assumed clock drift: another node's clock may be off by one part in `DRIFT`. That is twice
+/// NTP's slew limit of 500 ppm.
 const DRIFT: u32 = 1000;
 
-/// Checkpoints that are closer together than this are merged, so that `thin` need not run for every batch.
+/// Time resolution of a timeline. Checkpoints within this interval are merged, so that `thin` need not run
+/// for every batch.
 const RESOLUTION: Duration = Duration::from_millis(5);
 
-/// Duration of a fast join (a guess). `thin` adds it to every age, because few joins are faster and so more
-/// precision for recent checkpoints would be wasted.
+/// Duration of a fast join (a guess). Few joins are faster, so recent checkpoints need no finer precision.
+/// `thin` therefore adds this time to each checkpoint's age when it chooses one to remove.
 const JOIN_TIME: Duration = Duration::from_millis(100);
 
 /// A point on this node's clock in microseconds. Unlike [`Time`], it can precede the clock's start.
@@ -48,7 +50,8 @@ fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// The checkpoints of one stream: dense for recent messages, sparse for old ones.
+/// Upper bounds on the publish times of one stream's messages. They are stored as checkpoints (a time and a
+/// sequence number), which are dense for recent messages and sparse for old ones.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
     // Invariant: at most `CHECKPOINTS_MAX`; moments ascend, sequences ascend strictly.
@@ -71,7 +74,8 @@ impl Timeline {
         }
     }
 
-    /// Removes the checkpoint that matters least: the one that leaves the smallest gap relative to its age.
+    /// Removes the checkpoint whose loss costs the least precision. The cost is the time between its two
+    /// adjacent checkpoints, divided by the age of the later one.
     fn thin(&mut self) {
         let Some(&(newest, _)) = self.checkpoints.last() else { return };
         let cost = |index: &usize| {
@@ -92,12 +96,13 @@ impl Timeline {
         }
     }
 
-    /// Moves all checkpoints back by `time`, which passed while this node's clock was stopped.
+    /// Makes all checkpoints older by `time`. This accounts for a period in which this node's clock was
+    /// stopped.
     pub(crate) fn age_by(&mut self, time: Duration) {
         self.checkpoints.iter_mut().for_each(|(at, _)| *at = at.minus(time));
     }
 
-    /// Adds a neighbor's checkpoints.
+    /// Merges the checkpoints that a neighbor sent into this timeline.
     pub(crate) fn merge(&mut self, now: Time, checkpoints: &[Checkpoint]) {
         for Checkpoint { through, age } in checkpoints {
             self.record(Moment::at(now).minus(*age - *age / DRIFT), *through);
@@ -133,7 +138,7 @@ mod tests {
         Time::ZERO + Duration::from_millis(ms)
     }
 
-    /// Builds a timeline in which message `n` is published at `n` ms.
+    /// Builds a timeline in which message `n` is published at `n` ms, for each `n` in `times`.
     fn timeline(times: impl Iterator<Item = u64>) -> Timeline {
         let mut timeline = Timeline::default();
         times.for_each(|ms| timeline.record(Moment::at(time(ms)), Sequence::new(ms).unwrap()));

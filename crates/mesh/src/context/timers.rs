@@ -26,7 +26,7 @@ pub(crate) enum Timer {
     Rotate,
     /// Queries the resolvers again.
     Resolve,
-    /// Removes the entries of members that departed, and of streams that ended, long ago.
+    /// Expires the state of long-departed members and long-ended streams.
     Expiry,
     /// Detects neighbors that no longer keep up with local messages.
     SlowNeighbors,
@@ -50,23 +50,24 @@ pub(crate) enum Timer {
     Suspect(NodeId),
     /// Expires a probe, identified by its nonce and target.
     Probe(u64, NodeId),
-    /// Reports to the application that a failed member has returned, once the damping period is over.
+    /// Reports to the application that a failed member has returned. The report is delayed to suppress
+    /// flapping.
     FlapDamping(NodeId),
     /// Times out the current step of rejoining the mesh with a higher epoch.
     Rejoin,
     /// Times out a direct message.
     Direct(u64),
-    /// Signs a change to this node's own record.
+    /// Signs a change to this node's own member record.
     OwnRecord,
     /// Sends a neighbor its queued member records.
     GossipFlush(LinkId),
-    /// Forwards the changes of member records that a rate limit has delayed.
+    /// Forwards the member record updates that were delayed by a rate limit.
     DelayedGossip,
-    /// Checks the progress of a joining node's wait for the member table.
+    /// Checks whether a joining node has received the member table yet.
     Snapshot,
-    /// Enlarges the sampled fraction of the member table after the mesh has shrunk.
+    /// Enlarges the sample of members that this node stores, after the mesh has shrunk.
     RefineSample,
-    /// Closes links that did not answer a ping after a pause.
+    /// Closes the links whose peers did not answer the ping that this node sent after it was paused.
     ConfirmLinks,
     /// Dials a former member, to detect a partition.
     Reservoir,
@@ -76,7 +77,8 @@ pub(crate) enum Timer {
     Hint,
     /// Continues fetching the history for a subscription.
     History(u64),
-    /// Polls the open roll calls, which collect all members' acknowledgements of an origin's messages.
+    /// Polls the pending roll calls. A roll call collects all members' acknowledgements of an origin's
+    /// messages.
     RollCalls,
     /// Renews the broadcast trees rooted at this node.
     RenewTrees,
@@ -86,13 +88,14 @@ pub(crate) enum Timer {
     Bans,
     /// Sends more of the queued local messages.
     SendQueued,
-    /// Requests an introduction to a member that does not answer a dial.
+    /// Asks other members to arrange a connection (an *introduction*) to a member that does not answer a
+    /// dial.
     Introduce(NodeId),
     /// Re-evaluates whether this node acts as a custodian, or retries the search for one.
     Custody,
     /// Sends a neighbor the next frame of stream timelines (upper bounds on publish times).
     Timelines(LinkId),
-    /// Checks for lagging neighbors, which have not answered a request for acknowledgements (a roll call).
+    /// Checks whether a neighbor lags behind in answering a request for acknowledgements (a roll call).
     Lag,
     /// Sends more of the paced control frames.
     Pacing,
@@ -313,7 +316,8 @@ impl Timers {
         own.chain(links).chain(self.ordered.next()).min().unwrap_or(NEVER)
     }
 
-    /// Returns the first timer, in `Timer` order, that is due at `next`.
+    /// Returns a timer that is due at the earliest deadline. If several are, returns the first in `Timer`
+    /// order.
     fn first(&self) -> Option<Timer> {
         let due = |at: &Time| *at == self.next;
         let own = NODE_TIMERS.iter().zip(&self.own).find(|(_, at)| due(at)).map(|(timer, _)| timer.clone());

@@ -16,8 +16,8 @@ impl TokenBucket {
         self.full_at
     }
 
-    /// Takes one token from a bucket that holds `burst` tokens and refills within `window`. Returns whether
-    /// one was available.
+    /// Takes one token, and returns whether one was available. The bucket holds `burst` tokens and takes
+    /// `window` to refill completely.
     pub(crate) fn take(&mut self, now: Time, burst: usize, window: Duration) -> bool {
         self.take_several(now, 1, burst, window)
     }

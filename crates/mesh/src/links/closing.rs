@@ -22,7 +22,7 @@ pub(crate) struct Closed {
     pub(crate) peer: NodeId,
     pub(crate) epoch: Option<Epoch>,
     pub(crate) loss: NeighborLoss,
-    /// Whether the application still counted the peer as a neighbor.
+    /// Whether the application still saw the peer as a neighbor when the link closed.
     pub(crate) was_present: bool,
     /// Whether the link was carrying broadcasts and broke without a Disconnect.
     pub(crate) broke: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Closed {
 }
 
 impl Links {
-    /// Sets the loss reason to report to the application, unless one is already set.
+    /// Sets the reason that `Event::NeighborDown` will report for this link, unless one is already set.
     pub(crate) fn note_loss(&mut self, id: LinkId, loss: NeighborLoss) {
         if let Some(link) = self.get_mut(id) {
             link.verdict.get_or_insert(loss);
@@ -76,8 +76,9 @@ impl Links {
         link.lanes_finished >= 2 && matches!(link.state, LinkState::Draining(_))
     }
 
-    /// Takes a link out of service. Its state stays in the table until [`discard`](Self::discard). Returns
-    /// `None` if the link is unknown, or if it must remain until its replacement is up.
+    /// Marks a link as closed and returns its final state. The link stays in the link table until
+    /// [`discard`](Self::discard). Returns `None` if the link is unknown, or if it is a duplicate that must
+    /// remain until its replacement is up.
     pub(crate) fn close(
         &mut self,
         cx: &mut Context,
@@ -112,8 +113,8 @@ impl Links {
         cx.timers.cancel_link(id);
     }
 
-    /// Returns the old link to `peer` that was closed as a duplicate, once its replacement is up or has
-    /// failed.
+    /// Returns the link to `peer` that was closed as a duplicate and can now be removed. Returns `None` while
+    /// the link that replaces it is still in its handshake.
     pub(crate) fn replaced_link(&self, peer: NodeId) -> Option<LinkId> {
         let of_peer = || self.iter().filter(|link| link.peer == peer);
         if of_peer().any(|link| link.counts() && !link.is_up()) {
@@ -122,8 +123,8 @@ impl Links {
         of_peer().find(|link| link.replaced).map(|link| link.id)
     }
 
-    /// Returns whether the peer closed this link as a duplicate, while the link that replaces it is not up at
-    /// this end yet. The replacement's Welcome may still be in flight, so the peer remains a neighbor
+    /// Returns whether the peer closed this link as a duplicate, and the other link to that peer is still in
+    /// its handshake. The other link's Welcome may still be in flight, so the peer remains a neighbor
     /// meanwhile.
     fn awaits_replacement(&self, id: LinkId) -> bool {
         let Some(link) = self.get(id) else { return false };

@@ -1,8 +1,9 @@
 //! Link state transitions from the first frame until the link is up.
 //!
-//! Both ends resolve two links to one node the same way (docs/protocol.md section 3). The higher epoch
-//! wins. If both ends dialed at once, the link dialed by the larger id is closed. Otherwise the newer
-//! link wins after the older one has failed to answer a ping.
+//! If two nodes have two links to each other, both apply the same rules to choose one (docs/protocol.md
+//! section 3). The link with the higher epoch wins. If both nodes dialed at once, the link dialed by the node
+//! with the larger id is closed. Otherwise the older link is pinged, and the newer link wins if no pong
+//! arrives.
 
 use std::time::Duration;
 
@@ -34,13 +35,14 @@ pub(crate) enum DuplicateVerdict {
     Stale,
 }
 
-/// If a second link to a peer appears while the first is younger than this, both ends may have dialed at
-/// once. A later dial suggests that the peer has lost the first link, so this node tests that link with a
+/// Maximum time between two links to one peer that still counts as a simultaneous dial by both ends.
+///
+/// A later second link suggests that the peer has lost the first one, so this node tests the first with a
 /// ping. The value is longer than any frame's transit time, and shorter than the transport takes to detect a
 /// dead peer.
 const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(5);
 
-/// Minimum timeout for the ping that tests an older link to the same node.
+/// Minimum time to wait for a pong on an existing link, when its peer has opened a second link.
 const TEST_MIN: Duration = Duration::from_millis(50);
 
 /// Idle timeout of a direct link.
@@ -90,10 +92,11 @@ impl Links {
         cx.timers.set(Timer::Link(opened.link), now + cx.config.connect_timeout);
     }
 
-    /// Returns whether this node has opened a neighbor link to `peer` that is still unanswered.
+    /// Returns whether this node has opened a neighbor link to `peer` and still awaits the Welcome.
     ///
-    /// This node must not open a second link meanwhile. The peer keeps the link that it welcomes last, but
-    /// its two Welcomes can arrive in either order. Each end could then close the link that the other keeps.
+    /// This node must not open a second link meanwhile. The peer would keep the link that it welcomed last,
+    /// but its two Welcomes can arrive in either order. Each end could then close the link that the other
+    /// keeps.
     pub(crate) fn awaits_welcome(&self, peer: NodeId) -> bool {
         self.iter().any(|link| link.peer == peer && link.opened_by_us() && link.counts() && !link.is_up())
     }
@@ -142,8 +145,8 @@ impl Links {
         }
     }
 
-    /// Decides whether to keep the new link `id` or an existing link to the same peer. The link `except` is
-    /// ignored. `known` is the peer's epoch in the member table.
+    /// Decides whether to keep the new link `id` or an existing link to the same peer. The search for an
+    /// existing link skips `except`. `known` is the peer's epoch in the member table.
     pub(crate) fn resolve_duplicate(
         &self,
         cx: &Context,

@@ -53,7 +53,8 @@ pub(crate) enum LinkState {
     Up,
     /// The peer sent Disconnect. Its data lanes may still deliver messages.
     Draining(DisconnectReason),
-    /// This node is sending its last frame, or is delaying it until direct messages are acknowledged.
+    /// This node is sending its last frame (Disconnect or Refuse), or will send it once its direct messages
+    /// are acknowledged.
     Finishing,
 }
 
@@ -75,8 +76,8 @@ pub(crate) struct Link {
     pub(crate) state: LinkState,
     pub(crate) peer: NodeId,
     pub(crate) purpose: LinkPurpose,
-    /// The kind of link that the opener requested. A trial link becomes a near link if its RTT proves low
-    /// enough.
+    /// The kind of link that the dialing node requested. A trial link, which is opened to measure the RTT,
+    /// becomes a near link if the RTT proves low enough.
     pub(crate) kind: LinkKind,
     pub(crate) level: Level,
     /// When the interactive lane's send queue last became more than half full.
@@ -84,11 +85,11 @@ pub(crate) struct Link {
     /// The fill level of the bulk queue.
     pub(crate) bulk: Level,
     pub(super) bulk_high_since: Time,
-    /// Whether this node has notified the neighbor of congestion, during which it only announces messages
-    /// instead of pushing them.
+    /// Whether this node has told the neighbor that the link is congested. During congestion, this node only
+    /// announces messages to the neighbor instead of pushing them.
     pub(super) congestion_reported: bool,
-    /// Whether the link was closed as a duplicate. It stays in the table so that the peer remains a neighbor
-    /// until the replacement is up.
+    /// Whether the link was closed as a duplicate. Such a link stays in the link table, so that the peer
+    /// remains a neighbor until the replacement link is up.
     pub(crate) replaced: bool,
     pub(super) lanes_finished: u8,
     /// The round-trip time: the connection's estimate until the first pong, then the minimum of the recent
@@ -101,12 +102,13 @@ pub(crate) struct Link {
     pub(crate) since: Time,
     pub(crate) address: SocketAddr,
     pub(crate) number: LinkNumber,
-    /// The protocol features that both ends support beyond the first release.
+    /// The optional protocol features that both ends support. The first release has none.
     pub(crate) features: Features,
-    /// The loss reason to report, if it was determined before the link closed.
+    /// The reason that `Event::NeighborDown` will report, if it was determined before the link closed.
     pub(crate) verdict: Option<NeighborLoss>,
     pub(crate) status: NeighborStatus,
-    /// The nonce and send time of the pending ping that tests this link because the peer has a second one.
+    /// The nonce and send time of a pending ping that tests whether this link is still alive. This node sends
+    /// such a ping when a second link to the same peer appears.
     pub(super) ping: Option<(u64, Time)>,
     /// The nonce and send time of an unanswered RTT ping.
     pub(super) measuring: Option<(u64, Time)>,
@@ -120,10 +122,10 @@ pub(crate) struct Link {
     pub(crate) balance: Option<Balance>,
     /// The nonce of a pending liveness ping. The link is closed if the peer does not answer it.
     pub(crate) confirming: Option<u64>,
-    /// For a link that was made to heal a partition, the time until which it is protected from pruning.
+    /// The time until which the link is protected from pruning, if it was opened to heal a partition.
     pub(crate) heals_until: Option<Time>,
-    /// Whether the neighbor opened the link to heal a partition, and this node accepted it only for that
-    /// reason.
+    /// Whether the neighbor opened the link with a claim to heal a partition. This node honors that claim
+    /// only from a peer that it does not list as alive.
     pub(crate) opened_to_heal: bool,
 }
 
@@ -162,7 +164,7 @@ impl Link {
         self.heals_until.is_some_and(|until| now < until)
     }
 
-    /// Returns whether the two ends compare their member tables.
+    /// Returns whether the two ends of this link exchange digests of their member tables.
     pub(crate) fn compares(&self) -> bool {
         self.carries_floods() && self.features.contains(Features::MEMBERSHIP)
     }

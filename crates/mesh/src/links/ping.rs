@@ -1,7 +1,8 @@
-//! Pings and pongs: RTT measurement, link confirmation, and the peer's coordinate and balance.
+//! Pings and pongs. They measure the RTT and confirm that a link is alive. A pong also carries the peer's
+//! network coordinate and its *balance*, the number of links that it can spare.
 //!
-//! A measuring ping shares a packet with a digest: every few seconds on a new link, and every minute or two
-//! from each end of an old one. The link's RTT is the minimum of the recent samples.
+//! An RTT ping shares a packet with a digest. It is sent every few seconds on a new link, and every minute or
+//! two from each end of an old one. The link's RTT is the minimum of the recent samples.
 
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use crate::time::Time;
 /// Timeout for an RTT ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Minimum interval between pings once a link has enough samples, however often digests are sent. At 10 s,
-/// pings would be a seventh of an idle mesh's traffic.
+/// Minimum interval between RTT pings on a link that has enough samples. It applies even if digests, which
+/// the pings accompany, are sent more often. At 10 s, pings would be a seventh of an idle mesh's traffic.
 const STEADY_PING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Links {
@@ -56,7 +57,8 @@ impl Links {
         cx.send_control(id, ControlFrame::Pong(pong));
     }
 
-    /// Records a pong's coordinate, balance and RTT. Returns whether it completed a measurement.
+    /// Records the network coordinate and the number of spare links that a pong reports. If the pong answers
+    /// the pending RTT ping, also records the RTT sample and returns `true`.
     pub(crate) fn on_measured(&mut self, cx: &mut Context, now: Time, id: LinkId, pong: &Pong) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         link.coordinate = pong.coordinate.or(link.coordinate);
@@ -77,7 +79,7 @@ impl Links {
         self.vivaldi.advertised().filter(|_| self.supports(id, Features::NEIGHBORHOOD))
     }
 
-    /// Sends a ping that must be answered for the link to stay.
+    /// Sends a liveness ping. The link is closed later unless the peer answers it.
     pub(crate) fn confirm_link(&mut self, cx: &mut Context, id: LinkId) {
         let nonce = cx.rng.number();
         if let Some(link) = self.get_mut(id) {
@@ -86,7 +88,8 @@ impl Links {
         cx.send_control(id, ControlFrame::Ping(nonce));
     }
 
-    /// Matches a pong to a confirmation or to the test of a duplicate. Returns whether it passed such a test.
+    /// Clears the pending liveness ping or duplicate-link ping that a pong answers. Returns `true` only for a
+    /// duplicate-link ping, which tests an older link after a second link to the same peer has appeared.
     pub(crate) fn note_pong(&mut self, now: Time, id: LinkId, nonce: u64) -> bool {
         let Some(link) = self.get_mut(id) else { return false };
         if link.confirming.take_if(|expected| *expected == nonce).is_some() {

@@ -7,9 +7,11 @@ use peerchannel_wire::PeerStatus;
 use crate::context::Moment;
 use crate::time::Time;
 
-/// Maximum transit time assumed for a status frame (the default connect timeout). Transit makes the sender's
-/// join look more recent, so this margin is subtracted. At worst, the neighbor is then sent timelines that it
-/// does not need.
+/// Maximum transit time assumed for a status frame, equal to the default connect timeout.
+///
+/// This node computes a neighbor's join time from the uptime in that frame. Transit makes the join look more
+/// recent, so this margin is subtracted. At worst, the neighbor is then sent message publish times
+/// (timelines) that it does not need.
 const TRANSIT_MAX: Duration = Duration::from_secs(10);
 
 /// The situation of a new neighbor when its link came up.
@@ -17,9 +19,9 @@ const TRANSIT_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum Arrival {
     /// The neighbor has no baseline yet.
     Joining,
-    /// The neighbor or this node was unreachable before the link came up.
+    /// The neighbor or this node is reconnecting after having been unreachable.
     Returning,
-    /// The neighbor was connected to the same mesh throughout.
+    /// The neighbor was already a member, and had not lost its connection to the mesh.
     #[default]
     Connected,
 }
@@ -41,8 +43,8 @@ impl NeighborStatus {
         Self { arrival, partitioned_since, ..Self::default() }
     }
 
-    /// Applies a status frame. Returns whether the neighbor may have missed messages, in which case this node
-    /// must send it the timelines of its streams.
+    /// Applies a status frame. Returns whether the neighbor may have missed messages. If so, this node must
+    /// send it the publish times (timelines) of its streams.
     pub(crate) fn update(&mut self, now: Time, status: PeerStatus) -> bool {
         (self.transient, self.leaving) = (!status.custodian, status.leaving);
         let first = self.joined.is_none();
@@ -50,8 +52,8 @@ impl NeighborStatus {
         first && (status.was_offline || self.arrival != Arrival::Connected)
     }
 
-    /// Returns whether the neighbor has already expired messages that were published while it was partitioned
-    /// from this node. Returns `true` at most once.
+    /// Returns whether the neighbor has already discarded messages that this node may have missed during a
+    /// partition between the two. Returns `true` at most once.
     pub(super) fn expired_while_partitioned(&mut self, now: Time, status: PeerStatus) -> bool {
         let forgotten = status.forgotten_age.map(|age| Moment::at(now).minus(age));
         self.partitioned_since.take().is_some_and(|since| forgotten >= Some(since))

@@ -18,11 +18,11 @@ use crate::time::Time;
 pub(crate) struct StatusChange {
     /// Whether the neighbor has become a custodian.
     pub(crate) promoted: bool,
-    /// Whether the neighbor may have missed messages, so that this node must send it the timelines of its
-    /// streams.
+    /// Whether the neighbor may have missed messages. If so, this node must send it the publish times
+    /// (timelines) of its streams.
     pub(crate) missed: bool,
-    /// The age of the messages that the neighbor has expired. Set only if they were published while the two
-    /// nodes were partitioned.
+    /// The age of the messages that the neighbor has already discarded. It is set only if they were published
+    /// while the neighbor was partitioned from this node.
     pub(crate) forgotten: Option<Duration>,
 }
 
@@ -83,7 +83,7 @@ impl Links {
         level == Level::Low && link.carries_floods()
     }
 
-    /// Turns a trial link into an ordinary near link.
+    /// Turns a trial link, which was opened to measure the RTT, into an ordinary near link.
     pub(crate) fn end_trial(&mut self, id: LinkId) {
         if let Some(link) = self.get_mut(id).filter(|link| link.kind == LinkKind::Trial) {
             link.kind = LinkKind::Near;
@@ -99,7 +99,7 @@ impl Links {
         }
     }
 
-    /// Ends the protection from pruning of partition-healing links whose time is up.
+    /// Clears the expired pruning protection of links that were opened to heal a partition.
     pub(crate) fn end_healing(&mut self, now: Time) {
         for link in self.iter_mut().filter(|link| link.is_up() && !link.is_healing(now)) {
             link.heals_until = None;
@@ -128,8 +128,9 @@ impl Links {
         }
     }
 
-    /// Filters a node's reported addresses so that this node does not dial its own machine. Removes this
-    /// node's addresses, and loopback addresses unless this node or one of its links uses loopback.
+    /// Returns a node's reported addresses, without those that would reach this node's own machine. This
+    /// node's own addresses are removed. Loopback addresses are removed too, unless this node or one of its
+    /// links uses loopback.
     pub(crate) fn dialable_addresses<'a>(
         &self,
         cx: &Context,

@@ -14,21 +14,21 @@ use peerchannel_wire::limits::COORDINATE_MAX_US;
 
 use crate::context::Rng;
 
-/// Maximum gain with which one sample moves the coordinate. Vivaldi (section 3.4) uses 0.25 for raw samples.
-/// Ours are minima of several, which allows a higher gain (simulated: half the pings until predictions are
-/// useful).
+/// Maximum gain with which one RTT sample moves the coordinate. Vivaldi (section 3.4) uses 0.25 for raw
+/// samples. Each of our samples is the minimum of several, so a higher gain is safe. In simulation, it halves
+/// the number of pings until predictions are useful.
 const GAIN: f64 = 0.5;
 
 /// Maximum gain with which one sample changes the error estimate (Vivaldi section 3.4).
 const ERROR_GAIN: f64 = 0.25;
 
-/// Number of relaxation rounds over all neighbors after each ping, which reuse their last samples. With 3
-/// rounds, predictions find the nearest of 40 candidates after about 24 pings instead of more than 100
-/// (simulated, 8 neighbors, 8 regions).
+/// Number of times that the coordinate is adjusted against all neighbors after each ping. Each round reuses
+/// the neighbors' last RTT samples. With 3 rounds, predictions find the nearest of 40 candidates after about
+/// 24 pings instead of more than 100 (simulated, 8 neighbors, 8 regions).
 const ROUNDS: usize = 3;
 
-/// Scale in µs of the gravity towards the origin, which stops the whole mesh from drifting. The pull is the
-/// square of the distance divided by this value (Serf's rho: 150 ms).
+/// Scale in µs of a force that pulls the coordinate towards (0, 0), so that the coordinates of the whole mesh
+/// do not drift. The force grows with the square of the distance, divided by this value (Serf's rho: 150 ms).
 const GRAVITY_US: f64 = 150_000.0;
 
 /// Minimum height, so that the distance between two nodes is never zero (Serf: 10 µs).
@@ -148,8 +148,8 @@ pub(crate) struct RoundTrips {
     count: u32,
 }
 
-/// Number of RTT samples retained: enough to filter out a few late pongs, and few enough to notice a longer
-/// path within about ten minutes (8 pings, at least a minute apart).
+/// Number of RTT samples retained per link. That is enough to filter out a few late pongs. With pings at
+/// least a minute apart, an increased RTT still shows within about ten minutes.
 const RECENT: usize = 8;
 
 impl RoundTrips {
@@ -184,8 +184,8 @@ mod tests {
 
     const NODES: usize = 64;
 
-    /// Simulates nodes on a 100 x 60 ms map with a last mile, each pinging 8 random neighbors in turn.
-    /// Returns the mean relative error of the predictions for all pairs.
+    /// Simulates nodes on a plane of 100 x 60 ms, each with an extra last-mile delay. Each node pings 8
+    /// random neighbors in turn. Returns the mean relative error of the predicted RTTs over all pairs.
     fn converge(pings: usize) -> f64 {
         let mut rng = Rng::fork([3; 32], 0);
         let real: Vec<(f64, f64, f64)> = (0..NODES)

@@ -13,22 +13,25 @@ use crate::context::{Context, Timer};
 use crate::links::Links;
 use crate::time::Time;
 
-/// Time after joining during which a node that has a neighbor settles for one link fewer than
-/// `neighbors_low`. Other joining nodes dial it meanwhile, so it would otherwise end up with too many links.
-/// It would also dial as if the mesh were small until it learns the mesh size.
+/// Grace period after joining. During it, a node that has a neighbor aims for one link fewer than
+/// `neighbors_low`.
+///
+/// Other joining nodes dial the node meanwhile, so it would otherwise end up with too many links. Until it
+/// learns the mesh size, it would also dial as many nodes as in a small mesh.
 ///
 /// In the simulation `churn-10` with 300 nodes, each departure causes 12 new links with this delay, and 15
 /// without it.
 const JOIN_GRACE: Duration = Duration::from_secs(6);
 
-/// Time for which the node with the larger id waits for the other node to dial. In a small mesh, two unlinked
-/// nodes learn of each other simultaneously, and both want a link. Equal to `HEDGE`, the time after which an
-/// unanswered dial is backed up by another.
+/// Time for which a node in a small mesh delays its dial to a node with a smaller id.
+///
+/// Two unlinked nodes learn of each other simultaneously, and would otherwise both dial. The value equals
+/// `HEDGE`, the time after which a node stops waiting for a dial and tries another candidate.
 pub(super) const DIAL_DEFERRAL: Duration = HEDGE;
 
 impl Overlay {
-    /// Returns the end of the period after joining in which this node settles for fewer links. Returns `None`
-    /// if the node has no link, or if it knows all members of a small mesh.
+    /// Returns when `JOIN_GRACE` ends, until which this node aims for fewer links than usual. Returns `None`
+    /// if the grace period does not apply: the node has no link, or it knows all members of a small mesh.
     pub(super) fn join_grace_until(&self, env: &Env<'_>) -> Option<Time> {
         let knows_few = env.membership.is_synced() && env.membership.is_small(env.cx);
         (self.is_linked(env.links) && !knows_few).then(|| env.cx.started + JOIN_GRACE)
@@ -49,8 +52,8 @@ impl Overlay {
             && links < env.cx.config.neighbors_high
     }
 
-    /// Defers dials to the members that are expected to dial this node. Called when the member table is
-    /// complete, because every node of a small mesh then wants a link to every other.
+    /// Delays this node's dials to the members that are expected to dial it. Called when the member table
+    /// becomes complete. At that point, both nodes of each pair in a small mesh would otherwise dial.
     pub(crate) fn defer_dials_to_peers(&mut self, env: &mut Env<'_>, now: Time) {
         for node in self.passive.nodes() {
             if self.expects_dial_from(env, node) {
@@ -62,8 +65,11 @@ impl Overlay {
         }
     }
 
-    /// Returns whether the newly learned member `other` is expected to dial this node. Returns `false` while
-    /// all neighbors are joining, because `other` may then hold earlier messages without knowing this node.
+    /// Returns whether this node should wait for the member `other` to dial it. In a small mesh, the node
+    /// with the smaller id dials.
+    ///
+    /// Returns `false` while all neighbors are still joining. `other` may then hold earlier messages, and may
+    /// not know of this node.
     pub(super) fn expects_dial_from(&self, env: &Env<'_>, other: NodeId) -> bool {
         env.membership.is_small(env.cx)
             && self.is_linked(env.links)

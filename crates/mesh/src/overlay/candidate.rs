@@ -31,7 +31,7 @@ pub(crate) struct Entry {
     pub(super) addresses: Vec<SocketAddr>,
     /// The address at which the candidate last answered.
     pub(super) good: Option<SocketAddr>,
-    /// The node that answered, for a candidate known only by address.
+    /// The id of the node that answered a dial, if the candidate was known only by its address.
     pub(super) found: Option<NodeId>,
     /// Whether the candidate has ever been linked.
     pub(super) worked: bool,
@@ -39,15 +39,15 @@ pub(crate) struct Entry {
     pub(super) vouched: bool,
     pub(super) failures: u32,
     pub(super) not_before: Time,
-    /// End of the backoff that starts when the candidate or this node had too many links. This node ignores
-    /// the backoff while it has too few links.
+    /// The end of a backoff that was started because the candidate or this node had too many links. This node
+    /// ignores the backoff while it has too few links.
     pub(super) spared_until: Time,
     /// The dial in progress, and its start time.
     pub(super) dialing: Option<(DialId, Time)>,
     pub(super) source: Source,
-    /// When this node last learned that the candidate was alive.
+    /// When this node last received evidence that the candidate was alive.
     pub(super) seen: Time,
-    /// How old the evidence that the candidate was alive already was at the time `seen`.
+    /// The age that the evidence already had when this node received it at `seen`.
     pub(super) seen_age: Duration,
     pub(super) coordinate: Option<Coordinate>,
     /// The measured RTT, which takes precedence over any prediction.

@@ -1,12 +1,14 @@
-//! The per-certificate limit, which stops one certificate holder from eclipsing a node.
+//! A limit on neighbors per certificate, which stops one certificate holder from eclipsing a node.
 //!
-//! A certificate is valid for any number of nodes, so a stolen one allows a Sybil attack. A *crowd* is a
-//! group of neighbors with the same certificate name that exceeds half of the neighbor target. This node's
-//! own name never forms a crowd, so machines that share a certificate can still link to each other.
+//! A certificate is valid for any number of nodes, so a stolen one allows a Sybil attack. Neighbors with the
+//! same certificate name form a *crowd* if they number more than half of the neighbor target. Neighbors with
+//! this node's own name never form a crowd, so machines that share a certificate can still link to each
+//! other.
 //!
-//! While there is a crowd, this node dials other nodes. It first tries members that another holder vouches
-//! for. Since the crowd may refer only to itself, it then tries nodes known only from resolvers. The crowd
-//! may fill any unused slot, but yields to every other node (docs/protocol.md section 3.5).
+//! While there is a crowd, this node dials other nodes. It first tries known members with another certificate
+//! name. The crowd may advertise only its own nodes, so this node then tries nodes known only from resolvers.
+//! The crowd may fill unused neighbor slots, but must give them up to any other node (docs/protocol.md
+//! section 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -25,16 +27,17 @@ use crate::time::Time;
 /// adds no neighbor (guesses). The maximum equals the default resolver interval.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(300));
 
-/// Delay before querying the resolvers when no candidate with another certificate holder is known. A query
-/// costs other nodes more than a dial does.
+/// Delay before this node queries the resolvers for better neighbors, such as ones with another certificate
+/// holder. The delay exists because a query costs other nodes more than a dial does.
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Backoff for dials that look for a specific kind of neighbor, such as one with another certificate holder.
+/// Backoff between dials that search for a specific kind of neighbor, such as one with another certificate
+/// holder.
 #[derive(Debug)]
 pub(crate) struct SearchBackoff {
     pub(super) at: Time,
     pub(super) pause: Duration,
-    /// Number of neighbors of the wanted kind at the last dial.
+    /// Number of neighbors of the wanted kind that this node had at the time of the last dial.
     others: usize,
 }
 
@@ -45,8 +48,9 @@ impl Default for SearchBackoff {
 }
 
 impl SearchBackoff {
-    /// Returns whether the next dial is due, and if so advances the backoff. A new neighbor of the wanted
-    /// kind resets the backoff, since there may be more.
+    /// Returns whether the next dial is due, and if so lengthens the backoff. `others` is the current number
+    /// of neighbors of the wanted kind. If it has grown, the backoff is reset, since more such nodes may be
+    /// available.
     pub(super) fn is_due(&mut self, now: Time, others: usize, rng: &mut Rng) -> bool {
         if others > self.others {
             *self = Self { others, ..Self::default() };
@@ -67,8 +71,8 @@ impl Overlay {
         (*name != env.cx.me.name).then_some(name)
     }
 
-    /// Returns the certificate holder with the most nodes among the neighbors, if those nodes exceed half of
-    /// the neighbor target. They are called a *crowd*.
+    /// Returns the certificate holder that dominates this node's neighbors, if any. A holder dominates if its
+    /// nodes number more than half of the neighbor target. Those nodes are called a *crowd*.
     pub(super) fn crowd(&self, env: &Env<'_>) -> Option<MemberName> {
         if env.membership.certificates().own().is_none() || !env.membership.is_large(env.cx) {
             return None;
@@ -89,8 +93,8 @@ impl Overlay {
         crowd.is_some() && self.foreign_holder(env, link.peer) == crowd
     }
 
-    /// Returns the link to evict for a node whose certificate holder is `name`. This is the newest link of
-    /// another holder that has too many neighbor slots, if there is one.
+    /// Returns the newest link to the dominant certificate holder, which may be evicted to admit a node of
+    /// the holder `name`. Returns `None` if no holder dominates the neighbors, or if `name` is that holder.
     pub(super) fn crowd_link_to_evict(
         &self,
         env: &Env<'_>,
@@ -104,16 +108,17 @@ impl Overlay {
         able.max_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns how many neighbors should not belong to the dominant certificate holder: half of the slots,
-    /// but at most the neighbor target.
+    /// Returns how many neighbors this node wants from outside the dominant certificate holder's nodes. That
+    /// is half of the neighbor limit, but at most the neighbor target.
     fn wanted_outside_crowd(&self, env: &Env<'_>) -> usize {
         let most = self.neighbors_max_now(env.cx, env.membership);
         env.cx.config.neighbors_target.min(most - most / 2)
     }
 
-    /// Returns whether to dial now for a neighbor that does not belong to the dominant certificate holder.
-    /// Failed dials back off, because the dominance may be harmless: if most members are undialable, the few
-    /// dialable ones are neighbors of every node.
+    /// Returns whether to dial now in search of a neighbor outside the dominant certificate holder's nodes.
+    ///
+    /// The search backs off when it fails, because the dominance may be harmless. If most members are
+    /// undialable, the few dialable ones are neighbors of every node.
     pub(super) fn wants_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> bool {
         let Some(crowd) = self.crowd(env) else {
             self.neighborhood.beside = SearchBackoff::default();
@@ -134,8 +139,8 @@ impl Overlay {
         false
     }
 
-    /// If one certificate holder dominates the neighbors, chooses a dial target that does not belong to it.
-    /// That target takes priority over other candidates.
+    /// Chooses a dial target outside the dominant certificate holder's nodes. Returns `None` if no holder
+    /// dominates the neighbors. The target takes priority over other candidates.
     pub(super) fn choose_outside_crowd(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         let crowd = self.crowd(env)?;
         let count = self.members_of_other_holders(env, now, &crowd).count();

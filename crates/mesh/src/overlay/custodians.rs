@@ -9,8 +9,8 @@ use crate::membership::is_present;
 use crate::time::Time;
 
 impl Overlay {
-    /// Queries the resolvers and dials further nodes in search of a custodian. Short-lived nodes, which take
-    /// no custody, can fill all of each other's neighbor slots.
+    /// Queries the resolvers and dials further nodes in search of a custodian. The search is needed because
+    /// transient members can fill all of each other's neighbor slots.
     pub(crate) fn discover_custodians(&mut self, env: &mut Env<'_>, now: Time) {
         if env.cx.is_closing() || env.cx.is_suspended() {
             return;

@@ -21,8 +21,8 @@ const BACKOFF_REFUSED: Duration = Duration::from_secs(30);
 /// Maximum retry delay that a refusing node may request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// Backoff after a link was pruned or refused as surplus. It applies only in large meshes, which have other
-/// candidates.
+/// Backoff before redialing a peer after a link was pruned or refused because one end had too many links. It
+/// applies only in large meshes, which have other candidates.
 const BACKOFF_AFTER_PRUNE: Duration = Duration::from_secs(60);
 
 /// Backoff before redialing a node that was dropped or has left.
@@ -32,8 +32,8 @@ pub(crate) const BACKOFF_AFTER_DISCONNECT: Duration = Duration::from_secs(10);
 /// attempt.
 const BACKOFF_UNANSWERED: Duration = Duration::from_secs(1);
 
-/// Backoff before redialing a suspended member. Only an isolated node dials such a member, because it has no
-/// neighbor that could report the member's return.
+/// Backoff before redialing a suspended member. Only a node without neighbors dials such a member. Other
+/// nodes learn from their neighbors when the member resumes.
 const BACKOFF_SUSPENDED: Duration = Duration::from_secs(20);
 
 impl Overlay {
@@ -155,7 +155,8 @@ impl Overlay {
         }
     }
 
-    /// Backs off from a peer after a Disconnect, for longer if either node had too many links.
+    /// Starts a dial backoff for a peer after a Disconnect. The backoff is longer if the reason was that
+    /// either node had too many links.
     pub(crate) fn pause_after(&mut self, env: &Env<'_>, now: Time, peer: NodeId, reason: DisconnectReason) {
         self.passive.pause(peer, now + BACKOFF_AFTER_DISCONNECT);
         if reason == DisconnectReason::NotUsefulNeighbor && env.membership.is_large(env.cx) {

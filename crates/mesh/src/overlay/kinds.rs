@@ -1,9 +1,9 @@
 //! Far and near links: how many of each, and which candidate to dial for them.
 //!
 //! Far links go to a uniform sample of all known nodes and keep the mesh connected. Near links go to the
-//! nodes with the lowest RTT and reduce latency. Half of the target is far, and this node chooses at least
-//! half of those itself, so inbound links cannot eclipse it (docs/protocol.md section 3.5). None of this
-//! applies below ten members, where the mesh is a complete graph.
+//! nodes with the lowest RTT and reduce latency. Half of a node's target number of links are far. The node
+//! dials at least half of those itself, so inbound links cannot eclipse it (docs/protocol.md section 3.5).
+//! None of this applies below ten members, where the mesh is a complete graph.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -24,8 +24,8 @@ use crate::links::{HEALING_MAX, Link, Links};
 use crate::membership::Membership;
 use crate::time::Time;
 
-/// Time after joining at which a node starts to dial far links before near ones. Until then, it expects other
-/// nodes to open half of its far links.
+/// Time after joining from which a node dials all of its missing far links itself. Before that, it dials only
+/// half of its far links, and expects other nodes to open the rest.
 const SETTLED: Duration = Duration::from_secs(60);
 
 /// Maximum number of far links into one /24 (IPv4) or /48 (IPv6) network, so that the hosts of one owner
@@ -42,31 +42,35 @@ pub(crate) struct Neighborhood {
     /// Whether an inbound link has come up since this node joined. If so, this node is dialable, and
     /// undialable nodes depend on it.
     pub(super) dialable: bool,
-    /// Time of the next top-up dial, which adds a link between the low limit and the target.
+    /// Time of the next top-up dial. A node makes such dials when it has at least `neighbors_low` links, but
+    /// fewer than its target.
     pub(super) top_up: Option<Time>,
-    /// Number of top-up dials since the last one that added a neighbor.
+    /// Number of consecutive dials above `neighbors_low` (top-up dials) that added no neighbor.
     pub(super) failed_top_ups: u32,
     /// The time since which this node has had fewer links than its low limit.
     pub(super) below_low: Option<Time>,
-    /// Whether this node has been below `neighbors_low` for long enough to report that to the nodes that it
-    /// dials.
+    /// Whether this node tells the peers that it dials that it lacks links. It does so after it has been
+    /// below `neighbors_low` for a while.
     pub(super) lacking: bool,
     pub(super) swap: Swap,
     pub(super) swap_interval: Duration,
     pub(super) trials: TokenBucket,
-    /// Backoff for dials that look for other neighbors while one certificate holder dominates.
+    /// Backoff between dials that search for other neighbors while one certificate holder has too many of
+    /// this node's links.
     pub(super) beside: SearchBackoff,
-    /// Backoff for dials that look for replacements for neighbors that withhold messages.
+    /// Backoff between dials that search for neighbors that deliver messages, to replace those that withhold
+    /// them.
     pub(super) deliverers: SearchBackoff,
-    /// Nodes recommended by the neighbors that deliver messages, oldest first.
+    /// Preferred dial targets, oldest first. They were recommended by neighbors that deliver messages
+    /// reliably.
     pub(super) named: VecDeque<NodeAddress>,
-    /// Whether all neighbors so far are joining too, so that none has sent a baseline.
+    /// Whether this node still has no baseline because all its neighbors are joining too.
     pub(super) awaits_baseline: bool,
     /// The pending dial for a link that will replace a far link.
     pub(super) rotation: Option<DialId>,
     /// When a neighbor was last evicted to admit an isolated node.
     pub(super) evicted: Option<Time>,
-    /// The peers that connected to heal a partition.
+    /// Per-peer rate limits on inbound links that claim to heal a partition.
     pub(super) healers: Healers,
     /// The link that this node will prune once the peer confirms that it does not need the link.
     pub(super) pruning: Option<LinkId>,
@@ -97,7 +101,7 @@ impl Neighborhood {
 }
 
 impl Overlay {
-    /// Implements `Node::neighbors_max_now`.
+    /// Returns the current neighbor limit. Implements `Node::neighbors_max_now`.
     pub(crate) fn neighbors_max_now(&self, cx: &Context, membership: &Membership) -> usize {
         if self.neighborhood.dialable && membership.is_large(cx) {
             cx.config.dialable_high
@@ -106,13 +110,14 @@ impl Overlay {
         }
     }
 
-    /// Implements `Node::neighbors_at_most`.
+    /// Returns the neighbor limit plus the extra links that are healing a partition. Implements
+    /// `Node::neighbors_at_most`.
     pub(crate) fn neighbors_at_most(&self, cx: &Context, links: &Links, membership: &Membership) -> usize {
         let healing = links.flooding().filter(|link| link.heals_until.is_some());
         self.neighbors_max_now(cx, membership) + healing.count().min(HEALING_MAX)
     }
 
-    /// Implements `Node::anchors`.
+    /// Returns the neighbors to dial first after a restart. Implements `Node::anchors`.
     pub(crate) fn anchors(&self, links: &Links, membership: &Membership) -> Vec<Candidate> {
         let mut neighbors: Vec<&Link> = links.flooding().collect();
         neighbors.sort_by_key(|link| (link.kind != LinkKind::Far, link.since, link.id));
@@ -123,7 +128,7 @@ impl Overlay {
         candidates.take(ANCHORS).collect()
     }
 
-    /// Implements `Node::add_anchors`.
+    /// Adds the neighbors saved by an earlier run as preferred candidates. Implements `Node::add_anchors`.
     pub(crate) fn add_anchors(&mut self, cx: &mut Context, now: Time, anchors: Vec<Candidate>) {
         let others = anchors.into_iter().filter(|anchor| anchor.node != Some(cx.me.node));
         for anchor in others.take(ANCHORS) {
@@ -165,9 +170,10 @@ impl Overlay {
     }
 
     /// Returns whether a link may be replaced by one with a lower RTT. Near links are always replaceable.
-    /// Dropping an inbound far link makes its opener dial a replacement, so such a link is replaceable only
-    /// while the far links alone exceed the neighbor target. If that threshold were lower by a quarter, one
-    /// node in three would reach it by chance.
+    ///
+    /// An inbound far link is replaceable only if this node has more far links than its neighbor target.
+    /// Dropping such a link is costly, because the peer then dials a replacement. If the threshold were a
+    /// quarter lower, one node in three would reach it by chance.
     pub(super) fn is_replaceable(&self, env: &Env<'_>, link: &Link) -> bool {
         match link.kind {
             LinkKind::Near => true,
@@ -227,8 +233,8 @@ impl Overlay {
         })
     }
 
-    /// Returns whether to skip a suspended member. Neighbors report its return, so only an isolated node
-    /// dials it.
+    /// Returns whether to skip `node` as a dial target because it is suspended. Only a node without neighbors
+    /// dials suspended members. Other nodes learn from their neighbors when a member resumes.
     pub(super) fn skips_suspended(&self, env: &Env<'_>, node: NodeId) -> bool {
         env.membership.members().is_suspended(node) && env.links.flooding().next().is_some()
     }
@@ -260,8 +266,9 @@ impl Overlay {
         Some(CandidateKey::Node(chosen.node()))
     }
 
-    /// Returns whether the network of any of these addresses has reached `FAR_PER_PREFIX`, counting pending
-    /// dials. All addresses are checked, because a peer could list a meaningless one first.
+    /// Returns whether any of `addresses` is in a subnet to which this node already has `FAR_PER_PREFIX`
+    /// outbound far links, counting pending dials. All addresses are checked, because a peer could evade the
+    /// limit by listing a decoy address first.
     fn exceeds_prefix_limit(&self, env: &Env<'_>, addresses: &[SocketAddr]) -> bool {
         let networks = addresses.iter().filter_map(|address| prefix(address.ip()));
         networks.into_iter().any(|network| self.far_links_into(env, network) >= FAR_PER_PREFIX)

@@ -1,9 +1,10 @@
-//! Liveness probes, which find failed members that no neighbor is left to report.
+//! Liveness checks, which detect a member that failed together with all its neighbors.
 //!
-//! If a member fails together with all its neighbors, no node sees a link fail. So each node periodically
-//! checks one random member that it has no link to. It dials a member known to be dialable, and suspects it
-//! if the dial fails, so that its neighbors can vouch for it. Other members get a flooded probe directly, at
-//! a rate of one a minute for the whole mesh, whatever its size.
+//! No surviving node sees a link fail in that case. So each node periodically checks one random member that
+//! it has no link to. If the member is known to be dialable, the node dials it. If that dial fails, the node
+//! suspects the member and floods a probe, which the member's neighbors can answer. For an undialable member,
+//! the node floods a probe without dialing. The whole mesh floods about one such probe per minute, whatever
+//! its size.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::membership::{Membership, is_present};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Mesh-wide interval between flooded probes of undialable members. Each probe reaches every member.
+/// Average interval between probes for undialable members, counted over the whole mesh. The rate is low
+/// because each probe is flooded to every member.
 const FLOODED_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Factor by which liveness probes become more frequent after a partition or mass failure. Some members may
@@ -101,7 +103,8 @@ impl Overlay {
     }
 
     /// Returns whether a quarter of the members recently failed and have not returned. Failure reports are
-    /// unsigned and may be false, but the members then refute them, and this returns `false` again.
+    /// unsigned and may be false. The affected members refute false reports, after which this returns `false`
+    /// again.
     fn had_mass_failure(&self, membership: &Membership, now: Time) -> bool {
         let failed =
             || membership.members().iter().filter(|member| member.status == MemberStatus::Failed).count();
@@ -111,8 +114,8 @@ impl Overlay {
         }
     }
 
-    /// Returns whether this node has too few neighbors, and so keeps the link to a member that answered a
-    /// liveness dial.
+    /// Returns whether to keep `peer` as a neighbor after it answered a liveness dial. This node does so if
+    /// it has fewer than `neighbors_low` links.
     pub(crate) fn lacks(&self, env: &Env<'_>, peer: NodeId) -> bool {
         let linked = env.links.iter().filter(|link| link.counts()).count();
         let open = self.passive.takes_referrals() && !env.links.reaches(peer);

@@ -18,9 +18,9 @@ use crate::time::Time;
 /// Initial interval between resolver queries, which doubles after each query.
 const RESOLVE_FIRST: Duration = Duration::from_secs(1);
 
-/// Interval before the second resolver query, if the first reply may be partial. On a LAN, a node that has
-/// just answered another query stays silent for a second (RFC 6762 section 6), so an earlier query would find
-/// nothing new.
+/// Interval between the first two resolver queries, if the first reply may be incomplete. On a LAN, an mDNS
+/// responder stays silent for a second after each answer (RFC 6762 section 6). An earlier second query would
+/// therefore find nothing new.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Maximum interval between resolver queries while the node has no neighbor (docs/protocol.md section 3).
@@ -35,22 +35,25 @@ const MAINTAIN_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum interval between maintenance runs while the node has enough links.
 const SATISFIED_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval between top-up dials, which a node makes when it has at least `neighbors_low` links but fewer
-/// than its target. The delay lets joining nodes fill the slots instead (a guess, tuned by simulation).
+/// Interval between top-up dials. A node makes these when it has at least `neighbors_low` links but fewer
+/// than its target. The delay leaves the free slots to joining nodes (a guess, tuned by simulation).
 const TOP_UP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval between top-up dials when the node is at least one link above its low limit.
+/// Interval between dials towards the neighbor target (top-up dials) while the node has more than
+/// `neighbors_low` links.
 const TOP_UP_INTERVAL_ABOVE_LOW: Duration = Duration::from_secs(60);
 
-/// Maximum number of times that the top-up interval doubles after failed dials. The doubling keeps a node
-/// that has enough links from constantly dialing full peers.
+/// Maximum number of times that failed dials double the interval between dials above `neighbors_low`. The
+/// backoff keeps a node that has enough links from constantly dialing peers that have no free slot.
 const TOP_UP_DOUBLINGS: u32 = 3;
 
-/// Time below `neighbors_low` after which a node reports its lack of links when it dials. Peers then accept
-/// it even above their `neighbors_high`. A joining node usually finds other peers before this time.
+/// Time that a node must spend below `neighbors_low` before it tells the peers that it dials that it lacks
+/// links. Those peers then accept it even above their `neighbors_high`. A joining node usually finds enough
+/// peers sooner.
 const LACKING: Duration = Duration::from_secs(5);
 
-/// Time without any neighbor after which dials are counted in the `isolated_retries` statistic.
+/// Time after joining from which the `isolated_retries` statistic counts the dials of a node that has no
+/// neighbor.
 const ALONE_FOR_LONG: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials.
@@ -64,7 +67,7 @@ impl Overlay {
         self.start_swapping(cx, now);
     }
 
-    /// Resets the resolver backoff, and queries now unless a query is pending.
+    /// Resets the resolver backoff, and queries the resolvers now unless a query is pending.
     pub(super) fn resolve_soon(&mut self, cx: &mut Context, now: Time) {
         self.resolve_backoff = RESOLVE_FIRST;
         // The reply to a pending query schedules the next one.
@@ -73,7 +76,7 @@ impl Overlay {
         }
     }
 
-    /// Queries the resolvers when the timer fires, including after an unanswered query.
+    /// Queries the resolvers, even if the previous query is still unanswered.
     pub(crate) fn resolve(&mut self, cx: &mut Context, now: Time) {
         if cx.is_closing() || cx.is_suspended() {
             return;
@@ -129,7 +132,8 @@ impl Overlay {
         links.flooding().filter(|link| !link.opened_to_heal).count()
     }
 
-    /// Returns whether too few of the known members are neighbors, so that resolvers are queried often.
+    /// Returns whether this node has too few neighbors for the number of known members. If so, it queries the
+    /// resolvers more often.
     fn lacks_neighbors(&self, env: &Env<'_>) -> bool {
         let all = env.links.flooding().count() >= env.membership.members().alive().max(1);
         !all && self.own_neighbors(env.links) < self.wanted_at_least(env)
@@ -245,7 +249,8 @@ impl Overlay {
         }
     }
 
-    /// Returns the interval between top-up dials, which grows above the low limit and with each failed dial.
+    /// Returns the interval between dials for a node that has `have` links, at least `neighbors_low`. The
+    /// interval is longer above that limit, and grows with failed dials.
     fn top_up_interval(&self, cx: &Context, have: usize) -> Duration {
         let pause = if have > cx.config.neighbors_low { TOP_UP_INTERVAL_ABOVE_LOW } else { TOP_UP_INTERVAL };
         pause * 2u32.pow(self.neighborhood.failed_top_ups.min(TOP_UP_DOUBLINGS))
@@ -292,17 +297,18 @@ impl Overlay {
         }
     }
 
-    /// Implements `Node::allow_referrals`.
+    /// Sets whether the resolvers permit referrals between members. Implements `Node::allow_referrals`.
     pub(crate) fn allow_referrals(&mut self, cx: &Context, allowed: bool) {
         self.passive.allow_referrals(allowed && cx.config.referrals);
     }
 
-    /// Implements `Node::resolve_in_parts`.
+    /// Sets whether the resolvers' first reply may be incomplete. Implements `Node::resolve_in_parts`.
     pub(crate) const fn resolve_in_parts(&mut self, in_parts: bool) {
         self.resolves_in_parts = in_parts;
     }
 
-    /// Returns whether the resolvers must be queried again before this node assumes that it is alone.
+    /// Returns whether the resolvers' results may still be incomplete. If so, this node must query again
+    /// before it assumes that it is alone.
     const fn has_partial_answer(&self) -> bool {
         self.resolves_in_parts && self.answers < 2
     }

@@ -1,9 +1,10 @@
 //! Neighbor selection: which nodes to dial, accept and drop.
 //!
-//! Owns the passive view, the peer sampler, the reservoir of past members and the resolver schedule. The
-//! views and shuffles are HyParView's (Leitão et al., DSN 2007). Far links come from a min-wise sampler
-//! (Brahms, PODC 2008), and near links improve by trial (X-BOT, SRDS 2009). It also dials the liveness probes
-//! and the probes that heal partitions. See docs/protocol.md section 3.
+//! This component owns the passive view, the peer sampler, the reservoir (a sample of past members) and the
+//! resolver schedule. The views and shuffles follow HyParView (Leitão et al., DSN 2007). Far links go to
+//! random nodes from a min-wise sampler (Brahms, PODC 2008). Near links are replaced when a trial link has a
+//! lower RTT (X-BOT, SRDS 2009). The component also dials members to check their liveness and to heal
+//! partitions. See docs/protocol.md section 3.
 //!
 //! # Invariants
 //! - A neighbor or a banned node is never dialed, and a node that is suspended or closing makes no dials.

@@ -1,8 +1,9 @@
 //! The passive view: candidates for new links, each with its dial backoff.
 //!
-//! Entries from resolvers are kept however often they fail. Entries learned from peers (referrals, shuffles,
-//! member records) form a bounded sample with random replacement, which never evicts all of those that
-//! worked. From HyParView (section 4.2), extended with last good addresses, ages and coordinates.
+//! Entries from resolvers are kept however often their dials fail. Entries learned from peers (referrals,
+//! shuffles, member records) form a bounded sample with random replacement. New entries never evict all of
+//! the candidates that this node has been linked to before. The design is HyParView's (section 4.2), extended
+//! with last working addresses, ages and network coordinates.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Maximum dial backoff of an isolated node with up to ten candidates (docs/protocol.md section 3.9).
 const BACKOFF_ISOLATED_MIN: Duration = Duration::from_secs(5);
 
-/// Maximum dial backoff of an isolated node with sixty or more candidates: about two dials a second in total.
+/// Maximum dial backoff of an isolated node with sixty or more candidates. With sixty, the node then makes
+/// about two dials a second.
 const BACKOFF_ISOLATED_MAX: Duration = Duration::from_secs(30);
 
 /// Backoff after a permanent refusal, or after this node dialed itself.
@@ -35,22 +37,22 @@ const BACKOFF_LASTING: Duration = Duration::from_secs(60);
 /// Maximum number of consecutive dial failures for a referral. One more removes it.
 const FAILURES_MAX: u32 = 6;
 
-/// Number of failed dials after which a referral is removed, if it has never answered and there are plenty of
-/// others. An unanswered dial costs more than a link.
+/// Number of failed dials that removes a referral that has never answered. This low limit applies only if
+/// there are plenty of other candidates. It is low because an unanswered dial costs more than a link.
 const FAILURES_UNPROVEN_MAX: u32 = 1;
 
-/// After a node is removed for failed dials, referrals to it are ignored for this long. Peers refer
-/// undialable nodes as often as dialable ones.
+/// Time for which referrals to a node are ignored after failed dials removed it from the passive view. Peers
+/// would otherwise keep adding it back, since they refer undialable nodes as often as dialable ones.
 const SHUNNED_FOR: Duration = Duration::from_secs(600);
 
-/// Maximum number of nodes whose referrals are being ignored. At the limit, the entry that expires first is
-/// evicted.
+/// Maximum number of unreachable nodes whose referrals this node ignores. At the limit, the entry that
+/// expires first is evicted.
 const SHUNNED_MAX: usize = 128;
 
-/// Time after which an unanswered dial is hedged with a dial to another candidate.
+/// Time after which this node stops counting on an unanswered dial, and dials another candidate in parallel.
 pub(super) const HEDGE: Duration = Duration::from_secs(2);
 
-/// A candidate is advertised to other nodes only if it was seen alive within this time.
+/// Maximum time since a candidate was last seen alive for which this node still advertises it to others.
 const ADVERTISED_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -61,7 +63,8 @@ pub(crate) struct PassiveView {
     referrals_max: usize,
     resolved_max: usize,
     shunned: BTreeMap<NodeId, Time>,
-    /// Whether the node has fewer links than `neighbors_low`, and so ignores the `spared_until` backoffs.
+    /// Whether the node has fewer links than `neighbors_low`. It then ignores the backoffs that were started
+    /// because a node had too many links (`spared_until`).
     needy: bool,
     /// Whether referrals are accepted.
     by_referral: bool,
@@ -202,12 +205,13 @@ impl PassiveView {
         }
     }
 
-    /// Evicts one entry to admit a candidate from `source`. Referrals compete only with referrals, and other
-    /// entries with each other. The victim is a random one of the entries with the most failures.
+    /// Evicts one entry to make room for a candidate from `source`. Returns `false` if every entry is being
+    /// dialed.
     ///
-    /// If no entry has failed, entries that have been linked before are protected while they fill at most
-    /// half of the capacity. So a flood of new entries cannot evict them all. Returns `false` if every entry
-    /// is being dialed.
+    /// A referral evicts only a referral, and other candidates evict only non-referrals. The victim is chosen
+    /// at random among the entries with the most failed dials. If no entry has failed, entries that have been
+    /// linked before are protected while they fill at most half of the capacity. So a flood of new entries
+    /// cannot evict them all.
     fn make_room(&mut self, source: Source, rng: &mut Rng) -> bool {
         let max = if source > Source::Referral { self.resolved_max } else { self.referrals_max };
         let of_kind = |entry: &Entry| (entry.source > Source::Referral) == (source > Source::Referral);
@@ -263,9 +267,10 @@ impl PassiveView {
         chosen
     }
 
-    /// Returns the candidate that has been eligible for a dial the longest, if that is at least `HEDGE`. An
-    /// isolated node dials it first. Otherwise a resolver that keeps returning new nodes could starve older
-    /// candidates.
+    /// Returns the candidate that has waited longest to be dialed, if it has waited for at least `HEDGE`.
+    ///
+    /// An isolated node dials this candidate first. Otherwise a resolver that keeps returning new nodes could
+    /// starve older candidates.
     pub(super) fn longest_waiting(
         &self,
         now: Time,
@@ -299,8 +304,8 @@ impl PassiveView {
             .min_by_key(|(_, rtt)| *rtt)
     }
 
-    /// Returns whether a node may be dialed: it is not ignored after failures, in backoff, or already being
-    /// dialed.
+    /// Returns whether a node may be dialed now. It may not if it is in backoff, is already being dialed, or
+    /// is being ignored after failed dials.
     pub(super) fn may_dial(&self, node: NodeId, now: Time) -> bool {
         let shunned = self.shunned.get(&node).is_some_and(|until| *until > now);
         !shunned
@@ -375,13 +380,14 @@ impl PassiveView {
         self.table.values().filter(|entry| entry.dialing.is_some()).count()
     }
 
-    /// Counts the pending dials that are younger than `HEDGE`.
+    /// Counts the pending dials that are still likely to succeed, which are those younger than `HEDGE`.
     pub(super) fn promising(&self, now: Time) -> usize {
         let young = |entry: &&Entry| entry.dialing.is_some_and(|(_, since)| now.since(since) < HEDGE);
         self.table.values().filter(young).count()
     }
 
-    /// Returns when the next pending dial reaches the age of `HEDGE`.
+    /// Returns when the next pending dial will have been unanswered for `HEDGE`. Another candidate may be
+    /// dialed then.
     pub(super) fn next_hedge(&self, now: Time) -> Option<Time> {
         let dialing = self.table.values().filter_map(|entry| entry.dialing);
         dialing.map(|(_, since)| since + HEDGE).filter(|at| *at > now).min()
@@ -401,8 +407,8 @@ impl PassiveView {
         }
     }
 
-    /// Records the node behind an address-only candidate, so that the address is not dialed while that node
-    /// is linked.
+    /// Records which node answered at `address`, for a candidate that was known only by that address. The
+    /// address is then not dialed while that node is linked.
     pub(super) fn found_at(&mut self, address: SocketAddr, peer: NodeId) {
         if let Some(entry) = self.table.get_mut(&CandidateKey::Place(address)) {
             entry.found.get_or_insert(peer);
@@ -492,8 +498,8 @@ impl PassiveView {
         }
     }
 
-    /// Prevents dials to a node before `until` unless this node has too few links. Used after a prune or a
-    /// busy refusal.
+    /// Prevents dials to a node before `until`, unless this node has too few links. Used after a link was
+    /// pruned, or after the node refused a link as busy.
     pub(super) fn spare(&mut self, node: NodeId, until: Time) {
         for entry in self.table.values_mut().filter(|entry| entry.found == Some(node)) {
             entry.spared_until = entry.spared_until.max(until);

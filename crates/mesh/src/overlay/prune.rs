@@ -17,32 +17,37 @@ use crate::links::{Link, Links};
 use crate::policy::PeerScore;
 use crate::time::Time;
 
-/// Interval between prune attempts, divided by the number of surplus links.
+/// Base interval between attempts to prune a link. The actual interval is this value divided by the number of
+/// surplus links.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Interval between prune attempts above the high limit, divided by the number of surplus links. If a join
-/// burst pushes a bootstrap node to 32 links, it is back below the limit after about ten seconds. With
-/// `PRUNE_INTERVAL` and steps of at least 1.25 s, that would take half a minute.
+/// Replaces `PRUNE_INTERVAL` while the node has more than `neighbors_high` links.
+///
+/// If a burst of joins pushes a bootstrap node to 32 links, it is back below the limit after about ten
+/// seconds. With `PRUNE_INTERVAL` and steps of at least 1.25 s, that would take half a minute.
 const PRUNE_INTERVAL_ABOVE_HIGH: Duration = Duration::from_secs(5);
 
-/// Minimum age of a link that is pruned above the high limit. By then the peer has reported how many links it
-/// can spare.
+/// Minimum age at which a link may be pruned while the node has more than `neighbors_high` links. The delay
+/// gives the peer time to report how many links it can spare.
 const LINK_AGE_MIN_ABOVE_HIGH: Duration = Duration::from_secs(3);
 
-/// Minimum interval before asking a peer again whether it can spare a link, while this node is above the high
-/// limit. In a join burst, the peer has found more links by then.
+/// Minimum interval between asking a peer whether it can spare a link. This node repeats the question only
+/// while it has more than `neighbors_high` links. In a burst of joins, the interval is enough for the peer to
+/// find more links.
 const BALANCE_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Minimum interval before asking a long-standing neighbor again whether it can spare a link. Such a neighbor
-/// has a full set of RTT samples. If nearly all nodes are undialable, the dialable ones stay above their
-/// limit and no peer can spare a link, so frequent queries would be wasted.
+/// Replaces `BALANCE_QUERY_INTERVAL` for a long-standing neighbor, which is one with a full set of RTT
+/// samples.
+///
+/// If nearly all nodes are undialable, the dialable ones stay above their limit and no peer can spare a link.
+/// Asking peers frequently whether they can spare one would then be wasteful.
 const BALANCE_QUERY_INTERVAL_STEADY: Duration = Duration::from_secs(60);
 
 /// Minimum number of messages received on a link, including duplicates, before its usefulness is rated.
 const COPIES_MIN: u64 = 64;
 
-/// A link counts as useful if more than this share of its messages, per mille, were not duplicates. With
-/// eight equally good links, each has 125.
+/// Threshold in thousandths for the share of a link's messages that were not duplicates. Above it, the link
+/// counts as useful. With eight equally good links, each has a share of 125.
 const USEFUL: u64 = 250;
 
 impl Overlay {
@@ -71,8 +76,8 @@ impl Overlay {
         ranked.min().map(|(.., id)| id)
     }
 
-    /// Returns when the next partition-healing link loses its protection from pruning, if the node is above
-    /// its neighbor limit.
+    /// Returns when the next link that is healing a partition loses its protection from pruning. Returns
+    /// `None` unless the node is above its neighbor limit.
     pub(super) fn next_shed(&self, env: &Env<'_>, now: Time) -> Option<Time> {
         if env.links.flooding().count() <= self.neighbors_max_now(env.cx, env.membership) {
             return None;
@@ -109,7 +114,8 @@ impl Overlay {
         self.prune_soon(env, now);
     }
 
-    /// Handles the reply in which the peer of a link chosen for pruning reports how many links it can spare.
+    /// Handles a peer's reply to the question whether it can spare the link `id`. Prunes the link if both
+    /// ends can spare it.
     pub(crate) fn prune_answered(&mut self, env: &mut Env<'_>, now: Time, id: LinkId) {
         if self.neighborhood.pruning != Some(id) {
             return;
@@ -161,8 +167,8 @@ impl Overlay {
         links.flooding().filter(|link| !link.is_healing(now)).count()
     }
 
-    /// Returns whether this node has more links than `neighbors_high`. If `dialable_high` equals that limit,
-    /// reaching it is enough.
+    /// Returns whether this node has more links than `neighbors_high`. If `dialable_high` equals
+    /// `neighbors_high`, having exactly that many links counts too.
     fn is_above_high(&self, env: &Env<'_>, now: Time) -> bool {
         let (have, high) = (self.lasting_links(env.links, now), env.cx.config.neighbors_high);
         have > high || (have == high && env.cx.config.dialable_high == high)
@@ -195,8 +201,8 @@ impl Overlay {
         }
     }
 
-    /// Returns whether to ask the peer again how many links it can spare. That is so if this node is above
-    /// the high limit and the last report is old.
+    /// Returns whether to ask the peer again how many links it can spare. This node asks only if it has more
+    /// than `neighbors_high` links and the peer's last report is old.
     fn is_balance_stale(&self, env: &Env<'_>, now: Time, link: &Link) -> bool {
         let pause =
             if link.round_trips.is_full() { BALANCE_QUERY_INTERVAL_STEADY } else { BALANCE_QUERY_INTERVAL };
@@ -212,8 +218,8 @@ impl Overlay {
     }
 }
 
-/// Returns whether a peer opened the link to heal a partition and its protection has expired. Any peer can
-/// claim to heal, so these links are pruned first.
+/// Returns whether a peer opened the link to heal a partition, and the link is not protected from pruning
+/// now. Any peer can claim that purpose, so these links are pruned first.
 fn opened_to_heal(now: Time, link: &Link) -> bool {
     link.opened_to_heal && !link.is_healing(now)
 }

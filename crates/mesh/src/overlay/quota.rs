@@ -1,9 +1,10 @@
 //! Limits on inbound links: whether to accept a `Connect`.
 //!
-//! Nearly all are accepted up to the high limit. Above it, only nodes that report too few links are, since a
-//! node that cannot be dialed depends on those that can. A full node refuses with referrals. It evicts a
-//! neighbor for an isolated node, but eviction is rate-limited and spares some neighbors, because any node
-//! can claim to be isolated (docs/protocol.md sections 3.1 and 3.4).
+//! A node accepts nearly every link up to `neighbors_high`. Above that, it accepts only peers that report too
+//! few links, since an undialable peer depends on dialable nodes. A node with no free slot refuses, and sends
+//! referrals. It makes an exception for a peer that has no neighbor, and evicts a neighbor to admit it. Any
+//! peer can claim to have none, so eviction is rate-limited and some neighbors are exempt (docs/protocol.md
+//! sections 3.1 and 3.4).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,20 +18,21 @@ use crate::input::LinkId;
 use crate::links::{HEALING, HEALING_MAX, Link};
 use crate::time::Time;
 
-/// A node accepts trial links, with which peers look for a lower RTT, until it is this many links above its
-/// target. Each accepted trial leads to a dropped link, but only later.
+/// Number of links above its target up to which a node accepts every trial link. Peers open trial links to
+/// look for a lower RTT. Each accepted trial causes some link to be dropped later.
 const TRIALS_ABOVE_TARGET: usize = 1;
 
-/// Minimum interval between evicting neighbors to admit isolated nodes (a guess). An isolated node that is
-/// refused meanwhile gets referrals to ten other nodes, which may evict instead.
+/// Minimum interval between evictions of a neighbor to admit an isolated node (a guess). Within the interval,
+/// this node refuses isolated nodes and refers them to ten other nodes, which may have room.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time for which a previously isolated neighbor is protected from eviction. It has found other neighbors by
-/// then (a guess).
+/// Time for which a neighbor is protected from eviction if it had no other link when it connected. It should
+/// find other neighbors within this time (a guess).
 const URGENT_KEPT: Duration = Duration::from_secs(10);
 
-/// Divisor of the neighbor limit that gives the maximum number of neighbors admitted by evicting another.
-/// This caps how many neighbors can be displaced by peers that falsely claim isolation (a guess).
+/// Divisor of the neighbor limit. At most a quarter of the slots may be held by isolated nodes that were
+/// admitted by evicting a neighbor. This caps how many neighbors can be displaced by peers that falsely claim
+/// isolation (a guess).
 const URGENT_SHARE: usize = 4;
 
 /// Number of partition-healing links that one member may open within [`HEALERS_WINDOW`]. It allows for a
@@ -39,7 +41,8 @@ const HEALER_BURST: usize = 3;
 
 const HEALERS_WINDOW: Duration = Duration::from_secs(600);
 
-/// Maximum number of members with a rate limit on partition-healing links. Equal to `RESERVOIR_MAX`.
+/// Maximum number of members for which this node tracks the rate of partition-healing links. Equal to
+/// `RESERVOIR_MAX`.
 const HEALERS_MAX: usize = 256;
 
 /// Per-member rate limits on links that claim to heal a partition.
@@ -50,8 +53,9 @@ pub(crate) struct Healers {
 }
 
 impl Healers {
-    /// Takes a token for a member's healing link. If the table is full, the member idle the longest is
-    /// evicted.
+    /// Returns whether `node` may open another partition-healing link, and if so takes a token from its
+    /// bucket. If `HEALERS_MAX` members are already tracked, a new one replaces the member that has been idle
+    /// the longest.
     fn take(&mut self, node: NodeId, now: Time) -> bool {
         if !self.table.contains_key(&node) && self.table.len() >= HEALERS_MAX {
             let quiet = self.table.iter().min_by_key(|(_, bucket)| bucket.full_at());
@@ -117,8 +121,9 @@ impl Overlay {
         self.neighborhood.lacking || self.lacks_deliverers(env, now)
     }
 
-    /// Decides whether there is a slot for a Connect, given the current `neighbors`. To free one, it may
-    /// evict a neighbor that delivers nothing or whose certificate holder has too many slots.
+    /// Decides whether there is a slot for a Connect, given the current `neighbors`. To free a slot, this
+    /// node may evict a neighbor that delivers no messages, or one whose certificate holder has too many
+    /// slots.
     pub(crate) fn room_for(
         &mut self,
         env: &mut Env<'_>,
@@ -184,8 +189,8 @@ impl Overlay {
         Room::Free
     }
 
-    /// Picks a random neighbor to evict for an isolated node (HyParView section 4.2). Outbound far links and
-    /// recently admitted isolated nodes are exempt.
+    /// Picks a random neighbor to evict in favor of a node that has no neighbor (HyParView section 4.2).
+    /// Outbound far links are exempt. So are neighbors that were recently admitted for the same reason.
     fn make_room(&mut self, env: &mut Env<'_>, now: Time, neighbors: Vec<LinkId>) -> Option<LinkId> {
         if self.neighborhood.evicted.is_some_and(|at| now.since(at) < EVICTION_INTERVAL) {
             return None;
@@ -228,14 +233,14 @@ impl Overlay {
     }
 }
 
-/// Whether a link was admitted because its opener had no other neighbor.
+/// How a link was admitted, with regard to the peer's claim to have no other neighbor.
 #[derive(Default, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// The opener had other neighbors, or this node opened the link.
+    /// The dialing peer had other neighbors, or this node opened the link.
     #[default]
     None,
-    /// The opener had no other neighbor.
+    /// The dialing peer had no other neighbor, and took a free slot.
     Urgent,
-    /// The opener had no other neighbor, and a neighbor was evicted to admit it.
+    /// The dialing peer had no other neighbor, and this node evicted a neighbor to admit it.
     MadeRoom,
 }

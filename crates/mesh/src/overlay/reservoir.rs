@@ -1,12 +1,13 @@
 //! The reservoir: a sample of past members, dialed to heal partitions.
 //!
-//! After a clean partition, each side expires the other's records. So a node keeps a uniform sample of all
-//! members it ever knew, with their last good addresses. An entry is removed only by the member's own
-//! Disconnect on its link to this node, many failed dials, or replacement in the sample. Third-party reports
-//! that it left or failed are not signed by it and are ignored. Entries not known to be alive are dialed one
-//! at a time: rarely, or often while a partition is suspected. One that answers becomes a neighbor, and
-//! anti-entropy merges the tables (docs/protocol.md section 3.11). An isolated node dials all entries, as
-//! well as its candidates.
+//! After a clean partition, each side expires the other's member records. So a node keeps a uniform sample of
+//! all members that it ever knew, with their last working addresses. An entry is removed only when the member
+//! itself sends this node a Disconnect, after many failed dials, or when the sample replaces it. Reports by
+//! other nodes that the member left or failed are unsigned, and are ignored.
+//!
+//! The node dials the entries that are not known to be alive, one at a time. It does so rarely, unless it
+//! suspects a partition. A member that answers becomes a neighbor, and anti-entropy then merges the member
+//! tables (docs/protocol.md section 3.11). An isolated node dials all entries, as well as its candidates.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,18 +21,19 @@ use crate::links::{HEALING_MAX, Links};
 use crate::output::Output;
 use crate::time::Time;
 
-/// Capacity of the reservoir. After an even partition, each node retains about a hundred members of the other
-/// side. Costs about 10 KB plus the records, which a complete member table shares.
+/// Maximum number of past members that a node remembers. If the mesh splits in half, each node retains about
+/// a hundred members of the other side. The entries take about 10 KB plus the member records, which are
+/// shared with a complete member table.
 pub(super) const RESERVOIR_MAX: usize = 256;
 
 /// Maximum number of addresses dialed per member.
 const ADDRESSES_MAX: usize = 4;
 
-/// Interval between reservoir dials in normal operation.
+/// Interval between dials to past members while no partition is suspected.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Interval between reservoir dials while a partition is suspected. Ten dials take 20 s, and each has an even
-/// chance of reaching the other side.
+/// Interval between dials to past members while a partition is suspected. Ten dials take 20 s, and each has
+/// an even chance of reaching the other side.
 const PROBE_INTERVAL_PARTITION: Duration = Duration::from_secs(2);
 
 /// Initial backoff after a failed dial to a member, which doubles with each failure.
@@ -48,8 +50,8 @@ const BACKOFF_PARTITION: Duration = Duration::from_secs(20);
 /// span half a day. Failures during a suspected partition do not count.
 const FAILURES_MAX: u32 = 18;
 
-/// How long a partition stays suspected. Partitions of up to 10 min must heal quickly, and the rest is a
-/// margin.
+/// Time for which a node keeps suspecting a partition, and dials past members more often. Partitions of up to
+/// 10 min must heal quickly, and the remaining time is a margin.
 const SUSPECTED_FOR: Duration = Duration::from_secs(1800);
 
 /// Period over which broken links are counted to detect a partition.
@@ -107,7 +109,7 @@ impl Reservoir {
         })
     }
 
-    /// Offers the record of a live member with addresses to the sample.
+    /// Offers a live member to the reservoir, which may or may not keep it in the sample.
     pub(super) fn remember(&mut self, record: &MemberRecord, now: Time) {
         let key = self.key(record.facts().node);
         let full = self.table.len() >= RESERVOIR_MAX;
@@ -260,7 +262,7 @@ impl Overlay {
         alone || self.reservoir.suspects_partition(now)
     }
 
-    /// Speeds up reservoir dials after the loss of the last neighbor.
+    /// Starts dialing past members more often, after the loss of the last neighbor.
     pub(super) fn speed_up_reservoir(&mut self, cx: &mut Context, now: Time) {
         self.reservoir.hurry(now);
         let at = now + cx.rng.jitter(PROBE_INTERVAL_PARTITION);

@@ -9,8 +9,8 @@ use peerchannel_wire::{NodeAddress, NodeId};
 
 use crate::context::Rng;
 
-/// Number of slots. There are four per far link, so that enough remain when some nodes leave (Brahms: a few
-/// times the number of links drawn).
+/// Number of nodes that the sampler holds: four per far link, so that enough remain when some nodes leave.
+/// Brahms recommends a few times the number of links.
 const SLOTS: usize = 16;
 
 #[derive(Debug)]

@@ -1,10 +1,10 @@
 //! Score-based neighbor selection, a defense against peers that withhold messages.
 //!
-//! If most members are Sybils that forward nothing and refer only to each other, uniform sampling leaves a
-//! node one or two honest neighbors, and the mesh partitions. So for a while after a neighbor withheld a
-//! message, a node refers the neighbors that deliver to each other, and dials their referrals first. A
-//! neighbor that never delivered is dropped first, and one that did is dropped last (docs/protocol.md
-//! section 3.5).
+//! Suppose that most members are Sybils that forward nothing and refer only to each other. Uniform sampling
+//! then leaves a node one or two honest neighbors, and the mesh partitions. So after a neighbor has withheld
+//! a message, a node favors the neighbors that do deliver messages for a while. It introduces them to each
+//! other, dials their referrals first, and drops them last. Neighbors that never delivered a message are
+//! dropped first (docs/protocol.md section 3.5).
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use crate::links::Link;
 use crate::policy::{Policy, SELECTING_FOR};
 use crate::time::Time;
 
-/// Maximum number of stored recommendations from neighbors that deliver messages. At the limit, the oldest is
-/// evicted.
+/// Maximum number of recommended nodes that are stored as preferred dial targets. Recommendations come from
+/// neighbors that deliver messages. At the limit, the oldest is evicted.
 const NAMED_MAX: usize = 16;
 
-/// Time that a new neighbor has to send its first message (a guess). This node tests it by pulling one
-/// message at the first digest comparison.
+/// Time that a new neighbor has to send its first message before it is rated as useless (a guess). To give it
+/// the chance, this node pulls one message from it when they first compare digests.
 const TRIAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent dials to recommended nodes.
@@ -43,9 +43,9 @@ pub(crate) enum Rating {
 }
 
 impl Overlay {
-    /// Stores the nodes that a neighbor advertised in a shuffle as recommendations, if that neighbor delivers
-    /// messages. Recommended nodes are dialed first. A shuffle that the neighbor only forwards does not
-    /// count.
+    /// Stores the nodes listed in a neighbor's shuffle as preferred dial targets. Does nothing unless
+    /// score-based selection is on and that neighbor delivers messages. The caller must not pass a shuffle
+    /// that the neighbor only forwarded.
     pub(super) fn learn_recommendations(
         &mut self,
         env: &Env<'_>,
@@ -81,8 +81,8 @@ impl Overlay {
         env.links.flooding().filter(|link| env.policy.delivers(env.links, link.id)).count()
     }
 
-    /// Returns whether score-based selection is on and the neighbors that deliver messages are fewer than
-    /// half of the neighbor target.
+    /// Returns whether too few neighbors deliver messages: fewer than half of the neighbor target. Always
+    /// returns `false` while score-based selection is off.
     pub(super) fn lacks_deliverers(&self, env: &Env<'_>, now: Time) -> bool {
         env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && self.deliverers(env) < env.cx.config.neighbors_target / 2
@@ -108,7 +108,8 @@ impl Overlay {
         able && self.passive.may_dial(node, now)
     }
 
-    /// Chooses a dial target while too few neighbors deliver, preferring the newest recommendation.
+    /// Chooses a dial target if too few neighbors deliver messages. Prefers the node that was most recently
+    /// recommended by a neighbor that does deliver.
     pub(super) fn choose_deliverer(&mut self, env: &mut Env<'_>, now: Time) -> Option<CandidateKey> {
         if !self.lacks_deliverers(env, now) {
             return None;
@@ -158,8 +159,9 @@ impl Overlay {
         links.filter(useless).min_by_key(|link| (link.since, link.id)).map(|link| link.id)
     }
 
-    /// Returns when the link came up, if score-based selection is on and the neighbor delivers no messages.
-    /// Callers use this as a sort key, to drop the oldest such link first.
+    /// Returns a sort key with which callers drop the oldest non-delivering link first. The key is the time
+    /// at which the link came up. It is `None` if the neighbor delivers messages or score-based selection is
+    /// off.
     pub(crate) fn turn(&self, env: &Env<'_>, now: Time, link: &Link) -> Option<Time> {
         (env.policy.selects_by_score(env.cx, env.links, env.membership, now)
             && !env.policy.delivers(env.links, link.id))

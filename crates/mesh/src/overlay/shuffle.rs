@@ -1,7 +1,9 @@
-//! Shuffles: random walks that carry a few nodes, to keep passive views fresh and mixed.
+//! Shuffles: frames that list a few nodes and take a random walk through the mesh, to keep passive views
+//! fresh and mixed.
 //!
-//! They are push-only: the last node of the walk adds the entries and does not reply. Each relay adds two of
-//! them. From HyParView (section 4.4) and the limited push of Brahms (docs/protocol.md section 3.8).
+//! The last node of the walk adds all listed nodes to its passive view, and does not reply. Each forwarder on
+//! the way adds two of them. The design comes from HyParView (section 4.4) and the limited push of Brahms
+//! (docs/protocol.md section 3.8).
 
 use std::time::Duration;
 
@@ -18,27 +20,27 @@ use crate::time::Time;
 const SHUFFLE_INTERVAL_YOUNG: Duration = Duration::from_secs(10);
 
 /// Steady-state interval between shuffles. A shuffle has about 480 bytes with all headers and crosses four
-/// links, so shuffles take 4 x 480 / 30 = 64 B/s of a node's 450 B/s.
+/// links. Shuffles therefore account for 4 x 480 / 30 = 64 B/s of a node's 450 B/s of traffic.
 const SHUFFLE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Time after joining during which a node shuffles at the faster rate.
 const YOUNG: Duration = Duration::from_secs(120);
 
-/// Number of hops in a shuffle's random walk. HyParView's 6 hops would only add cost here, since each node
-/// has four random links and each relay takes two entries.
+/// Number of hops in a shuffle's random walk. HyParView uses 6. Fewer are enough in this protocol, because
+/// each node has four random links and each forwarder keeps two entries.
 const HOPS: u32 = 4;
 
-/// Number of neighbors in a shuffle.
+/// Number of neighbors that a node lists in its shuffle.
 const ACTIVE: usize = 2;
 
-/// Number of passive-view candidates in a shuffle.
+/// Number of candidates from the passive view that a node lists in its shuffle.
 const PASSIVE: usize = 3;
 
-/// Number of entries that each relay adds to its passive view.
+/// Number of listed nodes that each forwarder of a shuffle adds to its passive view.
 const TAKEN_BY_RELAYS: usize = 2;
 
-/// Shuffles accepted from one link per [`SHUFFLES_WINDOW`]. An honest node sends or relays about one in ten
-/// seconds on each link, even in a join burst.
+/// Maximum number of shuffles accepted from one link per [`SHUFFLES_WINDOW`]. An honest node sends or
+/// forwards about one every ten seconds on each link, even in a burst of joins.
 const SHUFFLES_MAX: usize = 16;
 const SHUFFLES_WINDOW: Duration = Duration::from_secs(8);
 impl Overlay {
@@ -79,8 +81,9 @@ impl Overlay {
         }
     }
 
-    /// Picks the neighbors to advertise in a shuffle. These are neighbors that this node dialed, which proves
-    /// them dialable. During score-based selection, it picks dialable neighbors that deliver messages.
+    /// Picks the neighbors to list in a shuffle. Normally these are neighbors that this node dialed, because
+    /// they are known to be dialable. While this node defends against withheld messages (score-based
+    /// selection), it picks dialable neighbors that deliver messages.
     fn neighbors_to_advertise(&mut self, env: &mut Env<'_>, now: Time, except: LinkId) -> Vec<ShuffledNode> {
         let by_score = env.policy.selects_by_score(env.cx, env.links, env.membership, now);
         let says =

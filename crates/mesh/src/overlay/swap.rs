@@ -22,22 +22,27 @@ use crate::input::{DialId, LinkId};
 use crate::links::Link;
 use crate::time::Time;
 
-/// Interval between swap attempts while they succeed (docs/protocol.md section 3.7).
+/// Initial interval between attempts to swap a link for a faster one. It applies as long as the attempts
+/// succeed (docs/protocol.md section 3.7).
 pub(super) const SWAP_INTERVAL_FIRST: Duration = Duration::from_secs(10);
 
-/// Maximum interval while no candidate looks faster. A check costs only a wakeup.
+/// Maximum interval between checks for a faster link, while no candidate has a lower predicted RTT. A check
+/// costs only a wakeup.
 const SWAP_INTERVAL_IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Maximum interval while swap attempts fail.
+/// Maximum interval between attempts to swap a link for a faster one, while the attempts keep failing.
 const SWAP_INTERVAL_FAILED_MAX: Duration = Duration::from_secs(600);
 
-/// Burst limit for trial links, which test whether a candidate has a lower RTT. Enough to replace each near
-/// link once after joining.
+/// Maximum number of trial links that a node may open in quick succession. A trial link tests whether a
+/// candidate has a lower RTT. The limit is enough to replace each near link once after joining.
 const TRIALS_BURST: usize = 4;
 
-/// Refill time of the rate limit on trial links: one per 10 minutes. One node's gain is often another's loss,
-/// so without a limit the nodes of a stable mesh keep taking each other's neighbors. In a simulation without
-/// the limit, 300 nodes made 4 links a second, each with a handshake of about 8 KB on both sides.
+/// Time in which the token bucket for trial links refills completely. It allows one trial per 10 minutes on
+/// average.
+///
+/// A swap that helps one node often hurts another, so without a limit the nodes of a stable mesh keep taking
+/// each other's neighbors. In a simulation without the limit, 300 nodes made 4 links a second, each with a
+/// handshake of about 8 KB on both sides.
 const TRIALS_WINDOW: Duration = Duration::from_secs(2400);
 
 /// Minimum age of a link before it is replaced, which prevents oscillation.
@@ -125,7 +130,8 @@ impl Overlay {
         cx.timers.set(Timer::Swap, next);
     }
 
-    /// Returns the link with the highest RTT among those that are replaceable and that the peer can spare.
+    /// Returns the link with the highest RTT that may be swapped out. It must be replaceable, and its peer
+    /// must be able to spare it.
     fn slowest<'a>(&self, env: &'a Env<'_>, now: Time, except: Option<LinkId>) -> Option<&'a Link> {
         env.links
             .flooding()
@@ -219,9 +225,9 @@ impl Overlay {
         }
     }
 
-    /// Completes a rotation once the `new` far link is up, by dropping the youngest other outbound far link.
-    /// Drops nothing unless enough links remain and the peer can spare the link. The oldest far links stay,
-    /// because they serve as anchors after a restart.
+    /// Completes the replacement of a far link once the `new` one is up, by dropping the youngest other
+    /// outbound far link. Keeps that link if too few links would remain or if its peer cannot spare it. The
+    /// oldest far links stay, because the node redials them first after a restart.
     fn finish_rotation(&mut self, env: &mut Env<'_>, now: Time, new: LinkId) {
         env.cx.stats.rotations += 1;
         if self.own_far_links(env.links) <= self.own_far_min(env.cx)

@@ -1,8 +1,8 @@
 //! CPU cost of a hostile neighbor's frames.
 //!
 //! At 1,000 messages per second, a process spends about twenty times as much CPU time on networking as in the
-//! core. If hostile frames cost the core at most twenty times as much as those messages, they at most double
-//! the load of the process.
+//! core. The tests therefore let hostile frames cost the core twenty times as much as those messages. At that
+//! limit, an attack doubles the load of the process.
 #![cfg(unix)]
 
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const BYTES: usize = 1 << 20;
 /// Duration of the attack.
 const SECONDS: usize = 10;
 
-/// Maximum ratio of the attack's CPU time to that of a thousand messages per second.
+/// Maximum CPU time of an attack, as a multiple of the CPU time for a thousand messages per second.
 const LIMIT: f64 = 20.0;
 
 /// Returns this thread's CPU time, which is unaffected by other load on the machine.
@@ -59,7 +59,7 @@ fn receive_message(stage: &mut Stage, origin: u16, number: u64) {
     stage.input(Input::Data { link, frame: DataFrame::Flood(flood) });
 }
 
-/// Returns a node that knows a thousand members and follows one stream for each of `ORIGINS`.
+/// Returns a node that knows a thousand members and tracks one stream for each of `ORIGINS`.
 fn busy_node() -> Stage {
     let mut config = Config::default();
     config.origin_auth = false;

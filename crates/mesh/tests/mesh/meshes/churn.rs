@@ -41,8 +41,8 @@ impl Drop for SeedOnPanic {
     }
 }
 
-/// Links break or drop traffic silently and queues fill, but no member leaves. Every message arrives
-/// everywhere, in order and once (`World` checks every delivery), and no gap is reported.
+/// Links break or drop traffic silently, and queues fill, but no member leaves. Every member must receive
+/// every message once and in order, without a gap. `World` checks each delivery.
 #[test]
 fn random_link_faults_lose_no_messages() {
     for seed in seeds(30) {

@@ -185,7 +185,8 @@ fn break_outbound_far(world: &mut World) -> usize {
     own.len()
 }
 
-/// The dialer decides whether a link is far, so inbound links must not count as the node's own far links.
+/// The dialing peer decides whether a link is far. So inbound links must not count towards the far links that
+/// the node dials itself.
 #[test]
 fn inbound_far_links_leave_outbound_slots_free() {
     let mut world = settled(20, &Config::default());
@@ -241,8 +242,8 @@ fn healing_links_exceed_limit_for_grace_period() {
     assert!(world.neighbors(0) <= max);
 }
 
-/// Each round of the flood uses new identities. The node accepts their links above its limit, so they
-/// displace no neighbor.
+/// Peers with ever new identities connect with the `healing` flag. The node accepts their links in addition
+/// to its limit, so they displace no neighbor.
 #[test]
 fn healing_connect_flood_evicts_no_neighbors() {
     for (config, kind) in [

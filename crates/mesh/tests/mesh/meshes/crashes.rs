@@ -38,7 +38,7 @@ fn crash_is_reported_promptly_despite_staggered_timeouts() {
     }
 }
 
-/// A neighbor reuses the nonce of an outstanding probe for a different suspect.
+/// A neighbor sends a probe about one suspect with the nonce of a pending probe about another.
 #[test]
 fn reused_probe_nonce_does_not_suppress_answer() {
     let mut world = World::line(5, false);
@@ -80,8 +80,9 @@ fn false_vouching_only_delays_failure_detection() {
     assert_eq!(failures(&world, |i| i != 7), 0);
 }
 
-/// Two members lose their link permanently, and neither updates its record for a long time. Other nodes keep
-/// answering the probes, until the suspect is asked to refute the suspicion itself.
+/// Two members lose their link permanently, and neither updates its record for a long time. Each keeps
+/// suspecting the other, and other nodes keep vouching for the suspect. Eventually the suspect is asked to
+/// refute the suspicion itself.
 #[test]
 fn repeatedly_suspected_member_proves_itself_alive() {
     let mut world = grown(20, &Config::default());

@@ -9,11 +9,11 @@ use crate::world::{World, channel};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A wait after which nodes have expired a departed member's record, but not yet its streams.
+/// Time after which nodes have expired a departed member's record, but not yet its streams.
 const RECORDS_EXPIRE: Duration = Duration::from_secs(700);
 
-/// A wait after which nodes have expired a departed publisher's streams, and remember only a lower bound for
-/// its epochs.
+/// Time after which nodes have expired a departed publisher's streams. They then remember only a lower bound
+/// for its epochs.
 const STREAMS_EXPIRE: Duration = Duration::from_secs(4200);
 
 /// Starts another process with the identity of node 0, and returns its index.

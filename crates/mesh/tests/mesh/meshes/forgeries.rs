@@ -50,7 +50,7 @@ impl MessageFields {
     }
 }
 
-/// Has `FORWARDER` send the contents of `shown` with the signature of `signed`.
+/// Has `FORWARDER` send the message `shown`, with a signature that was made for the message `signed`.
 fn forward(world: &mut World, signed: &MessageFields, shown: &MessageFields, with_signature: bool) {
     let signature = sign(signed.signer, &signed.unsigned().transcript(&signed.mesh, &signed.stream));
     let batch = Arc::new(shown.unsigned().sign(with_signature.then_some(signature)));

@@ -96,8 +96,8 @@ fn evicted_messages_become_gaps_soon_after_healing() {
     }
 }
 
-/// The streams of departed publishers are soon omitted from digests, because each node expires them at a
-/// different time. Their messages must still cross a healed partition.
+/// Digests soon omit the streams of departed publishers, because each node expires those streams at a
+/// different time. The messages in them must still reach the other side when a partition heals.
 #[test]
 fn messages_of_departed_publisher_cross_healed_partition() {
     for (minutes, certified) in [(1, false), (3, false), (25, false), (3, true), (25, true)] {
@@ -144,8 +144,8 @@ fn messages_of_departed_publisher_cross_healed_partition() {
     }
 }
 
-/// A message published before a node joined remains history to that node, whichever peer reconnects to it
-/// after a partition.
+/// A message that was published before a node joined is never delivered to it as a live message. That holds
+/// whichever peer reconnects to the node after a partition.
 #[test]
 fn healing_does_not_deliver_messages_from_before_join() {
     let mut world = grown(12, &Config::default());
@@ -281,9 +281,9 @@ fn false_failure_reports_cause_no_audit_storm() {
     assert!(audits(&world) - before <= 30 * 4, "{}", audits(&world) - before);
 }
 
-/// Members published more than any node retains, and then left during a partition. After healing, the
-/// messages behind the missing range fill the hold-back buffer. New in-order messages need no buffer space,
-/// so they must not be delayed.
+/// During a partition, members publish more than any node retains, and then leave. After healing, their
+/// oldest messages are missing, so their later ones fill the hold-back buffer. New in-order messages need no
+/// buffer space, so they must not be delayed.
 #[test]
 fn backlog_repair_does_not_delay_new_messages() {
     const NEWS: usize = 1400;

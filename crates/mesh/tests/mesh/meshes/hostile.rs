@@ -338,8 +338,8 @@ fn probes_from_one_neighbor_are_rate_limited() {
     assert!((20_000..6200 * 24).contains(&frames), "{frames} frames");
 }
 
-/// A neighbor keeps asking the node to refute a report of its own failure, although the node has already done
-/// so.
+/// A neighbor keeps asking the node to refute a report that the node has failed, although the node has
+/// already refuted it.
 #[test]
 fn refutations_are_limited_to_one_per_second() {
     let mut world = World::full(3, &Config::default());

@@ -1,4 +1,4 @@
-//! Links, the maintainer and presence, on virtual time.
+//! Links, neighbor maintenance and presence, in virtual time.
 
 use std::time::Duration;
 

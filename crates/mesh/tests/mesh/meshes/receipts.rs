@@ -1,5 +1,5 @@
-//! End-to-end receipts: an origin paces itself to all members that keep up, not only its neighbors, and can
-//! count the members that have a message.
+//! End-to-end receipts. An origin limits its publish rate to that of the slowest member, neighbor or not,
+//! unless that member is too slow to wait for. It can also count the members that have a message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -115,7 +115,7 @@ fn slow_forwarder_is_replaced_in_the_tree() {
     }
 }
 
-/// Each of the origins could fill a large part of a node's retention buffer by itself.
+/// Each origin could fill a large part of a node's retention buffer by itself.
 #[test]
 fn eight_origins_pace_themselves_to_slowest_member() {
     let (mut world, far) = settled(60, &small());
@@ -179,8 +179,8 @@ fn slow_member_that_pauses_is_not_a_straggler() {
     }
 }
 
-/// A member that is too slow to wait for (a straggler) switches to faster neighbors. They must not each wait
-/// for it as long as its first neighbor did.
+/// A member that is too slow to wait for (a *straggler*) switches to faster neighbors. Its first neighbor
+/// waited a long time for it, but the new neighbors must not repeat that wait.
 #[test]
 fn straggler_delays_each_new_neighbor_only_briefly() {
     for count in [50, 62, 66] {

@@ -1,4 +1,5 @@
-//! A joining node learns promptly that its member table is complete, however its first links come about.
+//! A joining node learns promptly that its member table is complete, regardless of how its first links were
+//! opened.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Which messages are history to a joining node, whatever the link order and the wall clocks.
+//! A joining node correctly tells messages from before its join (history) from later ones, regardless of link
+//! order and wall clocks.
 
 use std::time::Duration;
 

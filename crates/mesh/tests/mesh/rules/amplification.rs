@@ -118,7 +118,7 @@ fn control_frame_amplification_is_at_most_eightfold() {
     assert!(worst <= LIMIT, "{worst:.2} bytes to others for each of the neighbor's");
 }
 
-/// These control frames are broadcasts, so the node forwards them to every neighbor like messages.
+/// The node forwards these control frames to every neighbor, as it does messages.
 #[test]
 fn broadcast_frames_are_forwarded_once_per_neighbor() {
     let revoked = factor(1000, "revoked tickets", &mut |number| {

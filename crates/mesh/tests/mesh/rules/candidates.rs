@@ -281,8 +281,8 @@ fn losing_last_neighbor_resets_resolver_backoff() {
     }
 }
 
-/// Section 3.9: the node may lose neighbors just after it has scheduled its next resolver query with the long
-/// interval.
+/// Section 3.9: the node may have just scheduled its next resolver query far ahead when it loses neighbors.
+/// It must then query sooner.
 #[test]
 fn node_below_low_limit_queries_resolvers_within_a_minute() {
     let mut stage = Stage::new(&no_audits());
@@ -298,8 +298,8 @@ fn node_below_low_limit_queries_resolvers_within_a_minute() {
     assert!(stage.resolved.iter().any(|at| *at > lost), "{:?}", stage.resolved.last());
 }
 
-/// Section 3.9: the backoff per candidate starts at 0.5 s. Its maximum is 5 s with up to ten candidates, and
-/// 30 s with sixty or more. Anchors (neighbors saved from the last run) are dialed first.
+/// Section 3.9: the dial backoff per candidate starts at 0.5 s. Its maximum is 5 s with up to ten candidates,
+/// and 30 s with sixty or more. Neighbors saved from the last run (*anchors*) are dialed first.
 #[test]
 fn offline_dial_backoff_scales_with_candidate_count() {
     for (candidates, most) in [(1, 5), (10, 5), (20, 10), (60, 30), (100, 30)] {

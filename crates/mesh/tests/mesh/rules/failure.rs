@@ -13,8 +13,8 @@ use crate::stage::{DialResponse, SECOND, Stage, id};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Section 3.10: if another node answers the probe for a suspect, the node probes again after 12 s and after
-/// 5 min. After three such answers, the suspect must refute the suspicion itself.
+/// Section 3.10: if another node vouches for a suspect, the node probes again after 12 s and after 5 min.
+/// After three such answers, the node asks the suspect itself to refute the suspicion.
 #[test]
 fn suspect_is_reprobed_twice_then_must_answer_itself() {
     let mut stage = linked(&no_audits(), 8, |_| ());
@@ -175,7 +175,8 @@ fn audit_does_not_dial_loopback_addresses() {
     assert_eq!(stage.dials(), []);
 }
 
-/// Returns a node with former neighbors, numbered from 20, that a neighbor has reported with `status`.
+/// Returns a node whose former neighbors, numbered from 20, have been reported with `status` by a current
+/// neighbor.
 fn with_former_neighbors(neighbors: u16, others: u16, status: MemberStatus) -> Stage {
     let past = 20..20 + others;
     let mut stage = linked(&no_audits(), neighbors, |stage| stage.dialable_peers.extend(past.clone()));
@@ -282,8 +283,8 @@ fn suspected_partition_speeds_up_dials_of_past_members() {
     }
 }
 
-/// Section 5.4: when the member table is a sample, a neighbor outside the sample stays in the table only
-/// while it has a link.
+/// Section 5.4: in a large mesh, the member table holds only a sample of the members. A neighbor outside the
+/// sample stays in the table only while it is linked.
 #[test]
 fn resampling_evicts_former_neighbors_outside_sample() {
     let mut config = Config::default();

@@ -14,8 +14,8 @@ use crate::stage::{DialResponse, SECOND, Stage, id, number};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The link balance reported by a peer that is above its low limit but not above its target. Such a peer can
-/// spare the link.
+/// The spare-link report of a peer that has more links than its low limit, but no more than its target. Such
+/// a peer can spare the link.
 const SPARE: Balance = Balance { spare: 2, surplus: 0 };
 
 /// Returns a node with `count` inbound near links, from peers 1 and up, in a mesh of forty.
@@ -39,8 +39,8 @@ fn far_dials(stage: &Stage) -> Vec<u16> {
     far.map(|(_, n, _)| n).collect()
 }
 
-/// Section 3.5, rule 2: half of a node's target links are far. The node dials a quarter of its target first,
-/// and the remaining far links one minute after the join.
+/// Section 3.5, rule 2: half of a node's target links are far links. The node dials half of those at once,
+/// and the rest one minute after it joined.
 #[test]
 fn far_links_are_dialed_in_two_stages() {
     let mut stage = linked(1, |_| ());

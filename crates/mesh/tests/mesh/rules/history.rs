@@ -178,8 +178,8 @@ fn lying_neighbor_cannot_alter_or_stall_history() {
     assert!(puts_off.1 <= 3, "{} s", puts_off.1);
 }
 
-/// The next cursor is newer than these messages, so no neighbor would offer them again. The node must report
-/// them as a gap now.
+/// The subscription's next cursor will be newer than these messages, so no neighbor would offer them again.
+/// The node must therefore report them as a gap now.
 #[test]
 fn messages_offered_after_cursor_but_never_sent_are_a_gap() {
     let mut stage = stage();
@@ -326,7 +326,8 @@ fn offered_value_is_a_gap_unless_its_source_retracts_it() {
     }
 }
 
-/// Two restarted nodes may meet each other before they meet the publisher.
+/// Two restarted nodes may connect to each other before they reach the publisher, so neither knows its
+/// streams.
 #[test]
 fn cursor_keeps_newest_streams_unknown_to_neighbors() {
     let mut stage = stage();

@@ -139,8 +139,8 @@ fn replies_are_routed_back_with_per_neighbor_limit() {
     assert_eq!(answered(&mut stage), [], "too late");
 }
 
-/// Hole punching must not amplify traffic: it costs the host at a spoofed address less than it costs the
-/// attacker.
+/// Hole punching must not amplify traffic. An attacker that spoofs an address must send more than the host at
+/// that address receives.
 #[test]
 fn target_punches_holes_only_for_known_members() {
     let mut stage = stage();
@@ -263,7 +263,8 @@ fn introduction_is_retried_while_messages_are_pending() {
     assert!((5..=7).contains(&asked), "every three seconds for seventeen, not {asked} times");
 }
 
-/// A byte stream has no pending dial in the core, so no dial failure can trigger the retry.
+/// The core has no pending dial for a byte stream, so it must retry the introduction without being prompted
+/// by a dial failure.
 #[test]
 fn introduction_is_retried_for_a_byte_stream() {
     let mut stage = stage();

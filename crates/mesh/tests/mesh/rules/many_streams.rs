@@ -19,8 +19,8 @@ fn message(stream: StreamId, sequence: u64) -> StreamRange {
     StreamRange::new(stream, sequence, sequence).unwrap()
 }
 
-/// Returns a node whose baseline from neighbor 1 has the given number of streams per origin, with one message
-/// each.
+/// Returns a node that got its baseline from neighbor 1. `origins` gives each origin and its number of
+/// streams, and each stream has one message.
 fn following(origins: &[(u16, usize)]) -> Stage {
     let mut stage = Stage::new(&Config::default());
     stage.connect_near([1]);

@@ -34,7 +34,7 @@ fn gone(stage: &Stage) -> Vec<u16> {
 }
 
 /// Rule 5: the preset has a low limit of 2, a target of 3 and a high limit of 7. In a mesh of nine, a node
-/// accepts at most seven links, even from peers that set `lacking`.
+/// accepts at most seven links, even from peers that report a lack of links.
 #[test]
 fn peer_channel_preset_accepts_at_most_seven_neighbors() {
     let mut stage = Stage::without_audits(Config::peer_channel());
@@ -60,8 +60,8 @@ fn hanging_dials_trigger_more_dials_up_to_sixteen() {
     assert_eq!(stage.dials().len(), 16);
 }
 
-/// Rules 3 and 4: in the first 6 s a node dials until it is one link short of its low limit, and then up to
-/// that limit. It delays each further dial.
+/// Rules 3 and 4: in its first 6 s, a node dials until it is one link short of its low limit. After that, it
+/// dials up to the limit. Each dial beyond the limit is delayed.
 #[test]
 fn dials_are_immediate_only_below_low_limit() {
     let mut stage = linked(1);
@@ -334,9 +334,9 @@ fn peer_with_known_spare_link_is_pruned_before_slower_peer() {
     }
 }
 
-/// Rule 9: above its current limit, the node drops near links first, then inbound far links, then outbound
-/// far links. Within each class it first drops the link that was least often the first to deliver a message,
-/// or the newest link on a tie.
+/// Rule 9: a node above its neighbor limit drops near links first, then inbound far links, then outbound far
+/// links. Within each class, it drops the link with the highest share of duplicate messages. On a tie, it
+/// drops the newest link.
 #[test]
 fn overflow_drops_least_useful_near_link_first() {
     let mut config = Config::default();

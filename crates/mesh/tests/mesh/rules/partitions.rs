@@ -131,8 +131,8 @@ fn healing_dials_stop_at_four_links_above_the_limit() {
     }
 }
 
-/// Section 3.11: if the node lists a member as alive, no partition separated them, so the member's `healing`
-/// flag has no effect.
+/// Section 3.11: the node ignores the `healing` flag of a member that it lists as alive, because no partition
+/// can have separated the two.
 #[test]
 fn healing_link_from_live_member_is_refused_when_full() {
     let mut stage = full();

@@ -11,7 +11,7 @@ use crate::stage::{DialResponse, SECOND, Stage, id};
 const MINUTE: Duration = Duration::from_secs(60);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// Returns a converged node with `count` neighbors, none of which answers a probe positively.
+/// Returns a converged node with `count` neighbors, none of which vouches for a suspect when probed.
 fn unvouched(count: u16) -> Stage {
     let mut stage = linked(&no_audits(), count, |stage| stage.vouch = false);
     stage.run_for(MINUTE);
@@ -35,7 +35,8 @@ fn answers(stage: &Stage, to: u16) -> usize {
     stage.sent(to, |frame| *frame == ControlFrame::ProbeResult { nonce: 7, answers: true }).len()
 }
 
-/// Section 3.10: a probe is forwarded once, and its duplicates receive the same answer.
+/// Section 3.10: the node forwards a probe only once, but sends the result to every neighbor that sent it a
+/// copy.
 #[test]
 fn probe_result_goes_to_every_sender_of_the_probe() {
     let mut stage = unvouched(4);
@@ -119,7 +120,7 @@ fn probe_is_repeated_if_its_timer_fires_late() {
     }
 }
 
-/// Section 3.10: the node either detects the pause from a late timer, or the driver reports it.
+/// Section 3.10: covers both a pause that the node detects from a late timer and one that the driver reports.
 #[test]
 fn long_pause_defers_probes_by_two_seconds() {
     /// A test case: its label, a function that pauses the node, and the seconds for which probes are then
@@ -186,8 +187,8 @@ fn audit_probes_only_if_dial_finds_no_node_or_the_wrong_one() {
     }
 }
 
-/// Section 3.10, audit: one positive answer is enough, because any node that loses its link to the member
-/// sends its own probes.
+/// Section 3.10, liveness audit: once a node vouches for the member, no further probe is needed. If that node
+/// later loses its link to the member, it sends its own probes.
 #[test]
 fn answered_audit_probe_is_not_repeated() {
     let mut stage = audited(&DialFailure::Unreachable(String::new()));
@@ -196,8 +197,8 @@ fn answered_audit_probe_is_not_repeated() {
     assert_eq!(probe_count(&stage), 1, "who lost a link asks again after twelve seconds");
 }
 
-/// Section 3.10, audit: if the member table is a sample, the audit interval is multiplied by the mesh size
-/// divided by the sample size.
+/// Section 3.10, liveness audit: if the node stores only a sample of the members, it multiplies the audit
+/// interval by the ratio of mesh size to sample size.
 #[test]
 fn sampled_table_lengthens_the_audit_interval() {
     let audits = |members_max| {

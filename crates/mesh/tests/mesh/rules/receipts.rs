@@ -1,5 +1,5 @@
-//! Roll calls, by which an origin collects the aggregated acknowledgements of all members, as seen from one
-//! node: docs/protocol.md section 4.6.
+//! Roll calls as seen from one node: docs/protocol.md section 4.6. An origin uses a roll call to collect the
+//! aggregated acknowledgements of all members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,8 +133,8 @@ fn early_roll_call_waits_for_its_messages() {
     assert_eq!(answers(&mut stage), [(1, 7, 2, 1, true)]);
 }
 
-/// A neighbor that opted out of the channel counts as reached once this node has the message, because this
-/// node retains the stream for it.
+/// A neighbor that opted out of the channel is counted as having the message as soon as this node has it.
+/// This node retains the stream on that neighbor's behalf.
 #[test]
 fn unsubscribed_neighbor_counts_once_this_node_has_message() {
     let mut stage = stage(2);

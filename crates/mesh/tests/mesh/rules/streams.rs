@@ -75,8 +75,8 @@ fn newcomer(config: &Config) -> Stage {
     stage
 }
 
-/// A timeline gives the ages of a stream's messages, and so shows which ones predate the join. The answer to
-/// a pull travels on a data lane, so it could overtake the timeline.
+/// A neighbor's timeline gives the ages of a stream's messages, and so shows which ones predate the join.
+/// Pulled messages travel on a data lane and could arrive before the timeline, so the node must not pull yet.
 #[test]
 fn joiner_does_not_pull_messages_until_it_knows_their_age() {
     for (members_max, first_source_is_lost) in [(10_000, false), (16, false), (10_000, true), (16, true)] {
@@ -207,9 +207,9 @@ enum Prior {
     PartialTimeline,
 }
 
-/// Has neighbor 2 offer message 6 of a publisher that is not in the node's sampled member table. Asked for
-/// the stream's timeline, the neighbor reports `age` for the message, and then sends the message again.
-/// Returns the node.
+/// Returns a node to which neighbor 2 has offered message 6 of a publisher. The publisher is not in the
+/// node's sampled member table. When the node asks for the ages of the stream's messages, the neighbor
+/// reports `age` and then sends the message again.
 fn offered_an_old_message(prior: Prior, offer: Offer, age: Duration) -> Stage {
     let mut config = Config::default();
     (config.members_max, config.origin_auth) = (16, false);
@@ -289,7 +289,7 @@ fn node_serves_no_timeline_for_stream_of_unknown_age() {
     assert_eq!((extensions(&stage), stage.node.stats().gaps), (before, 0));
 }
 
-/// If such messages were delivered, a node that stored signed messages could replay them to every joiner.
+/// A node could otherwise store signed messages of an old epoch, and replay them to every joiner as new.
 #[test]
 fn old_epoch_messages_from_before_join_are_history() {
     let joined_ms = 10_000_000;
@@ -463,7 +463,8 @@ fn messages_announced_by_parent_are_pulled_promptly() {
     assert_eq!(pulls(&stage), 1);
 }
 
-/// If duplicates counted, a tree parent could withhold new messages forever by resending old ones.
+/// If duplicates counted as progress, a tree parent could withhold new messages forever by resending old
+/// ones.
 #[test]
 fn duplicates_do_not_count_as_stream_progress() {
     let mut stage = child_node();

@@ -1,5 +1,5 @@
-//! Striping, in which a publisher sends each batch to one neighbor that forwards it to the others, as seen
-//! from one node: docs/protocol.md section 4.17.
+//! Striping as seen from one node: docs/protocol.md section 4.17. A publisher that stripes sends each batch
+//! to only one neighbor, which forwards it to the others.
 
 use bytes::Bytes;
 use peerchannel_mesh::{Config, Input, Lane};
@@ -247,7 +247,8 @@ fn legacy_neighbor_gets_every_batch_from_publisher() {
     assert_eq!((1..LEGACY).map(copies_to).sum::<u64>(), 3 * BATCHES - 2 * striped);
 }
 
-/// If a forwarder withholds the batches assigned to it, it is the only neighbor that acknowledges them.
+/// If a forwarder withholds the batches assigned to it, no other neighbor acknowledges them. Its own
+/// acknowledgements must not keep the publisher sending through forwarders.
 #[test]
 fn acks_from_one_forwarder_do_not_sustain_striping() {
     let (mut stage, through) = striping();

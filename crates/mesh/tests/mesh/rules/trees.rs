@@ -121,8 +121,9 @@ fn tree_messages_go_only_to_grafted_neighbors() {
     assert_eq!(pushed(&mut stage), [2, 3, 4]);
 }
 
-/// On a busy tree, the node keeps both parents until the next message shows which is faster. If the node
-/// resent what the old parent had delivered, that comparison would favor the old parent.
+/// On a busy tree, the node keeps both the old and the new parent until the next message shows which is
+/// faster. The node must not resend messages that the old parent delivered, because that would bias the
+/// comparison.
 #[test]
 fn busy_tree_keeps_old_parent_until_next_message() {
     for (messages, left, sent_after) in [(63, vec![1], vec![3]), (64, vec![], vec![])] {
@@ -142,8 +143,8 @@ fn busy_tree_keeps_old_parent_until_next_message() {
     }
 }
 
-/// A neighbor grafts to a tree that the node has expired or never saw a probe for. The node still receives
-/// that tree's messages.
+/// A neighbor asks to become a child (a *graft*) in a tree that the node has expired or never learned of. The
+/// node still receives that tree's messages, and so can forward them.
 #[test]
 fn graft_is_served_without_a_prior_probe() {
     let mut stage = stage(4);
@@ -215,8 +216,8 @@ fn lost_parent_is_replaced_by_loop_free_backup() {
     assert_eq!(cuts(&mut stage), [2], "the first to bring a message is the parent");
 }
 
-/// A parent that lost its own parent and has no backup grafts to its children, because they may have a backup
-/// parent.
+/// If a node's parent loses its own parent and has no backup, it asks to become a child of its children (a
+/// *graft*). One of them may have a backup parent.
 #[test]
 fn graft_from_parent_triggers_a_parent_switch() {
     let mut stage = stage(4);
@@ -377,8 +378,7 @@ fn origin_that_published_offline_still_builds_tree() {
     );
 }
 
-/// Without this flood, the first forwarder could suppress a message by routing it on a tree that does not
-/// exist.
+/// Otherwise the first forwarder could suppress a message by routing it on a tree that does not exist.
 #[test]
 fn message_on_unknown_tree_floods_all_links() {
     let mut stage = stage(4);
@@ -387,7 +387,8 @@ fn message_on_unknown_tree_floods_all_links() {
     assert_eq!(pushed(&mut stage), [1, 3, 4]);
 }
 
-/// A neighbor may graft to a tree that is not established yet, which must not exclude the other neighbors.
+/// A neighbor may ask to become a child (a *graft*) before the tree is established. The node must then still
+/// send messages to its other neighbors too.
 #[test]
 fn early_graft_does_not_exclude_other_neighbors() {
     let mut config = Config::default();
@@ -504,7 +505,8 @@ fn new_child_is_sent_recent_messages_if_they_are_small() {
     }
 }
 
-/// In a fully connected mesh every member forwards to a new neighbor, which needs only one copy.
+/// In a fully connected mesh, every member forwards messages to a new neighbor. The neighbor needs only one
+/// copy, so it can opt out.
 #[test]
 fn new_neighbor_gets_pushes_until_it_opts_out_or_times_out() {
     let mut stage = stage(4);

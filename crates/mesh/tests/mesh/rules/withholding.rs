@@ -1,5 +1,5 @@
-//! Neighbors that withhold messages, and the fallback in which a node then pushes messages eagerly instead of
-//! announcing them: docs/protocol.md section 4.5.
+//! Neighbors that withhold messages: docs/protocol.md section 4.5. A node that detects withholding falls back
+//! to pushing messages instead of only announcing them.
 
 use std::sync::Arc;
 
@@ -96,7 +96,8 @@ fn withholding_enables_eager_push_of_small_messages() {
     assert_eq!(pushed(&mut fallback), [], "a minute later all is as before");
 }
 
-/// If it did, a fabricated announcement would make nodes send each other duplicates.
+/// If a fabricated announcement triggered the fallback to eager push, an attacker could make nodes send each
+/// other duplicates.
 #[test]
 fn fabricated_announcement_does_not_trigger_fallback() {
     let mut stage = after_pull(true);

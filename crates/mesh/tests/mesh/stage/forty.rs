@@ -5,7 +5,7 @@ use peerchannel_wire::ControlFrame;
 
 use super::{SECOND, Stage, id};
 
-/// Returns a configuration that effectively disables audits.
+/// Returns a configuration that effectively disables audits, the periodic liveness checks of random members.
 pub fn no_audits() -> Config {
     let mut config = Config::default();
     config.audit_interval = 86_400 * SECOND;

@@ -88,8 +88,7 @@ pub struct Stage {
     pub large: Vec<(u16, DataFrame)>,
     /// Round-trip times to peers. The default is 10 ms.
     pub rtt: BTreeMap<u16, Duration>,
-    /// The link balance (how many links it can spare) that each peer reports in its pongs. The default is no
-    /// spare link.
+    /// The number of spare links that each peer reports in its pongs. The default is none.
     pub balance: BTreeMap<u16, Balance>,
     pub coordinates: BTreeMap<u16, Coordinate>,
     /// Responses of peers to dials. By default a dial fails.
@@ -100,7 +99,7 @@ pub struct Stage {
     pub at: BTreeMap<u16, SocketAddr>,
     /// Peers that do not answer pings.
     pub mute: BTreeSet<u16>,
-    /// Whether peers answer every probe positively.
+    /// Whether peers answer every probe by confirming that the suspect is alive.
     pub vouch: bool,
     pub features: Features,
     /// Peers that the resolvers return.
@@ -181,7 +180,7 @@ impl Stage {
         stage
     }
 
-    /// Creates a node with audits effectively disabled.
+    /// Creates a node that effectively makes no audits (periodic liveness checks of random members).
     pub fn without_audits(mut config: Config) -> Self {
         config.audit_interval = 86_400 * SECOND;
         Self::new(&config)

@@ -118,19 +118,21 @@ pub struct World {
     next_link: u64,
     /// Pairs of dialer and target for which dials fail.
     pub cut: BTreeSet<(usize, usize)>,
-    /// Last delivered sequence number per receiver and stream, for checking the order of every delivery.
+    /// The last delivered sequence number, keyed by receiver index and stream. Used to check the order of
+    /// every delivery.
     last: BTreeMap<(usize, String), u64>,
     forged: bool,
     frames: u64,
     /// Bytes of data frames sent, including headers.
     data_bytes: u64,
-    /// Subscribed channels of the nodes that do not subscribe to all.
+    /// The channels to which each node subscribes, keyed by node index. A node without an entry subscribes to
+    /// all.
     interests: BTreeMap<usize, BTreeSet<ChannelName>>,
     /// Number of dials and resolver queries per node.
     actions: BTreeMap<usize, u64>,
     /// Probes and probe results sent since the test last cleared the list.
     pub sent: Vec<(usize, LinkId, ControlFrame)>,
-    /// Nodes that answer but have not joined the mesh yet.
+    /// Nodes that answer dials but have not joined the mesh yet.
     pub unjoined: BTreeSet<usize>,
     /// Additional delay of individual links, keyed by the order in which the links were created.
     pub slow: BTreeMap<usize, Duration>,

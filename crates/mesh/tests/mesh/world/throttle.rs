@@ -24,7 +24,8 @@ type LinkLane = (LinkId, Lane);
 /// A bandwidth limit of `rate` bytes per second, and its queue.
 pub(super) struct Throttle {
     rate: u64,
-    /// Queued frames in sending order, each with its sender, link and wire.
+    /// Queued frames in sending order, each with its sender's index, its link id and the index of the
+    /// simulated connection.
     waiting: VecDeque<(usize, LinkId, usize, Scheduled)>,
     /// The frame being transferred.
     in_flight: Option<(usize, LinkId, usize, Scheduled)>,
