@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn leave_during_verification_marks_record_as_left() {
+    fn record_is_marked_as_left_if_its_member_leaves_during_verification() {
         let (node, epoch) = (NodeId::from_bytes([7; 32]), Epoch::new(3).unwrap());
         let facts = MemberFacts::new(node, epoch, 0, MemberName::default());
         let record = facts.unsigned().sign(Signature::from_bytes([7; 64]));

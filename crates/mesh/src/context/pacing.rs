@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn link_can_queue_when_shared_budget_is_used_up() {
+    fn link_can_queue_frames_even_if_other_links_used_up_the_shared_budget() {
         let (mut pacing, mut outputs) = (Pacing::default(), Outputs::default());
         for link in (0..8).map(LinkId) {
             pacing.set_congested(link, true);

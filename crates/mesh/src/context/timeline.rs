@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_checkpoints_cause_an_error_proportional_to_age() {
+    fn publish_time_error_of_a_thinned_timeline_is_proportional_to_age() {
         let end = 3_600_000;
         let timeline = timeline((1..=end).step_by(20));
         assert_eq!(timeline.checkpoints.len(), CHECKPOINTS_MAX);

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn sample_is_uniform_despite_repeated_offers() {
+    fn sample_is_uniform_even_if_some_members_are_seen_repeatedly() {
         let mut early = 0;
         for seed in 0..20 {
             let mut rng = Rng::fork([seed; 32], 0);

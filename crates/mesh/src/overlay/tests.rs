@@ -38,7 +38,7 @@ fn knowing(members: u8) -> (Overlay, Lower) {
 }
 
 #[test]
-fn node_with_too_few_neighbors_keeps_a_liveness_link() {
+fn node_short_of_neighbors_keeps_the_link_from_a_liveness_check() {
     let (mut overlay, mut lower) = knowing(1);
     let env = &mut overlay_env!(lower);
     overlay.probe_liveness(env, Time::ZERO);

@@ -67,7 +67,7 @@ fn address_limit_retains_the_last_good_address() {
 }
 
 #[test]
-fn view_stays_bounded_when_all_entries_worked_or_are_dialed() {
+fn view_stays_bounded_even_if_every_entry_is_protected_from_eviction() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(64, 8);
     for n in 1..=8 {
@@ -207,7 +207,7 @@ fn unanswered_dial_is_hedged_after_a_delay() {
 }
 
 #[test]
-fn referral_returned_by_a_resolver_counts_against_its_limit() {
+fn referral_confirmed_by_a_resolver_counts_against_the_resolver_limit() {
     let mut rng = Rng::fork([0; 32], 0);
     let mut candidates = PassiveView::new(8, 2);
     for n in 1..=4 {

@@ -71,7 +71,7 @@ fn expelled_member_loses_links_and_delivery() {
 }
 
 #[test]
-fn stale_revocation_list_is_not_a_violation() {
+fn neighbor_with_an_outdated_revocation_list_is_not_penalized() {
     let mut world = certified(4);
     // Only node 0 has the new revocation list.
     revoke(&mut world, 3, &[0]);
@@ -105,7 +105,7 @@ fn expelled_member_returns_with_new_certificate() {
 }
 
 #[test]
-fn linked_member_marked_failed_is_revalidated() {
+fn certificate_of_a_linked_member_is_rechecked_even_if_marked_failed() {
     let mut world = certified(3);
     let record = |world: &World| world.members[0].node.as_ref().unwrap().record_of(node_id(2)).cloned();
     // A member that reports itself as failed keeps its link, so revalidation must not skip it.

@@ -101,7 +101,7 @@ fn many_channels_published_offline_reach_first_neighbor() {
 }
 
 #[test]
-fn members_are_counted_in_thousands_of_channels() {
+fn publisher_can_count_receivers_in_thousands_of_channels() {
     let mut world = settled(World::line(3, false));
     publish(&mut world, 0, 0..2000, 8);
     for number in 0..2000 {
@@ -185,7 +185,7 @@ fn released_channel_restarts_in_new_epoch() {
 }
 
 #[test]
-fn member_missing_many_channels_is_warned_and_catches_up() {
+fn member_that_missed_many_channels_catches_up_with_a_warning() {
     let mut world = settled(World::full(3, &limited(4, 64)));
     world.cut.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
     (0..2).for_each(|index| world.break_link(index, 2));
@@ -253,7 +253,7 @@ fn tree_carries_many_channels_with_few_duplicates() {
 }
 
 #[test]
-fn origin_gets_half_of_stream_table_by_default() {
+fn origin_may_use_half_of_streams_max_by_default() {
     for (channels, allowed) in [(Config::default().channels_per_origin_max, 32), (48, 48), (64, 64)] {
         let mut world = settled(World::full(2, &limited(channels, 64)));
         publish(&mut world, 0, 0..allowed, 8);
@@ -283,7 +283,7 @@ fn with_legacy_member(config: &Config, channels: usize) -> World {
 }
 
 #[test]
-fn channel_above_legacy_limit_fails_immediately() {
+fn publish_beyond_the_channel_limit_of_a_legacy_peer_fails_at_once() {
     for (config, channels) in [(Config::default(), 256), (limited(300, 16_384), 300)] {
         let mut world = started(with_legacy_member(&config, channels));
         leave(&mut world, 1);
@@ -321,7 +321,7 @@ fn legacy_member_with_raised_limit_recovers_all_channels() {
 }
 
 #[test]
-fn counting_receivers_is_as_fast_with_many_channels() {
+fn time_to_count_receivers_does_not_grow_with_channel_count() {
     let time = |channels| {
         let mut world = settled(World::full(2, &Config::default()));
         publish(&mut world, 0, 0..channels, 8);

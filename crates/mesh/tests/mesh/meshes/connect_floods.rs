@@ -139,7 +139,7 @@ fn honest(world: &mut World) -> usize {
 
 /// Any peer can set the `urgent` flag in `Connect`, and can do so repeatedly.
 #[test]
-fn urgent_connect_flood_evicts_few_neighbors() {
+fn flood_of_peers_claiming_isolation_evicts_few_neighbors() {
     for config in [Config::default(), Config::peer_channel()] {
         let mut world = settled(20, &config);
         let before = honest(&mut world);
@@ -217,7 +217,7 @@ fn full_node_still_dials_missing_far_links() {
 }
 
 #[test]
-fn healing_links_exceed_limit_for_grace_period() {
+fn links_that_heal_a_partition_may_briefly_exceed_the_neighbor_limit() {
     let mut world = settled(20, &Config::default());
     for n in 0..120 {
         connect_neighbor(&mut world, n, false, false, LinkKind::Near);
@@ -245,7 +245,7 @@ fn healing_links_exceed_limit_for_grace_period() {
 /// Peers with ever new identities connect with the `healing` flag. The node accepts their links in addition
 /// to its limit, so they displace no neighbor.
 #[test]
-fn healing_connect_flood_evicts_no_neighbors() {
+fn flood_of_links_claiming_to_heal_a_partition_evicts_no_neighbor() {
     for (config, kind) in [
         (Config::default(), LinkKind::Far),
         (Config::default(), LinkKind::Near),

@@ -194,7 +194,7 @@ fn liveness_audit_does_not_fail_undialable_members() {
 }
 
 #[test]
-fn left_status_overrides_failed_status() {
+fn report_that_a_member_left_overrides_a_failure_report() {
     let mut world = grown(30, &Config::default());
     let report = |world: &mut World, index: usize, status| {
         let other = (0..30).find(|o| *o != 7 && world.linked(index, *o)).unwrap();
@@ -241,7 +241,7 @@ mod full {
     }
 
     #[test]
-    fn audit_probes_are_limited_to_one_per_minute() {
+    fn mesh_floods_about_one_liveness_probe_per_minute() {
         let mut config = Config::default();
         config.audit_interval = 10 * SECOND;
         let mut world = World::new(40, &config);

@@ -208,7 +208,7 @@ fn restart_is_not_an_identity_conflict() {
 }
 
 #[test]
-fn legacy_dial_does_not_delay_clone_recovery() {
+fn dial_from_a_legacy_peer_does_not_delay_rejoin_after_a_clone_crashes() {
     let mut world = mesh();
     world.features = |index| if index == 2 { Features::from_bits(0x3ff) } else { Features::SUPPORTED };
     world.cut.extend([(2, 3), (3, 2)]);

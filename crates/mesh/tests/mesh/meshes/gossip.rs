@@ -129,7 +129,7 @@ fn forged_sampling_rate_does_not_shrink_member_table() {
 }
 
 #[test]
-fn members_known_fires_if_table_is_already_complete() {
+fn members_known_is_emitted_by_both_nodes_of_a_new_mesh() {
     let mut world = World::new(2, &Config::default());
     world.members[1].bootstrap = vec![0];
     world.start(0);

@@ -261,7 +261,7 @@ fn partition_heals_when_half_of_the_nodes_are_legacy() {
 /// Failure reports are unsigned, so forged ones must not make every node suspect a partition and dial for
 /// half an hour.
 #[test]
-fn false_failure_reports_cause_no_audit_storm() {
+fn false_failure_reports_cause_no_storm_of_liveness_checks() {
     let mut world = grown(30, &Config::default());
     world.run_for(300 * SECOND);
     let audits = |w: &World| w.members.iter().map(|m| m.node.as_ref().unwrap().stats().audits).sum::<u64>();

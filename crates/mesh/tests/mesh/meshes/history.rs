@@ -213,7 +213,7 @@ fn cursor_before_crash(world: &mut World) -> Cursor {
 }
 
 #[test]
-fn evicted_messages_of_stream_unknown_to_cursor_are_a_gap() {
+fn evicted_messages_are_a_gap_even_if_the_cursor_lacks_their_stream() {
     for (member_for, leaves) in [(0, true), (300, true), (300, false), (0, false)] {
         let mut world = world(2, &small_retention());
         world.run_for(member_for * SECOND);
@@ -237,7 +237,7 @@ fn evicted_messages_of_stream_unknown_to_cursor_are_a_gap() {
 
 /// A cursor with too many streams omits the oldest.
 #[test]
-fn old_messages_of_streams_omitted_from_cursor_count_as_read() {
+fn old_messages_count_as_read_if_the_cursor_dropped_their_stream() {
     let mut world = world(2, &Config::default());
     world.publish(0, "old");
     world.run_for(300 * SECOND);

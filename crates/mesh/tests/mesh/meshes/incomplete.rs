@@ -57,7 +57,7 @@ fn unanswered_history_differs_from_empty_history() {
 }
 
 #[test]
-fn messages_whose_only_source_crashed_are_reported() {
+fn loss_is_reported_if_the_only_source_of_messages_crashes() {
     let mut world = mesh(3, &Config::default());
     let stream = StreamId { origin: node_id(1), epoch: Epoch::new(1).unwrap(), channel: channel("c") };
     let announce = |last| {
@@ -113,7 +113,7 @@ fn join_with(world: &mut World, history: History) -> usize {
 }
 
 #[test]
-fn latest_values_that_were_evicted_are_reported() {
+fn eviction_of_latest_values_is_reported_as_incomplete_history() {
     for (keys, expected) in [(2, 0), (250, 1)] {
         let mut world = mesh(2, &small_retention());
         for key in 0..keys {
@@ -144,7 +144,7 @@ fn fully_evicted_stream_after_cursor_is_a_gap() {
 }
 
 #[test]
-fn empty_history_from_non_custodian_is_not_final() {
+fn node_does_not_trust_an_empty_history_from_a_transient_member() {
     for custodian_found in [false, true] {
         let mut world = mesh(1, &Config::default());
         world.add(&Config::default(), vec![0]);

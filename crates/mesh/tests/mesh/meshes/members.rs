@@ -61,7 +61,7 @@ fn joiner_emits_members_known_within_a_second() {
 
 /// When nodes start together, their first neighbors have incomplete tables too.
 #[test]
-fn mass_join_does_not_emit_members_known_early() {
+fn members_known_is_not_emitted_early_when_many_nodes_join_at_once() {
     let mut world = World::new(40, &Config::default());
     for index in 0..40 {
         world.members[index].bootstrap = if index == 0 { vec![] } else { vec![0, index - 1] };
@@ -78,7 +78,7 @@ fn mass_join_does_not_emit_members_known_early() {
 }
 
 #[test]
-fn table_above_limit_is_sampled_and_estimates_size() {
+fn node_above_members_max_estimates_the_mesh_size_from_a_sample() {
     let mut config = Config::default();
     config.members_max = 32;
     let mut world = grown(150, &config);

@@ -62,7 +62,7 @@ fn joiners_that_link_to_each_other_get_no_old_messages() {
 }
 
 #[test]
-fn expired_stream_is_history_to_later_joiners() {
+fn later_joiners_treat_an_expired_stream_as_history() {
     let mut world = World::full(4, &Config::default());
     world.run_for(5 * SECOND);
     world.publish(3, "before you came");
@@ -86,7 +86,7 @@ fn expired_stream_is_history_to_later_joiners() {
 /// In a mesh larger than `members_max`, a node does not learn of most departures. It keeps listing the
 /// departed members' streams in its digests long after other nodes have expired them.
 #[test]
-fn expired_stream_is_history_with_sampled_tables() {
+fn joiner_skips_expired_stream_even_if_member_tables_are_sampled() {
     for (gone, length) in (4..9).flat_map(|gone| [(gone, 1), (gone, 9000)]) {
         let mut sampled = Config::default();
         (sampled.members_max, sampled.max_message, sampled.retention_bytes) = (6, 10_000, 65_536);

@@ -251,7 +251,7 @@ fn far_links_are_rotated_and_anchors_remembered() {
 }
 
 #[test]
-fn survivors_regain_neighbors_after_half_crash() {
+fn survivors_regain_neighbors_after_half_of_the_mesh_crashes() {
     let config = Config::default();
     let mut world = two_sites(40, &config);
     world.run_for(60 * SECOND);
@@ -268,7 +268,7 @@ fn survivors_regain_neighbors_after_half_crash() {
 /// Rule 2 of docs/protocol.md section 3.4: below ten members, no node prunes, swaps, rotates, shuffles or
 /// distinguishes far from near links. The high limit still applies.
 #[test]
-fn small_mesh_with_preset_only_enforces_degree_limits() {
+fn small_mesh_with_the_peer_channel_preset_does_not_optimize_links() {
     let config = Config::peer_channel();
     for count in 4..=9 {
         let mut world = World::full(count, &config);

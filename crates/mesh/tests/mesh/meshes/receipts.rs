@@ -202,7 +202,7 @@ fn five(config: &Config) -> World {
 }
 
 #[test]
-fn frozen_neighbor_blocks_nothing_until_retention_is_full() {
+fn origin_does_not_wait_for_a_frozen_neighbor_until_retention_is_full() {
     let mut config = small();
     config.retention_bytes = 8 << 20;
     let usual = publish_all(&mut five(&config), SIZE, 850);
@@ -218,7 +218,7 @@ fn frozen_neighbor_blocks_nothing_until_retention_is_full() {
 }
 
 #[test]
-fn frozen_member_blocks_origin_before_eviction() {
+fn origin_waits_for_a_frozen_member_before_its_messages_are_evicted() {
     let (mut world, far) = settled(60, &small());
     world.stop(far);
     let (text, mut published) = ("x".repeat(SIZE), 0);

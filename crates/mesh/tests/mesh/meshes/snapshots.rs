@@ -35,7 +35,7 @@ fn table_is_requested_again_when_a_duplicate_link_closes() {
 }
 
 #[test]
-fn concurrent_starters_learn_members_before_timeout() {
+fn nodes_that_start_together_learn_the_members_before_the_timeout() {
     for size in 3..=8 {
         let mut world = World::new(0, &Config::default());
         for index in 0..size {

@@ -56,7 +56,7 @@ fn joiner_gets_exactly_the_messages_since_its_join() {
 }
 
 #[test]
-fn gap_is_detected_through_a_later_joiner() {
+fn node_learns_of_a_gap_from_a_member_that_joined_later() {
     let mut world = late_link(3, 1);
     world.add(&Config::default(), vec![1]);
     world.start(3);

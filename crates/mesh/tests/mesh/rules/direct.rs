@@ -97,7 +97,7 @@ fn message_is_not_resent_after_error_disconnect() {
 }
 
 #[test]
-fn full_control_queue_overrides_deferred_disconnect() {
+fn full_control_queue_disconnects_without_waiting_for_direct_acks() {
     let (mut stage, loser, _) = with_message_in_flight();
     stage.peer_connects(1, |_| ());
     stage.input(Input::QueueFull { link: loser, lane: Lane::Control });
@@ -105,7 +105,7 @@ fn full_control_queue_overrides_deferred_disconnect() {
 }
 
 #[test]
-fn deferred_disconnect_is_sent_after_ack_timeout() {
+fn disconnect_waits_for_direct_acks_only_until_a_timeout() {
     let (mut stage, ..) = with_message_in_flight();
     stage.peer_connects(1, |_| ());
     let due = stage.now + SECOND * 4;

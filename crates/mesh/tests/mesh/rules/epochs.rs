@@ -24,7 +24,7 @@ fn raises(stage: &Stage) -> usize {
 }
 
 #[test]
-fn unsigned_epoch_claim_counts_only_if_early_and_plausible() {
+fn node_trusts_only_plausible_unsigned_epoch_claims_soon_after_joining() {
     for (uptime, epoch, expected) in [(0, 5, 1), (31, 5, 0), (0, (1 << 48) + 1, 0), (0, SEQUENCE_MAX, 0)] {
         let mut stage = linked();
         stage.run_for(uptime * SECOND);

@@ -331,7 +331,7 @@ fn member_events(said: &[(u32, MemberStatus, u64, u32)]) -> Vec<(u64, bool)> {
 
 /// Section 3.10: the return of a failed member is reported no earlier than 10 s after its failure.
 #[test]
-fn late_alive_record_does_not_flap_failed_member() {
+fn late_alive_record_does_not_make_a_failed_member_flap() {
     use MemberStatus::{Alive, Failed};
     let crash = [(5, Alive, 1, 0), (10, Failed, 1, 0), (12, Alive, 1, 1)];
     assert_eq!(member_events(&crash), [(5, true), (10, false), (20, true)], "it was a false alarm");

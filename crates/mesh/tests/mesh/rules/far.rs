@@ -89,7 +89,7 @@ fn inbound_far_links_do_not_replace_outbound_ones() {
 
 /// Section 3.5, rule 2: a node at its limit dials far links one at a time, and drops another link for each.
 #[test]
-fn full_node_swaps_in_far_links_one_by_one() {
+fn node_at_its_limit_replaces_other_links_with_far_links_one_at_a_time() {
     let mut config = no_audits();
     (config.dialable_high, config.neighbors_high) = (12, 12);
     let mut stage = Stage::new(&config);
@@ -264,7 +264,7 @@ fn trials(stage: &Stage) -> Vec<Time> {
 
 /// Section 3.7, rules 1 to 3.
 #[test]
-fn successful_trial_replaces_slowest_spare_link() {
+fn faster_trial_link_replaces_the_slowest_link_that_can_be_spared() {
     let mut stage = trial(6, |_| ());
     advertise(&mut stage, 50, 4);
     stage.run_for(2 * MINUTE);
@@ -316,7 +316,7 @@ fn trial_link_is_dropped_if_measured_too_slow() {
 
 /// Section 3.7, rule 4.
 #[test]
-fn refused_trials_back_off_to_ten_minutes() {
+fn refused_trial_links_back_off_up_to_ten_minutes() {
     let mut stage = trial(6, |stage| {
         stage.answers.extend((50..60).map(|n| (n, DialResponse::Refuse(RefuseReason::NodeBusy))));
     });

@@ -181,7 +181,7 @@ fn lying_neighbor_cannot_alter_or_stall_history() {
 /// The subscription's next cursor will be newer than these messages, so no neighbor would offer them again.
 /// The node must therefore report them as a gap now.
 #[test]
-fn messages_offered_after_cursor_but_never_sent_are_a_gap() {
+fn history_that_a_neighbor_offers_but_never_sends_is_a_gap() {
     let mut stage = stage();
     let cursor = Cursor { channel: channel(), since_ms: 0, positions: [].into() };
     let nonce = stage.node.history(stage.now, &channel(), History::From(cursor), 8 << 20);
@@ -259,7 +259,7 @@ fn lists(stage: &mut Stage, neighbor: u16, nonce: u64, ranges: Vec<StreamRange>)
 }
 
 #[test]
-fn late_history_offer_is_used_for_cursor_and_latest_values() {
+fn requests_by_cursor_or_for_latest_values_accept_a_late_offer() {
     for wanted in [from_the_start(), History::Latest] {
         let mut stage = stage();
         let nonce = begin(&mut stage, wanted.clone());
@@ -329,7 +329,7 @@ fn offered_value_is_a_gap_unless_its_source_retracts_it() {
 /// Two restarted nodes may connect to each other before they reach the publisher, so neither knows its
 /// streams.
 #[test]
-fn cursor_keeps_newest_streams_unknown_to_neighbors() {
+fn cursor_keeps_its_newest_streams_even_if_no_neighbor_knows_them() {
     let mut stage = stage();
     let key = |epoch| (id(60), Epoch::new(epoch).unwrap());
     let positions = (1..=300).map(|epoch| (key(epoch), Sequence::new(10).unwrap())).collect();
@@ -342,7 +342,7 @@ fn cursor_keeps_newest_streams_unknown_to_neighbors() {
 }
 
 #[test]
-fn old_message_pushed_during_request_joins_history() {
+fn old_message_pushed_during_a_history_request_is_added_to_the_history() {
     let mut stage = Stage::with(&Config::default(), 1, |me| me.wall_ms = 1_000_000);
     // Wall clocks decide only for neighbors that send no timelines.
     stage.features = stage.features & !peerchannel_wire::Features::CUSTODY;

@@ -180,7 +180,7 @@ fn target_dials_dialable_callers_with_rate_limit() {
 }
 
 #[test]
-fn introduce_is_ignored_if_inactive_banned_or_linked() {
+fn target_ignores_introduction_if_inactive_or_caller_is_banned_or_linked() {
     type Change<'a> = &'a dyn Fn(&mut Stage);
     let cases: [(&str, Change<'_>); 4] = [
         ("rests", &|stage| stage.node.suspend(stage.now)),
@@ -309,7 +309,7 @@ fn busy_member_is_redialed_for_direct_message() {
 }
 
 #[test]
-fn direct_send_fails_without_address_or_introducer() {
+fn direct_send_fails_if_target_has_no_address_and_cannot_be_introduced() {
     let mut stage = Stage::without_audits(Config::default());
     stage.features = Features::from_bits(Features::SUPPORTED.bits() & !Features::INTRODUCTIONS.bits());
     stage.connect_near([1]);

@@ -100,7 +100,7 @@ fn third_inbound_link_is_refused_during_liveness_test() {
 /// Section 3.2: while the node tests whether an old link is alive, both nodes open another link. Of these
 /// two, the link dialed by the node with the larger id is closed.
 #[test]
-fn third_outbound_link_is_tie_broken_by_node_id() {
+fn node_ids_decide_between_two_new_links_while_an_old_one_is_tested() {
     for (me, own_stays) in [(ME, true), (GREATER, false)] {
         let mut stage = Stage::of(me, &Config::default(), 1);
         stage.mute.insert(1);
@@ -133,7 +133,7 @@ fn connect_with_old_epoch_is_refused_as_stale() {
 
 /// Section 3.3: the peer does not read its control lane.
 #[test]
-fn only_full_control_queue_disconnects_as_too_slow() {
+fn peer_is_dropped_as_too_slow_only_if_its_control_queue_is_full() {
     for (lane, drops) in [(Lane::Data, vec![]), (Lane::Control, vec![DisconnectReason::NodeTooSlow])] {
         let mut stage = Stage::new(&Config::default());
         stage.connect_near([1, 2]);
@@ -147,7 +147,7 @@ fn only_full_control_queue_disconnects_as_too_slow() {
 
 /// Section 7: a neighbor that violates the protocol is disconnected with a reason, and refused for a while.
 #[test]
-fn violator_is_refused_for_a_while_unless_alone() {
+fn node_with_other_neighbors_refuses_a_protocol_violator_for_a_while() {
     let mut stage = Stage::new(&Config::default());
     stage.connect_near(1..=3);
     stage.peer_floods(1, 1, 1); // without a signature

@@ -60,7 +60,7 @@ fn large_baseline_and_acks_respect_backpressure() {
 }
 
 #[test]
-fn legacy_baseline_first_lists_256_streams_of_each_epoch() {
+fn baseline_for_a_legacy_peer_starts_with_256_streams_per_origin() {
     let mut stage = following(&[(3, 1000), (4, 1)]);
     stage.features = !Features::CUSTODY;
     stage.peer_connects(2, |connect| connect.joining = true);

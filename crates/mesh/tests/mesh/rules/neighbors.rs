@@ -90,7 +90,7 @@ fn dials_are_immediate_only_below_low_limit() {
 /// Rule 4: after dials that yielded no neighbor, the delay before the next dial is two to eight times as
 /// long.
 #[test]
-fn refused_dials_above_low_limit_back_off() {
+fn node_above_its_low_limit_backs_off_after_refused_dials() {
     let mut stage = linked(6);
     stage.run_for(10 * SECOND);
     stage.answers.extend((20..60).map(|n| (n, DialResponse::Refuse(RefuseReason::NodeBusy))));
@@ -122,7 +122,7 @@ fn centered_node(count: u16) -> Stage {
 
 /// Rule 7: a trial is a link that a peer opens to see whether it is faster than one of its current links.
 #[test]
-fn node_above_target_accepts_only_nearer_trials() {
+fn node_above_its_target_accepts_trial_links_only_from_nearer_peers() {
     // The number of links, the sender's distance in ms and coordinate error, and whether the trial is
     // accepted.
     let cases = [
@@ -338,7 +338,7 @@ fn peer_with_known_spare_link_is_pruned_before_slower_peer() {
 /// links. Within each class, it drops the link with the highest share of duplicate messages. On a tie, it
 /// drops the newest link.
 #[test]
-fn overflow_drops_least_useful_near_link_first() {
+fn node_above_its_limit_drops_the_least_useful_near_link_first() {
     let mut config = Config::default();
     (config.dialable_high, config.origin_auth) = (12, false);
     let mut stage = Stage::without_audits(config);

@@ -174,7 +174,7 @@ fn probe_count(stage: &Stage) -> usize {
 
 /// Section 3.10, audit: a refusal proves that the member is alive.
 #[test]
-fn audit_probes_only_if_dial_finds_no_node_or_the_wrong_one() {
+fn liveness_check_sends_a_probe_only_if_the_dial_misses_the_member() {
     let refused = DialFailure::Refused { reason: AdmissionRefusal::Busy, retry_after: None };
     let cases = [
         (DialFailure::Unreachable(String::new()), 1),

@@ -162,7 +162,7 @@ fn node_with_a_gap_is_not_counted_as_a_receiver() {
 }
 
 #[test]
-fn straggler_is_not_awaited_until_it_catches_up() {
+fn roll_calls_stop_waiting_for_a_lagging_neighbor_until_it_catches_up() {
     let mut stage = stage(3);
     push(&mut stage, 1, 1);
     call(&mut stage, 1, 7, 1, 1);

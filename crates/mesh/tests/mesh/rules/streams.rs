@@ -176,7 +176,7 @@ fn pulling_an_undated_stream() -> (Stage, StreamRange) {
 }
 
 #[test]
-fn old_batch_is_delivered_only_if_timeline_dates_it_after_join() {
+fn old_batch_is_delivered_only_if_it_was_published_after_the_join() {
     for (age, expected) in [(600 * SECOND, 0), (SECOND, 1)] {
         let (mut stage, range) = pulling_an_undated_stream();
         stage.peer_floods(1, 1, 1);
@@ -259,7 +259,7 @@ fn offered_an_old_message(prior: Prior, offer: Offer, age: Duration) -> Stage {
 }
 
 #[test]
-fn history_of_unsampled_origin_causes_no_delivery_or_gap() {
+fn joiner_silently_skips_old_messages_of_an_origin_outside_its_sample() {
     for prior in [Prior::LostSource, Prior::Nothing, Prior::PartialTimeline] {
         for offer in [Offer::Batch, Offer::LargeMessage, Offer::AnnouncementThenGone] {
             let stats = offered_an_old_message(prior, offer, 800 * SECOND).node.stats();
@@ -269,7 +269,7 @@ fn history_of_unsampled_origin_causes_no_delivery_or_gap() {
 }
 
 #[test]
-fn new_message_from_slow_clock_is_still_delivered() {
+fn new_message_is_delivered_even_if_its_publisher_has_a_slow_clock() {
     for prior in [Prior::PartialTimeline, Prior::LostSource, Prior::Nothing] {
         let stats = offered_an_old_message(prior, Offer::Batch, SECOND).node.stats();
         assert_eq!((stats.delivered, stats.gaps), (1, 0), "{prior:?}");
@@ -277,7 +277,7 @@ fn new_message_from_slow_clock_is_still_delivered() {
 }
 
 #[test]
-fn node_serves_no_timeline_for_stream_of_unknown_age() {
+fn node_reports_no_message_ages_for_a_stream_of_unknown_age() {
     let (mut stage, range) = pulling_an_undated_stream();
     stage.control(stage.link(1), ControlFrame::Gone(vec![range.clone()]));
     stage.run_for(10 * SECOND);
@@ -479,7 +479,7 @@ fn duplicates_do_not_count_as_stream_progress() {
 
 /// Without this pull, a tree parent could delay a stream forever by forwarding only an occasional message.
 #[test]
-fn trickling_parent_triggers_pull_from_faster_neighbor() {
+fn node_pulls_from_a_faster_neighbor_if_its_parent_forwards_too_slowly() {
     let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
@@ -530,7 +530,7 @@ fn false_position_is_discarded_with_its_link() {
 }
 
 #[test]
-fn backlogged_parent_sending_duplicates_is_bypassed() {
+fn node_pulls_elsewhere_if_a_lagging_parent_sends_only_duplicates() {
     let mut stage = child_node();
     push(&mut stage, 1, 4096);
     announce(&mut stage, 2, 2, 99);
@@ -565,7 +565,7 @@ fn deferred_pulls_are_all_served_after_queue_drains() {
 /// When messages queue behind a burst, the node waits longer before pulling them. A message that is missing
 /// between two received ones cannot be in the queue, so the node pulls it without that delay.
 #[test]
-fn skipped_message_is_pulled_despite_long_pull_delay() {
+fn message_missing_between_two_others_is_pulled_without_delay() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::new(&config);

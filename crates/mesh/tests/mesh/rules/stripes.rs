@@ -72,7 +72,7 @@ fn pulled(stage: &Stage) -> Vec<(u16, u64)> {
 }
 
 #[test]
-fn stripe_is_forwarded_once_in_either_arrival_order() {
+fn striped_batch_is_forwarded_once_whether_it_or_its_notice_comes_first() {
     let mut stage = member();
     notice(&mut stage, PUBLISHER, 2, ME);
     arrives(&mut stage, PUBLISHER, 2);
@@ -142,7 +142,7 @@ fn congested_forwarder_announces_every_stripe() {
 }
 
 #[test]
-fn lost_last_stripes_are_pulled_even_if_publisher_is_parent() {
+fn last_striped_batches_are_pulled_if_lost_even_if_publisher_is_parent() {
     let mut stage = member();
     // A repair makes its source the parent.
     stage.control(stage.link(PUBLISHER), ControlFrame::Announce(vec![range(2, 2)]));
@@ -157,7 +157,7 @@ fn lost_last_stripes_are_pulled_even_if_publisher_is_parent() {
 }
 
 #[test]
-fn batches_overtaken_by_first_stripe_notice_are_not_pulled() {
+fn node_does_not_pull_batches_still_in_flight_when_striping_starts() {
     let mut stage = member();
     notice(&mut stage, PUBLISHER, 6, id(2));
     arrives(&mut stage, 2, 6);
@@ -250,7 +250,7 @@ fn legacy_neighbor_gets_every_batch_from_publisher() {
 /// If a forwarder withholds the batches assigned to it, no other neighbor acknowledges them. Its own
 /// acknowledgements must not keep the publisher sending through forwarders.
 #[test]
-fn acks_from_one_forwarder_do_not_sustain_striping() {
+fn publisher_stops_striping_if_only_one_forwarder_acknowledges() {
     let (mut stage, through) = striping();
     let striped = stage.node.stats().batches_striped;
     (through..through + 10).for_each(|through| acknowledge(&mut stage, [2], through));

@@ -146,7 +146,7 @@ fn busy_tree_keeps_old_parent_until_next_message() {
 /// A neighbor asks to become a child (a *graft*) in a tree that the node has expired or never learned of. The
 /// node still receives that tree's messages, and so can forward them.
 #[test]
-fn graft_is_served_without_a_prior_probe() {
+fn node_accepts_a_child_in_a_tree_that_it_does_not_know() {
     let mut stage = stage(4);
     stage.run_for(11 * SECOND); // no neighbor is new any more
     let link = stage.link(3);
@@ -234,7 +234,7 @@ fn graft_from_parent_triggers_a_parent_switch() {
 }
 
 #[test]
-fn sole_neighbor_stays_parent_after_it_grafts() {
+fn only_neighbor_stays_parent_even_if_it_asks_to_become_a_child() {
     let mut stage = stage(1);
     send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.log.clear();
@@ -245,7 +245,7 @@ fn sole_neighbor_stays_parent_after_it_grafts() {
 }
 
 #[test]
-fn lower_root_id_wins_and_is_advertised() {
+fn node_answers_a_shared_tree_probe_with_the_lowest_known_root() {
     let (low, high) = (id(5), id(6));
     let mut stage = stage(3);
     send_probe(&mut stage, 1, shared(high, 9));
@@ -262,7 +262,7 @@ fn lower_root_id_wins_and_is_advertised() {
 /// A shared tree carries few messages, so the node leaves the old parent immediately instead of waiting for a
 /// duplicate.
 #[test]
-fn parent_switch_on_shared_tree_leaves_old_parent_at_once() {
+fn node_on_a_shared_tree_leaves_its_old_parent_at_once() {
     let mut stage = stage(3);
     send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.log.clear();
@@ -524,7 +524,7 @@ fn new_neighbor_gets_pushes_until_it_opts_out_or_times_out() {
 }
 
 #[test]
-fn origin_uses_established_tree_while_building_one() {
+fn origin_uses_an_existing_tree_while_it_builds_a_new_one() {
     let mut stage = stage(6);
     send_probe(&mut stage, 1, shared(id(ORIGIN), 1));
     stage.run_for(2 * SECOND);

@@ -179,7 +179,7 @@ fn enqueued_burst_is_sent_as_one_batch() {
 }
 
 #[test]
-fn take_batched_yields_in_order_batch_as_one_item() {
+fn take_batched_returns_a_whole_batch_as_one_item() {
     let mut stage = unsigned();
     stage.control(stage.link(1), ControlFrame::Baseline { positions: vec![], last: true });
     stage.run_for(Duration::from_secs(6));

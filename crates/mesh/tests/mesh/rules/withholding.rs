@@ -99,7 +99,7 @@ fn withholding_enables_eager_push_of_small_messages() {
 /// If a fabricated announcement triggered the fallback to eager push, an attacker could make nodes send each
 /// other duplicates.
 #[test]
-fn fabricated_announcement_does_not_trigger_fallback() {
+fn fabricated_announcement_does_not_enable_eager_push() {
     let mut stage = after_pull(true);
     let other = StreamId { channel: ChannelName::new("other").unwrap(), ..stream() };
     let first = Sequence::new(1).unwrap();
@@ -174,7 +174,7 @@ fn node_with_few_delivering_neighbors_tests_the_others() {
 
 /// Section 3.5, rule 9.
 #[test]
-fn scoring_evicts_neighbor_with_unanswered_pull() {
+fn node_that_saw_withholding_evicts_the_neighbor_that_ignored_a_pull() {
     for scoring in [false, true] {
         let mut stage = after_pull(!scoring);
         while stage.neighbors().len() < 32 {
@@ -190,7 +190,7 @@ fn scoring_evicts_neighbor_with_unanswered_pull() {
 
 /// Section 3.5, rule 9.
 #[test]
-fn scoring_prefers_referrals_of_delivering_neighbors() {
+fn node_that_saw_withholding_prefers_referrals_of_reliable_neighbors() {
     let named = |stage: &mut Stage, by: u16, n: u16, hops_left: u32| {
         let address = NodeAddress::new(id(n), [stage.address(n)]).unwrap();
         let entry = ShuffledNode { address, coordinate: None, age_s: 0 };
@@ -213,7 +213,7 @@ fn scoring_prefers_referrals_of_delivering_neighbors() {
 
 /// Section 3.5, rule 9.
 #[test]
-fn scoring_shuffles_only_among_delivering_neighbors() {
+fn node_that_saw_withholding_shuffles_only_with_neighbors_that_deliver() {
     let mut stage = after_pull(false);
     stage.connect_near(5..=8);
     stage.run_for(60 * SECOND);
@@ -234,7 +234,7 @@ fn scoring_shuffles_only_among_delivering_neighbors() {
 /// Section 4.4, rule 11: on a shared tree, an origin pushes a message to only a few neighbors. Those
 /// neighbors could withhold it from the whole mesh.
 #[test]
-fn shared_tree_origin_announces_to_unacked_neighbors() {
+fn origin_on_a_shared_tree_announces_to_neighbors_that_sent_no_ack() {
     let mut config = Config::default();
     config.origin_auth = false;
     let mut stage = Stage::without_audits(config);
