@@ -97,7 +97,8 @@ impl Join {
 
     /// Uses the mesh name verbatim, as release 0.1.0 does. Default: the name is
     /// [normalized](MeshName::normalized), unless a mesh already uses it as written. The node detects such a
-    /// mesh from a ticket, from its stored state, or by a lookup of up to 4 s (14 s with the DHT).
+    /// mesh from a ticket, from its stored state, or by querying the resolvers for up to 4 s (14 s with the
+    /// DHT).
     pub fn literal_name(mut self) -> Self {
         self.literal_name = true;
         self

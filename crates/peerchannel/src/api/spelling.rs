@@ -77,7 +77,7 @@ fn lookup_of(plan: &Plan) -> Plan {
 
 /// Dials the nodes that the resolvers return, and returns whether one of them proves the mesh's credential.
 ///
-/// The lookup declines to link to that node. Over a link, this node would acknowledge messages that no
+/// This node opens no link to the member that it finds. Over a link, it would acknowledge messages that no
 /// subscriber reads.
 async fn has_member(node: &LocalNode, mut lookup: Plan) -> Result<bool, JoinError> {
     if lookup.resolvers.iter().all(|choice| matches!(choice, CheckedChoice::Uri(ResolverUri::None))) {

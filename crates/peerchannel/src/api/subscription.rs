@@ -54,8 +54,8 @@ struct Progress<T> {
     reader: Option<Reader>,
     // The cursor that the subscription resumed from.
     from: Option<Cursor>,
-    // Whether it begins with latest values. The cursor then counts all of them as read, together with the
-    // messages between them.
+    // Whether the subscription begins with latest values. Its cursor then already counts all these values,
+    // and the messages between them, as read.
     latest: bool,
     registers: Option<(Registers, Screen<T>)>,
     // A pending report, yielded before the next item.

@@ -11,8 +11,8 @@ use crate::types::{Incoming, Incomplete};
 /// Maximum number of buffered loss reports: one per reason for a few channels (a guess).
 const REPORTS_MAX: usize = 64;
 
-/// Records the position at which live delivery began in each stream, and any loss reports. It does not keep
-/// the messages, because a replay can fetch them again.
+/// Records the position at which live delivery began in each stream, and any loss reports. The live messages
+/// themselves are not buffered, because a replay can fetch them again.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals(Mutex<State>);
 

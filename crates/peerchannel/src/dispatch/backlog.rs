@@ -11,8 +11,10 @@ use peerchannel_wire::{MemberName, Sequence, StreamId, StreamRange};
 use super::queue::Queued as _;
 use crate::types::{Gap, Incoming, Lane, Message};
 
-/// Maximum number of entries, which then take about 18 MiB. Each range covers at least one batch, so this is
-/// enough for all the batches that retention holds by default.
+/// Maximum number of entries in a backlog. At this limit they take about 18 MiB.
+///
+/// Each entry for a sequence range covers at least one batch. The limit is therefore enough for all the
+/// batches that retention holds by default.
 const ENTRIES_MAX: usize = 1 << 18;
 
 /// Maximum bytes of items that are not in retention: gaps and best-effort messages (a guess).

@@ -14,8 +14,8 @@ pub(crate) struct Checkpoint {
     pub(crate) coverage: Option<(Coverage, u64)>,
     /// Positions that the cursor must list explicitly, because live delivery may repeat their messages.
     pub(crate) named: Vec<(CursorKey, Sequence)>,
-    /// The positions that the new watermarks replace. The cursor drops each stream, unless the application
-    /// has since read past the given position.
+    /// The stream positions that the new watermarks make redundant. The cursor drops each of these streams,
+    /// unless the application has since read past the position given here.
     pub(crate) covered: HashMap<CursorKey, Sequence>,
     pub(crate) purge: Option<Purge>,
 }

@@ -28,7 +28,8 @@ const STREAMS_MAX: usize = 1 << 16;
 /// immediately.
 const PARKED_MAX: usize = 1 << 14;
 
-/// Size at which `deferred` is pruned. It exceeds the number of streams that a backlog can hold.
+/// Number of entries at which the gate prunes its `deferred` map. It exceeds the number of streams that a
+/// backlog can hold.
 const DEFERRED_MAX: usize = 1 << 19;
 
 /// Tracks one subscription's position in each stream, to drop duplicates and to hold back messages after a
@@ -44,12 +45,13 @@ pub(super) struct Gate {
     /// Whether to park a stream at a gap instead of reporting the gap. Set if an archive may have the
     /// messages.
     parks: bool,
-    /// Maps each stream that the history covers to the sequence at which its history ends, or to `None` if
-    /// the history continues up to the first live item. The field is `None` for a subscription without
-    /// history.
+    /// The streams of the subscription's history, or `None` for a subscription without history.
+    ///
+    /// Each value is the sequence at which that stream's history ends. A value of `None` means that the
+    /// history continues up to the stream's first live item.
     replayed: Option<HashMap<StreamId, Option<Sequence>>>,
-    /// The time up to which positions were dropped, in ms since 1970. An older stream may have been read even
-    /// if the gate has no position for it.
+    /// The cursor's horizon: the time of the newest stream whose position the cursor has dropped, in ms since
+    /// 1970. A stream that is no newer than this may have been read, even if the gate has no position for it.
     horizon_ms: u64,
     /// The streams whose position has changed since catch-up last collected the positions.
     changed: HashSet<StreamId>,
@@ -64,8 +66,8 @@ struct Track {
     /// The last message that the gate has let through. It is tracked apart from `passed`, so that a message
     /// is still delivered after it was reported lost.
     delivered: Sequence,
-    /// Whether a live item of the stream has arrived. Until then, the core may skip messages as history.
-    /// Afterwards, it delivers or filters every message up to its own position.
+    /// Whether a live item of the stream has arrived. Until one has, the core may skip messages as history.
+    /// Afterwards, the core delivers or filters every message up to its own position in the stream.
     is_live: bool,
     /// When the stream was last active, in ms since 1970.
     active_ms: u64,
@@ -115,15 +117,17 @@ impl Gate {
         }
     }
 
-    /// Records the streams that the subscription's history covers up to their first live item, and the time
-    /// up to which the cursor has dropped positions.
+    /// Records which streams the subscription's history includes. Each stream's history extends up to its
+    /// first live item. `horizon_ms` is the time of the newest stream whose position the cursor has dropped.
     pub(super) fn follow_history(&mut self, replayed: HashSet<StreamId>, horizon_ms: u64) {
         self.replayed = Some(replayed.into_iter().map(|stream| (stream, None)).collect());
         self.horizon_ms = horizon_ms;
     }
 
-    /// Sets the position at which the history ends in each stream. A first live item that leaves a hole after
-    /// that position parks its stream, because the core may skip messages that predate its join.
+    /// Sets the position at which the history ends in each stream.
+    ///
+    /// If there is a hole between that position and the stream's first live item, the gate parks the stream.
+    /// Such a hole can occur because the core may skip messages from before this node joined.
     pub(super) fn end_history_at(&mut self, cut: &HashMap<StreamId, Sequence>) {
         for (stream, end) in self.replayed.iter_mut().flatten() {
             *end = cut.get(stream).copied();
@@ -327,8 +331,8 @@ impl Gate {
         may_repeat || (self.parks && self.replayed.is_some() && first.get() > 1)
     }
 
-    /// Returns a stream's current position if its first live item, `first`, would leave a hole after it, so
-    /// that the stream must be parked.
+    /// Checks whether there is a hole between a stream's position and `first`, its first live item. Returns
+    /// the position if the stream must be parked because of that hole.
     fn skips_from(&self, stream: &StreamId, first: Sequence) -> Option<Sequence> {
         let track = self.streams.get(stream).filter(|track| !track.is_live && first > track.passed.next())?;
         (self.parks && !self.parked.contains_key(stream) && self.parked.len() < PARKED_MAX)

@@ -17,7 +17,7 @@ use super::queue::QueueSender;
 use crate::platform::{SleepClock, WallClock};
 use crate::types::{Incoming, Incomplete};
 
-/// Number of streams with a changed position at which the catch-up task is woken to shrink the cursor.
+/// The catch-up task is woken to shrink the cursor once this many streams have advanced.
 const CHANGED_MAX: usize = 512;
 
 /// A queue behind a [`Gate`]. The gate stays locked while items enter the queue, which preserves their order.

@@ -144,7 +144,8 @@ struct State<T> {
     fallback: Option<T>,
     // The item that the reader receives after all others when the queue ends.
     last: Option<T>,
-    // Bytes added by `push_paced`, minus the bytes that the reader has taken since.
+    // The bytes that `push_paced` has appended, minus the bytes that the reader has taken since. While this
+    // is zero, catch-up may push to a lossless queue even if it is full.
     unpaid: usize,
     awaits_room: Option<Waker>,
     awaits_close: Option<Waker>,
@@ -323,8 +324,9 @@ impl<T: Queued> QueueSender<T> {
 impl<T> State<T> {
     /// Returns whether catch-up may push another item.
     ///
-    /// Catch-up may fill half of the queue; the rest is reserved for live items. A backlog can keep a
-    /// lossless queue full indefinitely, so there catch-up may also push as many bytes as the reader takes.
+    /// Catch-up may fill half of the queue; the rest is reserved for live items. However, a backlog can keep
+    /// a lossless queue full indefinitely. In a lossless queue, catch-up may therefore also push one byte for
+    /// each byte that the reader takes.
     fn has_paced_room(&self, limits: QueueLimits) -> bool {
         (self.items.len() <= limits.entries / 2 && self.bytes <= limits.bytes / 2)
             || (self.lossless.is_some() && self.unpaid == 0)

@@ -31,7 +31,8 @@ pub(crate) struct Registers {
 struct Register {
     stamp: ValueStamp,
     is_set: bool,
-    /// Whether an earlier run has read this value. `None` once this run has yielded it.
+    /// Whether an earlier run of the program has already read this value. `None` once this run has yielded
+    /// the value.
     baseline: Option<Baseline>,
 }
 

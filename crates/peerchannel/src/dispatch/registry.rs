@@ -28,8 +28,7 @@ use crate::types::{Incoming, IncomingDirect, Incomplete, MeshEvent, Refusal};
 /// never reads events (a guess).
 const EARLY_EVENTS_MAX: usize = 4096;
 
-/// How long the registry buffers messages that have no subscriber yet, counted from the moment the node
-/// joins.
+/// How long after the node joins the registry keeps buffering messages that have no subscriber yet.
 const EARLY_FOR: Duration = Duration::from_secs(1);
 
 /// Maximum bytes buffered for a first subscription that does not exist yet (a guess: more than a neighbor

@@ -13,8 +13,8 @@ use crate::types::Message;
 /// Maximum number of keys whose timestamps are remembered. At this limit they take 36 kB in a cursor.
 const KEYS_MAX: usize = 512;
 
-/// A reserved key hash used as a flag. It is present if every value yielded with this cursor, in any run, was
-/// recorded.
+/// A reserved key hash that serves as a flag in the map of timestamps. It is present if the map has recorded
+/// every value that was yielded with this cursor, in any run of the program.
 const COMPLETE: u64 = 0;
 
 #[derive(Debug)]
@@ -35,8 +35,8 @@ impl Default for Yielded {
 impl Yielded {
     /// Restores the timestamps from a cursor, except those in the future.
     ///
-    /// If a value with a future timestamp is lost, writers cannot know that they must exceed it. Keeping its
-    /// timestamp would hide their writes.
+    /// If the mesh loses a value with a future timestamp, writers no longer know that they must exceed that
+    /// timestamp. Restoring it would make the subscription discard their writes as older.
     pub(crate) fn new(mut dates: ValueDates, now_ms: u64) -> Self {
         let count = dates.keys.len();
         dates.keys.retain(|_, (published_ms, _)| *published_ms <= now_ms.saturating_add(CLOCKS_DIFFER_MS));

@@ -7,8 +7,8 @@ use std::num::NonZeroU64;
 use peerchannel_mesh::Node;
 use peerchannel_wire::{Channels, Epoch, MemberRecord, MemberStatus, NodeId};
 
-/// Up to this number of archives, this node reads from all of them, whichever channels they currently store.
-/// An archive may still hold messages of channels that it stored earlier.
+/// Maximum number of archives that this node reads from regardless of the channels that they advertise. An
+/// archive may still hold messages of channels that it stored in the past.
 pub(super) const FEW_ARCHIVES: usize = 16;
 
 /// A snapshot of the archives that are alive, or were until recently.

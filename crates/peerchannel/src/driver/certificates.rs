@@ -27,8 +27,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// resolution of one second.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Number of expiry entries that may be stored in addition to one per current member. The slack absorbs churn
-/// (a guess).
+/// Slack in the size limit of the expiry table, as a number of entries. It absorbs member churn, so that the
+/// table is rarely rebuilt (a guess).
 const EXPIRIES_SPARE: usize = 1024;
 
 /// The time at which this node stops accepting each member's certificate, as a duration since the Unix epoch.

@@ -44,8 +44,8 @@ pub(crate) struct Host {
     pub(super) rule: Option<AdmissionRule>,
     /// This node's store, if it archives any channel.
     pub(super) archive: Option<Arc<Store>>,
-    /// The watermarks up to which this node's archive has copied the other archives. Each is paired with the
-    /// channels of the storage rule that it applies to.
+    /// How far this node's archive has copied each other archive. Each entry has the channels of one local
+    /// storage rule, and the watermark reached in the other archive.
     pub(super) copied: watch::Sender<Vec<(Channels, Watermark)>>,
 }
 

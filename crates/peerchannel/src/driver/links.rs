@@ -20,7 +20,8 @@ use super::context::Context;
 use super::tasks::{Done, Purpose, Tasks};
 use crate::net::{Arrival, LinkEvent, Opened, Use};
 
-/// Maximum number of bytes by which a frame grows if the encoder adds the definition of its stream.
+/// Maximum number of bytes that the encoder adds to a frame when it includes the definition of the frame's
+/// stream.
 const HEAD_MAX: usize = CHANNEL_NAME_MAX + 128;
 
 /// Datagram size that every path supports from the start: the payload of a 1200-byte QUIC packet (measured:
@@ -196,8 +197,10 @@ impl Links {
         }
     }
 
-    /// Checks for peers that have migrated if `frames` contains an `Introduce` frame, because an introduction
-    /// forwards a neighbor's current address. Returns whether there is such a frame.
+    /// Checks for peers that have migrated to a new address, if `frames` contains an `Introduce` frame.
+    /// Returns whether it does.
+    ///
+    /// An introduction forwards a neighbor's address, so that address must be current.
     pub(super) fn refresh_addresses_for(&mut self, frames: &[ControlFrame]) -> bool {
         let has_introduction = frames.iter().any(|frame| matches!(frame, ControlFrame::Introduce(_)));
         if has_introduction {

@@ -288,7 +288,7 @@ impl Driver {
     }
 
     fn handle_link_event(&mut self, link: LinkId, event: LinkEvent) {
-        // Timelines require that a frame's timestamp never precedes its arrival.
+        // Advance the core's clock, so that it never records a frame as arriving earlier than it did.
         self.cx.core.wake();
         match event {
             LinkEvent::Control { frames, permit } => {

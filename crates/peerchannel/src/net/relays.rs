@@ -12,8 +12,8 @@ use peerchannel_wire::{MeshKey, RelayAddress};
 use tokio::sync::{mpsc, watch};
 
 /// Limits of the relay that a member runs: the number of clients, the bytes per second for each client (20
-/// Mbit/s), and the total bytes per second (50 Mbit/s). They are a guess at what a machine other than a
-/// dedicated server can spare.
+/// Mbit/s), and the total bytes per second (50 Mbit/s). They are a guess at what an ordinary machine, not a
+/// dedicated server, can spare.
 const CLIENTS_MAX: usize = 256;
 const BYTES_PER_SECOND: u64 = 2_500_000;
 const TOTAL_BYTES_PER_SECOND: u64 = 6_250_000;

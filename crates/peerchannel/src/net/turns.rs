@@ -9,9 +9,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::permits::REQUESTS_PER_MEMBER_MAX;
 
-/// Maximum number of concurrent requests to one member. It is half of what a member accepts from one peer.
-/// The margin is needed because the member frees a request's permit slightly after this node has read the
-/// reply.
+/// Maximum number of concurrent requests to one member.
+///
+/// A member accepts twice as many from one peer. The margin is needed because the member frees a request's
+/// permit slightly after this node has read the reply.
 const IN_FLIGHT_MAX: usize = REQUESTS_PER_MEMBER_MAX / 2;
 
 /// The per-member semaphores for this node's outgoing requests.

@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::driver::DriverHandle;
 
-/// Maximum wait for a name. A node knows the members at most this long after its first link (docs/protocol.md
-/// section 5.3).
+/// Maximum wait for a name. A node receives the member table within this time after its first link
+/// (docs/protocol.md section 5.3).
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Divisor of the elapsed time that gives the amount by which the wait budget refills.
+/// The wait budget refills by the elapsed time divided by this number.
 const REFILL_DIVISOR: u32 = 10;
 
 /// Polling interval. Each poll is only a table lookup.

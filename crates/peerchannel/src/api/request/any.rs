@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{InFlight, Reply, RequestFuture, RequestSpec};
 use crate::types::RequestError;
 
-/// Divisor of the request timeout that gives the delay before the next member is tried. It keeps three
-/// unresponsive members from using up the whole timeout (a guess).
+/// The request timeout is divided by this number to get the delay before the next member is tried. Three
+/// unresponsive members then do not use up the whole timeout (a guess).
 const HEDGE_DIVISOR: u32 = 4;
 
 /// A request to any member: set options, then `.await` the first reply and its sender.

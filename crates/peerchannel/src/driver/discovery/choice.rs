@@ -38,7 +38,8 @@ pub(crate) struct Rendezvous {
 pub(crate) struct Service {
     /// The addresses of the service's instances. Never empty.
     pub(crate) instances: Vec<ServiceAddress>,
-    /// The id of the node that most recently authenticated as this named service.
+    /// For a service that is identified by name, the id of the node that most recently authenticated under
+    /// that name.
     pub(crate) proven_key: watch::Receiver<Option<NodeId>>,
 }
 

@@ -51,10 +51,10 @@ use crate::types::{JoinError, StartError, StoreId, StoreOptions, StoreStatus};
 /// Maximum number of this node's replays with open sessions. Each has at most two sessions per member.
 const REPLAYS_MAX: usize = 4;
 
-/// Maximum age at which an archive records a batch as received live.
+/// Maximum age of a batch that an archive still records as received live. Older batches are recorded as late.
 ///
-/// Within this age, a subscriber can recognize history by itself, because the baseline that it receives on
-/// joining reaches back two minutes.
+/// Among younger batches, a subscriber can tell history from new messages without the archive's help. The
+/// baseline that it receives on joining reaches back two minutes.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A task that runs until the mesh is left.

@@ -36,8 +36,8 @@ pub(super) const WATCHED_MAX: usize = 16_384;
 /// costs the archive one listing request.
 pub(super) const OFFERED_MAX: usize = 256;
 
-/// Maximum number of synced ranges remembered per stream and store. Above it, the ranges are replaced by
-/// those in the store's latest report.
+/// Maximum number of synced sequence ranges that this node remembers per stream and store. Above it, only the
+/// ranges from the store's latest report are kept.
 const RANGES_MAX: usize = 4096;
 
 /// Interval at which a caller that waits for a receipt registers its interest again. The sessions with
@@ -61,8 +61,8 @@ pub(super) enum Custody {
     Stored(NonZeroU64),
     /// No live archive stores the message's channel.
     NoArchive,
-    /// All live archives run older releases, which fetch only a member's own streams from it. The message has
-    /// another origin.
+    /// All live archives run an older release and cannot fetch the message from this node. Such archives
+    /// fetch only the streams that a member published itself, and this message has another origin.
     Unsupported,
     /// A live archive has reported on the stream, lacks the message, and would fetch it.
     Lacking,
@@ -426,8 +426,8 @@ impl Receipts {
         }
     }
 
-    /// Sends an archive a watch request for each new stream. Also asks it to fetch any awaited message that
-    /// it has not received live in time.
+    /// Sends an archive a watch request for each new stream. If an awaited message has not reached the
+    /// archive in time, also asks the archive to fetch it.
     async fn request(&self, mut writer: impl AsyncWrite + Unpin, session: Session) -> SessionError {
         let (mut wanted, mut named) = (self.wanted.subscribe(), 0);
         let (mut missing, mut backoff, mut due) = (HashMap::new(), BACKOFF_MIN, Instant::now());

@@ -186,8 +186,8 @@ impl Fetch<'_> {
         self.copy(self.source.ask(self.host, request).await?, &query, Kind::Values).await
     }
 
-    /// Asks the source for the batches that this store has lost to damage in the streams of `doubts`. The
-    /// reply shows whether the source has lost them too.
+    /// Requests from the source the batches that this store has lost to damage, in each stream of `doubts`.
+    /// The reply shows whether the source has lost them too.
     async fn compare_damage(&self, query: &ReplayQuery, doubts: &[Doubt]) -> Result<(), SessionError> {
         for stream in doubts.iter().map(|doubt| doubt.stream().clone()) {
             let damaged = self.writer.read(move |store| {

@@ -13,8 +13,10 @@ use peerchannel_wire::{
     Watermark,
 };
 
-/// Maximum number of streams with a [`Doubt`] that are collected from one listing, or remembered as compared
-/// (a guess). When the remembered ones exceed it, they are all forgotten.
+/// Maximum number of [`Doubt`]s, which are streams with possibly damaged ranges (a guess).
+///
+/// It limits how many are collected from one listing, and how many are remembered as already compared. When
+/// the remembered set would exceed the limit, it is cleared.
 pub(super) const DOUBTS_MAX: usize = 1 << 16;
 
 /// Another archive, identified by its store, or by its node if it advertises no store.
@@ -24,16 +26,18 @@ pub(super) enum Peer {
     Node(NodeId),
 }
 
-/// The unit of copying: another archive, and the channels of one of this node's archive rules.
+/// The unit for which copy progress is tracked: a source archive, paired with the channels of one of this
+/// node's storage rules.
 pub(super) type Share = (Peer, Channels);
 
 #[derive(Debug, Default)]
 pub(super) struct SyncPlan {
     copied: HashMap<Share, Copied>,
-    /// For each source and stream, a hash of the source's possibly damaged ranges when they were last
-    /// compared with this store's.
+    /// The damage comparisons that were already made, keyed by source and stream. Each value is a hash of the
+    /// source's doubtful (possibly damaged) ranges at the time of the comparison.
     compared: HashMap<(Peer, StreamId), u64>,
-    /// The local store's damage count when `copied` was last reset.
+    /// The number of times that the local store has found damage. When it changes, the progress in `copied`
+    /// is reset.
     damage_count: u64,
     /// Whether the store started empty and has not finished its first copy of the other archives.
     is_new: bool,
@@ -67,7 +71,8 @@ impl SyncPlan {
         Self { is_new: messages == 0, ..Self::default() }
     }
 
-    /// Returns whether this store must record that its source has lost messages that it cannot identify.
+    /// Returns whether this store must record an unidentified loss that its source reports: the source has
+    /// lost messages, but does not know which.
     ///
     /// Only a new store inherits such a loss. An older store has received those messages itself.
     pub(super) const fn inherits_loss(&self, page: &ScanEnd) -> bool {
@@ -139,10 +144,10 @@ impl SyncPlan {
             .filter_map(|((_, channels), copied)| Some((channels.clone(), copied.watermark?)))
     }
 
-    /// Drops the copy progress of archives that are neither live nor absent.
+    /// Drops the copy progress of archives that are in neither `live` nor `absent`.
     ///
-    /// An absent archive's progress is kept only if it has a watermark. Without one, this node could not
-    /// detect that the archive was restored from a backup.
+    /// The progress of an absent archive is kept only if it includes a watermark. Without a watermark, this
+    /// node could not detect that the archive was restored from a backup.
     pub(super) fn retain(&mut self, live: &[Peer], absent: &[Peer]) {
         self.copied.retain(|(peer, _), copied| {
             live.contains(peer) || (absent.contains(peer) && copied.watermark.is_some())
@@ -159,8 +164,8 @@ impl Copied {
     }
 }
 
-/// A stream in which both this archive and the source may lack messages that they list. They may have lost
-/// the same batch.
+/// A stream in which both this archive and the source have doubtful ranges: ranges that are listed but may be
+/// damaged. The two archives may have lost the same batch.
 #[derive(Debug, Clone)]
 pub(super) struct Doubt {
     stream: StreamId,

@@ -83,8 +83,8 @@ struct State {
     changes: Changes,
     outcome: watch::Sender<Option<Result<(), StoreError>>>,
     promises: Vec<Promise>,
-    /// The size and stream positions of the live batches in `changes`. `writing` has the same for the commit
-    /// in progress.
+    /// The size and stream positions of the live batches that wait in `changes`. The field `writing` holds
+    /// those of the commit in progress.
     waiting: Load,
     writing: Load,
     /// How many [`Watchlist`]s have each stream.
@@ -112,8 +112,8 @@ pub(super) struct Group {
     promises: Vec<Promise>,
 }
 
-/// A guard that lists the streams for which a publisher awaits receipts. While it exists, their batches are
-/// committed without delay.
+/// A set of streams for which a publisher awaits receipts. Until the set is dropped, the writer commits
+/// batches of these streams without delay.
 pub(super) struct Watchlist<'a> {
     writer: &'a Writer,
     streams: HashSet<StreamId>,

@@ -22,7 +22,8 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// since joining. Early lookups are frequent because peers that plan to meet start at about the same time.
 const LOOKUP_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
-/// Maximum number of nodes per lookup: the capacity of the DHT's slots.
+/// Maximum number of nodes requested in one DHT lookup. It is sized to the capacity of the DHT items (slots)
+/// in which a mesh's nodes register.
 const FOUND_MAX: usize = 32;
 
 pub(super) struct Meeting {

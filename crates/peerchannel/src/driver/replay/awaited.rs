@@ -20,8 +20,8 @@ impl Awaited {
         self.0.extend(kept.into_iter().map(|channels| (channels, store)));
     }
 
-    /// Returns the sequence up to which a hole is lost for good, because every archive that did not answer is
-    /// known to lack those messages. `last` is the end of the hole.
+    /// Returns the last sequence of a hole that is certainly lost. A message is certainly lost if every
+    /// archive that did not answer is known to lack it. `last` is the end of the hole.
     pub(super) fn lost_through(&self, channel: &ChannelName, damage: &Damage, last: Sequence) -> Sequence {
         let lacks_through = |store: Option<NonZeroU64>| damage.stores.get(&store?).copied();
         self.stores(channel).map(|store| lacks_through(store).unwrap_or_default()).fold(last, Sequence::min)
@@ -44,7 +44,8 @@ impl Awaited {
     }
 }
 
-/// The messages that archives report as lost to disk damage, directly after one stream's read position.
+/// The range of messages, starting right after a stream's read position, that archives report as lost to disk
+/// damage.
 #[derive(Debug, Default)]
 pub(super) struct Damage {
     last: Sequence,
@@ -53,8 +54,8 @@ pub(super) struct Damage {
 }
 
 impl Damage {
-    /// Records a damage report, unless it leaves a hole after the position `read` and the known damage.
-    /// Returns whether the report was recorded.
+    /// Records a damage report if its range continues from the position `read` or from the damage already
+    /// recorded. Returns whether the report was recorded.
     pub(super) fn extend(
         &mut self,
         read: Sequence,

@@ -58,13 +58,13 @@ pub(super) struct Draft {
     /// The watermarks that the archives' scans reach with this plan. `None` if the plan omits streams, so
     /// that the next scan lists them again.
     advance: Option<Advance>,
-    /// The time up to which only an absent archive knows whether a message was already read, in ms since
-    /// 1970.
+    /// A time in ms since 1970. For messages up to this time, only an absent archive knows whether the
+    /// subscription has already read them.
     doubt_ms: u64,
     outlook: Outlook,
     is_doubted: bool,
-    /// Per source index, the time up to which that archive cannot determine which messages the subscription
-    /// has read. Zero if no wanted message is that old.
+    /// The blind time of each archive, indexed by source. The archive cannot tell whether the subscription
+    /// has read messages up to that time. Zero if the subscription wants no messages that old.
     blind: Vec<u64>,
 }
 
@@ -87,7 +87,8 @@ impl Draft {
         }
     }
 
-    /// Returns whether a stream without a position must be omitted, because it may already have been read.
+    /// Returns whether the plan must omit a stream that has no position, because the subscription may already
+    /// have read its messages.
     pub(super) fn doubts(&mut self, stream: &StreamId, read: Sequence, offers: &[Offer]) -> bool {
         let mut is_doubted = self.doubt_ms > 0 && placement::may_predate(stream, read, offers, self.doubt_ms);
         if !is_doubted && offers.iter().any(|offer| placement::is_forgotten(offer) && offer.expired > read) {
@@ -144,8 +145,8 @@ impl Draft {
         self.advance.is_some()
     }
 
-    /// Returns the publishers whose wanted messages no source holds, not counting messages that an archive
-    /// has expired. The missing messages may still be in flight.
+    /// Returns the publishers that have wanted messages which no source holds. Such messages may still be in
+    /// flight. Messages that an archive has expired are not counted.
     pub(super) fn holes(&self) -> BTreeSet<NodeId> {
         self.missing_after(|part| {
             part.offers.iter().map(|offer| offer.expired).fold(part.read, Sequence::max)

@@ -50,8 +50,8 @@ pub(crate) struct Follower {
     output: Output,
     latest: Option<Latest>,
     schedule: Schedule,
-    /// The disruption counts at the start of the last round. A round is due if they have changed since, or if
-    /// this is `None`.
+    /// The disruption counters (reconnects and similar events) at the start of the last catch-up round. A new
+    /// round is due if the counters have changed since, or if this is `None`.
     covered: Option<Disruptions>,
 }
 
@@ -260,8 +260,8 @@ impl Follower {
         survey
     }
 
-    /// Drops the positions of old streams that no source has any more, if too many positions have
-    /// accumulated.
+    /// Shrinks the cursor if it has too many positions, by dropping those of old streams that no source still
+    /// has.
     async fn purge(&mut self) -> Result<(), Left> {
         if self.progress.wants_purge() {
             let survey = self.survey(Recall::All(BTreeSet::new()), &Cut::new()).await;

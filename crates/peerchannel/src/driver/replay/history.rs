@@ -75,11 +75,11 @@ pub(crate) struct Replay {
     /// Set if the subscription requested latest values.
     latest: Option<Latest>,
     started: bool,
-    /// Whether paging through the archives has stopped, because only an absent archive knows which messages
-    /// the subscription has already read.
+    /// Whether the replay has stopped reading the archives' pages. It stops if only an absent archive knows
+    /// which messages the subscription has already read.
     is_blocked: bool,
-    /// The disruption counts at the start of the last survey. `None` if that survey was incomplete, for
-    /// example because a live archive did not answer.
+    /// The disruption counters (reconnects and similar events) at the start of the last survey. `None` if
+    /// that survey was incomplete, for example because a live archive did not answer.
     surveyed: Option<Disruptions>,
 }
 
@@ -392,8 +392,10 @@ impl Replay {
         }))
     }
 
-    /// Returns the positions at which live delivery began: `earlier`, taken before a survey, plus the streams
-    /// that have arrived since and need no lookup in an archive.
+    /// Returns the position at which live delivery began in each stream.
+    ///
+    /// `earlier` holds the positions from before the last survey. Streams that have arrived since are added,
+    /// unless their read position must first be looked up in an archive.
     fn arrivals_since(&self, mut earlier: Cut) -> Cut {
         let later = self.arrivals.beginnings().into_iter();
         earlier.extend(later.filter(|(stream, before)| {
@@ -407,8 +409,10 @@ impl Replay {
         self.output.report_again(&self.channels, IncompleteReason::ArchiveReplaced).await;
     }
 
-    /// Sends the latest values to the reader, unless the replay has already started. The last value is
-    /// returned instead, so that the caller can send it together with the starting cursor.
+    /// Sends the latest values to the reader, unless the replay has already started.
+    ///
+    /// The last value is not sent but returned, so that the caller can send it together with the starting
+    /// cursor.
     async fn list_values(&mut self, sources: Vec<Source>) -> Result<Vec<Incoming>, Left> {
         let Some(latest) = self.latest.as_mut().filter(|_| !self.started) else { return Ok(Vec::new()) };
         let comes_later = |stream: &StreamId, sequence: Sequence| {
@@ -434,8 +438,8 @@ impl Replay {
         self.former.set_fallback(report(&self.channels, IncompleteReason::HistoryInterrupted));
     }
 
-    /// Asks the sources which streams they hold. `known` has the last sequences of further streams to look
-    /// up.
+    /// Asks the sources which streams they hold. `known` names further streams to look up, each with its last
+    /// sequence.
     async fn survey(&mut self, recall: Recall, known: &[&Cut]) -> Survey {
         let _turn = self.output.turn().await;
         let ask = |progress: &Progress| progress.inquiry(&self.channels, recall.clone(), 0);

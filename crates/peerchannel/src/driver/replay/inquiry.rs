@@ -47,8 +47,8 @@ pub(super) struct Inquiry {
     pub(super) recall: Recall,
     /// The watermark at which each store's scan resumes. `None` requests a listing of all streams.
     pub(super) watermarks: Option<BTreeMap<NonZeroU64, Watermark>>,
-    /// The stores whose scans may omit unchanged streams, because they have answered before. `None` allows
-    /// all stores to do so.
+    /// The stores that have answered before. Their scans may omit unchanged streams, whereas other stores
+    /// must list all streams. If `None`, every store may omit unchanged streams.
     pub(super) known: Option<BTreeSet<NonZeroU64>>,
     /// The window to request in archive scans, instead of the one in `query`.
     pub(super) scan_window: Window,
@@ -89,8 +89,10 @@ impl Survey {
     }
 }
 
-/// Asks the sources which of a subscription's streams they hold. `known` has the last sequences of further
-/// streams to look up, which the sources may not list by themselves.
+/// Asks the sources which of a subscription's streams they hold.
+///
+/// `known` names further streams, each with its last sequence. These are looked up explicitly, because the
+/// sources may not list them.
 pub(super) async fn survey(
     host: &Arc<Host>,
     progress: &mut Progress,
@@ -191,8 +193,8 @@ impl Inquiry {
         ReplayRequest::Scan(tier, Box::new(scan))
     }
 
-    /// Discards an archive's answer if its page belongs to another store or does not advance the watermark.
-    /// Returns whether the next pages may be requested without delay.
+    /// Discards an archive's answer if its scan page belongs to another store or does not advance the
+    /// watermark. Returns whether the caller may request the next pages without delay.
     fn check_pages(&self, survey: &mut Survey, store_of: impl Fn(Source) -> Option<NonZeroU64>) -> bool {
         let mut is_productive = true;
         for source in 0..survey.sources.len() {

@@ -24,15 +24,15 @@ use super::survey::Survey;
 /// cursor does not depend on any particular archive.
 pub(super) const NAMED_MAX: usize = 256;
 
-/// Maximum number of positions that are kept because an archive has not stored their stream yet. Above it,
-/// one archive's watermark is enough to drop a position.
+/// Maximum number of positions that a cursor keeps because some archive has not stored their streams yet.
+/// Above this limit, a position is dropped as soon as any one archive's watermark covers it.
 const UNSETTLED_MAX: usize = 1024;
 
 /// Maximum number of watermarks in a cursor. At this limit they take 7 kB.
 pub(super) const ARCHIVES_MAX: usize = 96;
 
-/// Time span in ms from which a stream counts as long-lived. A long-lived stream keeps its position while its
-/// publisher is alive.
+/// Minimum time in ms from a stream's epoch to its newest message for the stream to count as long-lived. The
+/// cursor keeps the position of a long-lived stream while its publisher is alive.
 const LONG_LIVED_MS: u64 = 60_000;
 
 /// Upper bound for the timestamps that archives report. Later ones are bogus and could overflow a cursor.
@@ -45,8 +45,8 @@ type Marks = BTreeMap<NonZeroU64, (Watermark, u64)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The watermark that the cursor holds for each store, with the time up to which that store cannot
-    /// determine which messages were read (its blind time).
+    /// The cursor's watermark and blind time for each store, keyed by store id. A store cannot tell whether
+    /// the subscription has read messages up to its blind time.
     saved: Marks,
     /// The watermarks at which the next scans begin. All earlier messages were read or are in a plan.
     scanned: BTreeMap<NonZeroU64, Watermark>,
@@ -57,25 +57,28 @@ pub(super) struct Ledger {
     unscanned: Vec<Channels>,
     /// The stores that have answered in this run.
     known: BTreeSet<NonZeroU64>,
-    /// For each store that lacked a dropped stream, a snapshot of `saved` from when it last fell behind. Once
-    /// the store has copied another store up to the snapshot's watermark, its blind time drops to the other
-    /// store's.
+    /// The watermarks that each lagging store must copy up to, keyed by store id. A store is lagging if it
+    /// lacked a stream when the cursor dropped that stream.
+    ///
+    /// Each value is a snapshot of `saved` from when the store last fell behind. Once the store has copied
+    /// another store up to the watermark in the snapshot, its blind time is lowered to that of the other
+    /// store.
     owed: BTreeMap<NonZeroU64, Arc<Marks>>,
-    /// How far the archives had copied each other at their last scan, as pairs of the copying store and its
-    /// watermark in the copied store.
+    /// How far the archives had copied each other at their last scan. Each pair holds the id of the copying
+    /// store, and the watermark that it has reached in the other store.
     copies: Vec<(NonZeroU64, Watermark)>,
     streams: HashMap<StreamId, Ends>,
     horizon_ms: u64,
     history_ms: u64,
-    /// Whether an archive has too many streams to list them all. Positions are then dropped as early as
+    /// Whether an archive has too many streams to list them all. The ledger then drops positions as early as
     /// possible, because a later run would not learn that a watermark covers them.
     is_crowded: bool,
     /// The earliest clock reading among the archives of the last survey, in ms since 1970.
     now_ms: u64,
 }
 
-/// One stream's last sequence in each store as of that store's scanned watermark, and the stream's newest
-/// time.
+/// Where one stream ends in each store, as of that store's scanned watermark. Also holds the time of the
+/// stream's newest message.
 #[derive(Debug, Default)]
 struct Ends {
     stores: Vec<(NonZeroU64, Sequence)>,
@@ -90,7 +93,7 @@ pub(super) struct Advance {
     ends: Vec<(StreamId, NonZeroU64, Sequence, u64)>,
 }
 
-/// The old messages for which only an absent archive knows whether the subscription has read them.
+/// The old messages that the subscription may or may not have read. Only an absent archive could tell.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Doubt {
     /// The time of the newest message in doubt, in ms since 1970, or zero if there is none.
@@ -98,7 +101,8 @@ pub(super) struct Doubt {
     pub(super) outlook: Outlook,
 }
 
-/// Whether an absent archive, which alone knows if some messages were read, may come back.
+/// The prospect that an absent archive comes back. It matters if only that archive knows which messages the
+/// subscription has read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outlook {
     /// The archive's watermark is unusable: its store was restored from a backup, or its node runs a release
@@ -136,8 +140,8 @@ impl Ledger {
         self.unscanned = survey.unscanned().to_vec();
     }
 
-    /// Returns the messages for which no archive that answered knows whether they were read. Call
-    /// [`review`](Self::review) with the survey first.
+    /// Returns the time range in which none of the answering archives can tell which messages the
+    /// subscription has read. Call [`review`](Self::review) with the survey first.
     pub(super) fn doubt(&self, survey: &Survey) -> Doubt {
         let outlook = |store: &NonZeroU64| match *store {
             LOST => Outlook::Lost,
@@ -172,8 +176,10 @@ impl Ledger {
         advance
     }
 
-    /// Moves the next scans to the watermarks in `advance`. Call only when every message of the survey is
-    /// read or in a plan. Records the ends of only the streams for which `has_position` returns `true`.
+    /// Moves the start of the next scans to the watermarks in `advance`. Also records where each stream ends,
+    /// but only if `has_position` returns `true` for the stream.
+    ///
+    /// Call this only when every message of the survey has been read or is in a plan.
     pub(super) fn adopt(&mut self, advance: Advance, has_position: impl Fn(&StreamId) -> bool) {
         self.copies = advance.copies;
         for watermark in advance.watermarks {
@@ -259,8 +265,8 @@ impl Ledger {
         }
     }
 
-    /// Returns whether a position is safe to drop: every answering archive of its channel has stored the
-    /// stream up to `read`, and the stream is no newer than `latest_ms`.
+    /// Returns whether a stream's position is safe to drop. Every answering archive of the channel must have
+    /// stored the stream up to `read`, and the stream must be no newer than `latest_ms`.
     fn is_settled(&self, stream: &StreamId, read: Sequence, latest_ms: u64) -> bool {
         let keeps = |kept: &[Channels]| kept.iter().any(|kept| kept.contains(&stream.channel));
         self.streams.get(stream).is_some_and(|ends| {
@@ -300,8 +306,8 @@ impl Ledger {
         }
     }
 
-    /// Records that positions of streams as new as `time_ms` were dropped, although no watermark may cover
-    /// them.
+    /// Raises the horizon to at least `time_ms`. Call this after dropping positions that a watermark may not
+    /// cover.
     pub(super) fn raise_horizon(&mut self, time_ms: u64) {
         self.horizon_ms = self.horizon_ms.max(time_ms);
     }

@@ -17,8 +17,8 @@ use crate::driver::host::Host;
 use crate::platform::millis;
 use crate::types::{Gap, Incoming, Incomplete, Message};
 
-/// Limits that apply while other replays wait for a turn. A replay gives up its turn if its reader blocks it
-/// for `STALL_MAX`, or once it has held the turn for `TURN_MAX`.
+/// Limits on holding a turn (a permit to open sessions) while other replays wait for one. A replay gives up
+/// its turn if its reader blocks it for `STALL_MAX`, or once it has held the turn for `TURN_MAX`.
 const STALL_MAX: Duration = Duration::from_millis(100);
 const TURN_MAX: Duration = Duration::from_secs(2);
 

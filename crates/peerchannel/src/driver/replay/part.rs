@@ -13,7 +13,7 @@ pub(super) struct Part {
     pub(super) stream: StreamId,
     pub(super) read: Sequence,
     pub(super) end: Sequence,
-    /// The last sequence that is known to exist, or that an archive lists.
+    /// The last sequence that is known to exist. An archive's listing counts as proof.
     pub(super) proven: Sequence,
     pub(super) offers: Vec<Offer>,
     /// The time before which batches are skipped, in ms since 1970. Cleared once a newer batch is read.
@@ -51,8 +51,8 @@ impl Part {
         }
     }
 
-    /// Returns whether a batch predates the subscription by both its archive's and its publisher's clock. A
-    /// publish time in the future is ignored.
+    /// Returns whether to skip a batch because it is older than `floor_ms`. Both its storage time and its
+    /// publish time must be older. A publish time in the future is ignored.
     pub(super) fn skips(&mut self, logged: &LoggedBatch, now_ms: u64) -> bool {
         let is_old = |floor: &u64| {
             logged.stored_ms < *floor && !(*floor..=now_ms).contains(&logged.batch.published_ms())

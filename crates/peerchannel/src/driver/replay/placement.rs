@@ -12,7 +12,7 @@ use peerchannel_wire::{Growth, Sequence, StreamId, Window};
 use super::plan::Cut;
 use super::survey::{Offer, Survey};
 
-/// The inputs that decide where a subscription with a cursor starts a stream that has no position.
+/// The inputs that decide where a subscription starts reading a stream that is missing from its cursor.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resumption {
     /// The time from which messages are wanted, in ms since 1970.
@@ -92,8 +92,9 @@ pub(super) fn covered(offers: &[Offer], is_compacted: bool) -> Sequence {
     live.map_or(covered, |live| covered.min(live.previous()))
 }
 
-/// Returns whether an archive has expired messages of a stream and no longer knows where the stream stood at
-/// the watermark. It then cannot determine how far the subscription has read.
+/// Returns whether an archive is unable to tell how far the subscription has read a stream. That happens if
+/// the archive has expired messages of the stream, and no longer knows the stream's position at the
+/// watermark.
 pub(super) fn is_forgotten(offer: &Offer) -> bool {
     offer.expired > Sequence::ZERO && offer.growth.is_some_and(|growth| growth.before == Sequence::ZERO)
 }
@@ -110,10 +111,10 @@ pub(super) fn may_predate(stream: &StreamId, read: Sequence, offers: &[Offer], t
 /// Returns the position from which a subscription without history reads a stream, according to the archives'
 /// scans. Returns `None` if every message is older than the subscription.
 ///
-/// A message is new if an archive received it live after the subscription began. A timestamp after that
-/// moment also makes it new, but only with a second piece of evidence: an archive stored the message after
-/// that moment, or the stream's last timestamp is not in the future. A single wrong clock therefore loses no
-/// message.
+/// A message counts as new in any of these cases, so that a single wrong clock loses no message:
+/// * An archive received it live after the subscription began.
+/// * It has a timestamp after the subscription began, and an archive also stored it after that moment.
+/// * It has a timestamp after the subscription began, and the stream's last timestamp is not in the future.
 pub(super) fn before_start(
     offers: &[Offer],
     survey: &Survey,
@@ -140,15 +141,18 @@ pub(super) fn before_start(
     offers.iter().filter_map(first).min().map(Sequence::previous)
 }
 
-/// Returns whether an archive has finished fetching the start of a stream. This is assumed if it stored its
-/// first message of the stream before the period that the scan asked about (`Scan::age_ms`).
+/// Returns whether an archive has finished fetching the start of a stream.
+///
+/// The fetch counts as finished unless the archive stored the stream's first message recently, that is,
+/// within the last `Scan::age_ms`.
 pub(super) fn has_settled(offers: &[Offer], survey: &Survey) -> bool {
     let is_settled =
         |offer: &Offer| offer.growth.is_none_or(|growth| growth.stored_since != offer.held.first());
     offers.iter().any(|offer| survey.is_archive(offer.source) && is_settled(offer))
 }
 
-/// Picks the source that defines the last `count` messages, because each source selects its own.
+/// Picks the source whose listing decides which messages are the last `count`. One must be picked because
+/// each source selects its own last messages.
 ///
 /// Returns the source's index and the time of its oldest selected message. The index is `None` if no source
 /// has `count` messages.
@@ -186,8 +190,8 @@ pub(super) fn begin(offers: &[Offer], leader: Option<usize>, since_ms: u64) -> O
     starts.map(|(first, _)| first.previous()).min()
 }
 
-/// Returns the earliest position at which the requested history can start in a stream, whichever messages an
-/// archive offers later.
+/// Returns a lower bound on the position at which the requested history starts in a stream. The bound holds
+/// even if an archive offers more messages later.
 pub(super) fn earliest(
     window: Window,
     stream: &StreamId,

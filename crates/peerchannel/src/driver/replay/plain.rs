@@ -19,11 +19,12 @@ pub(super) struct Plain {
     floor_ms: u64,
     /// The streams in which catch-up may still be skipping batches older than `floor_ms`.
     approaching: HashSet<StreamId>,
-    /// The streams whose hole is known to be new, because an archive received its first message live after
-    /// the subscription began. Only one scan reports this fact, so it is remembered.
+    /// The streams whose hole is known to contain new messages, not history. The evidence is that an archive
+    /// received the hole's first message live after the subscription began. Only one scan reports this, so it
+    /// must be remembered.
     dated: HashSet<StreamId>,
-    /// The core's stream positions when the subscription began, if known. Its later positions are not used,
-    /// because the core may have skipped messages of unknown age.
+    /// The core's stream positions when the subscription began, if known. The core's later positions are not
+    /// used, because it may have skipped messages of unknown age to reach them.
     start: Cut,
 }
 
@@ -35,8 +36,8 @@ impl Plain {
     /// Returns the position from which to read a stream that has not been delivered live, or `None` if no
     /// message is wanted.
     ///
-    /// If an archive does not support scans, the second value is a time in ms. The caller must skip older
-    /// batches.
+    /// The second value is set if an archive does not support scans. It is a time in ms, and the caller must
+    /// skip batches older than that time.
     pub(super) fn start(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -60,8 +61,8 @@ impl Plain {
 
     /// Returns the position after skipping the part of a hole that is older than the subscription.
     ///
-    /// Applies to a stream that has delivered no message yet. Its hole may be history, because the core
-    /// mistakes old messages for new ones if its neighbors learned of them late.
+    /// This applies to a stream that has delivered no message yet. The hole of such a stream may be history:
+    /// if the neighbors learned of old messages late, the core mistakes them for new ones.
     pub(super) fn skip_history(
         &self,
         (stream, offers): (&StreamId, &[Offer]),
@@ -91,8 +92,10 @@ impl Plain {
         start.map_or(old, |start| start.min(old)).max(read)
     }
 
-    /// Records that, according to the core, a stream's messages up to `through` predate this node's join.
-    /// They are skipped even if an archive received them later, for example because it was paused.
+    /// Records that the core considers a stream's messages up to `through` older than this node's join.
+    ///
+    /// Catch-up skips these messages even if an archive received them after the join, as a paused archive
+    /// may.
     pub(super) fn note_history(&mut self, stream: &StreamId, through: Sequence) {
         if through > self.position_at_start(stream) && self.start.len() < WIDE_CURSOR_STREAMS_MAX {
             self.start.insert(stream.clone(), through);
@@ -116,8 +119,10 @@ impl Plain {
         age_ms.saturating_sub(self.floor_ms.saturating_sub(self.began_ms))
     }
 
-    /// Raises `floor_ms` past `forgotten_ms`, and returns it if it changed. The gate has evicted the
-    /// positions of streams last active by that time, so they would otherwise be delivered again.
+    /// Raises `floor_ms` past `forgotten_ms`. Returns the new floor if it changed.
+    ///
+    /// The gate has evicted the positions of streams that were last active at or before `forgotten_ms`.
+    /// Without a higher floor, catch-up would deliver those streams again.
     pub(super) fn skip_forgotten(&mut self, forgotten_ms: u64) -> Option<u64> {
         // An archive stores a message a little after its delivery.
         let floor_ms = forgotten_ms.saturating_add(CLOCKS_DIFFER_MS);

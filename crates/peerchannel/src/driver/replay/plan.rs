@@ -25,7 +25,7 @@ use super::survey::{Offer, Survey};
 use crate::dispatch::{Checkpoint, Purge, Standing};
 use crate::platform::millis;
 
-/// Number of positions above which a subscription without a cursor drops those that watermarks cover.
+/// A subscription without a cursor drops positions covered by watermarks once it has more than this many.
 const PLAIN_NAMED_MAX: usize = 4096;
 
 /// Minimum age of an unavailable stream before its position is dropped (a guess: partitions heal sooner).
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     plain: Option<Plain>,
     predecessors: Predecessors,
     is_widened: bool,
-    /// A request for the last N messages that the sources had too few for. Kept until an archive answers.
+    /// A request for the last N messages, if no source had that many. It is kept until an archive answers.
     unfilled: Option<Window>,
     /// When the subscription, or the first run with its cursor, began; in ms since 1970.
     began_ms: u64,
@@ -55,7 +55,7 @@ pub(super) struct Progress {
     is_unsurveyed: bool,
     /// Whether `began_ms` was checked against an archive's clock.
     is_calibrated: bool,
-    /// Threshold for a purge, as a number of positions that no watermark covers.
+    /// A purge is due once more than this many positions are not covered by any watermark.
     purge_above: usize,
 }
 
@@ -92,7 +92,7 @@ impl Progress {
         Self { window: None, plain, ..Self::new(name, History::Last(0), began_ms, None) }
     }
 
-    /// Recomputes the start time of a subscription without history, in case this node's clock has stepped.
+    /// Recomputes the start time of a subscription without history, in case the wall clock has jumped.
     pub(super) fn redate(&mut self, now_ms: u64, age_ms: u64) {
         if let Some(plain) = &mut self.plain {
             self.began_ms = now_ms.saturating_sub(age_ms);
@@ -126,7 +126,7 @@ impl Progress {
         self.window.or(self.unfilled).unwrap_or(Window::Since(self.unread_since_ms()))
     }
 
-    /// Returns the window to list from memory: the recent messages that an archive may still lack.
+    /// Returns the request for members' memory. It asks for the recent messages that an archive may lack.
     pub(super) fn recent(&self) -> Recall {
         Recall::Recent(self.window.unwrap_or(Window::Since(self.live_since_ms())))
     }
@@ -174,8 +174,8 @@ impl Progress {
         }
     }
 
-    /// Returns the streams to look up in every archive: those that any archive scanned, and those with unread
-    /// messages. `known` holds stream ends that the survey may lack.
+    /// Returns the streams to look up in every archive: those in any archive's scan, and those with unread
+    /// messages. `known` names further streams, each with its last sequence.
     pub(super) fn wanted(&self, survey: &Survey, known: &[&Cut]) -> Vec<StreamId> {
         let is_unread = |stream: &StreamId, end: Sequence| self.position(stream) < Some(end);
         let listed = survey.streams.iter().filter(|(stream, offers)| {
@@ -207,13 +207,13 @@ impl Progress {
         self.is_unfinished(stream) || self.predecessors.contains(stream)
     }
 
-    /// Records a survey's lookups, then removes all but the unfinished streams from it.
+    /// Records the results of a survey's lookups, then drops all but the unfinished streams from the survey.
     pub(super) fn limit_to_unfinished(&mut self, survey: &mut Survey) {
         self.predecessors.note_lookups(survey, &self.positions);
         survey.streams.retain(|stream, _| self.is_unfinished(stream));
     }
 
-    /// Returns a batch's predecessor if it must be read first, and has later surveys look it up.
+    /// Returns a batch's predecessor if it must be read first. Later surveys then look up that predecessor.
     pub(super) fn await_predecessor(&mut self, logged: &LoggedBatch, now: Now) -> Option<Position> {
         let predecessor = logged.batch.follows()?;
         let stream = &predecessor.stream;
@@ -283,8 +283,8 @@ impl Progress {
         }
     }
 
-    /// Adds the number of messages published since the subscription began to a request for the last N, so
-    /// that they displace no history. Returns `true`, at most once, if the caller must survey again.
+    /// Raises N in a request for the last N messages by the number published since the subscription began.
+    /// These then displace no history. Returns `true`, at most once, if the caller must survey again.
     pub(super) fn widen(&mut self, survey: &Survey, cut: &Cut, arrivals: &Cut) -> bool {
         let Some(Window::Last(count @ 1..)) = self.window.filter(|_| !self.is_widened) else {
             return false;
@@ -524,14 +524,13 @@ impl Progress {
         }
     }
 
-    /// Stops waiting for an absent archive, and skips the messages that only it could show to be unread.
+    /// Stops waiting for an absent archive. Skips the old messages whose read state only that archive knows.
     pub(super) fn give_up(&mut self, draft: &Draft) {
         let cursor = self.positions.cursor_mut();
         cursor.since_ms = cursor.since_ms.max(draft.doubt_ms().saturating_add(CLOCKS_DIFFER_MS + 1));
     }
 
-    /// Returns a checkpoint and the positions that it drops, or `None` if a plan is unfinished or no scan
-    /// ran.
+    /// Returns a checkpoint and the positions it drops. `None` if a plan is unfinished or no scan has run.
     pub(super) fn checkpoint(
         &mut self,
         now_ms: u64,
@@ -581,7 +580,7 @@ impl Progress {
         if self.misses_archive(survey) { Awaited::everything() } else { survey.unanswered().clone() }
     }
 
-    /// Whether the cursor was used with an archive, and none has answered.
+    /// Returns whether the cursor relies on an archive, but no archive of its channels has answered.
     pub(super) fn misses_archive(&self, survey: &Survey) -> bool {
         self.relies_on_archive() && !survey.is_archived()
     }

@@ -14,7 +14,8 @@ pub(super) struct Positions {
     read: HashMap<StreamId, Sequence>,
     /// The sequence up to which the last plan reads each stream. The sources may have disappeared since.
     ends: HashMap<StreamId, Sequence>,
-    /// The last sequence known to exist, for each stream whose end only a neighbor has claimed.
+    /// For each stream whose end is known only from a neighbor's unverified listing, the last sequence that
+    /// is proven to exist.
     certain: HashMap<StreamId, Sequence>,
 }
 
@@ -35,8 +36,10 @@ impl Positions {
         self.read.insert(stream.clone(), through);
     }
 
-    /// Advances a stream to the position that live delivery has reached. First rolls back any progress that
-    /// rests only on a neighbor's claim, so that a false listing cannot hide later holes.
+    /// Advances a stream to the position that live delivery has reached.
+    ///
+    /// Any progress that is based only on a neighbor's unverified listing is rolled back first. A false
+    /// listing therefore cannot hide later holes.
     pub(super) fn follow(&mut self, stream: &StreamId, delivered: Sequence) {
         let position = self.get(stream).unwrap_or_default();
         self.advance(

@@ -35,16 +35,18 @@ impl Now {
 pub(super) struct Predecessors {
     /// Maps each awaited stream to the subscription's start time by that publisher's clock, in ms since 1970.
     awaited: HashMap<StreamId, u64>,
-    /// The positions that the last checkpoint dropped, and those looked up since. They are kept because
-    /// streams in an archive's next page may name these streams as predecessors.
+    /// The stream positions that the last checkpoint dropped from the cursor, and those looked up since. They
+    /// are kept because a stream in an archive's next page may name one of these streams as its predecessor.
     dropped: HashMap<StreamId, Sequence>,
 }
 
 impl Predecessors {
-    /// Estimates when the subscription began by the clock of a batch's publisher: `age_ms` before the batch.
+    /// Estimates when the subscription began, by the clock of the batch's publisher.
     ///
-    /// This assumes that the batch was just published. If its stream is itself an awaited predecessor, the
-    /// earlier estimate is a lower bound. Otherwise each run would make the run before it look recent.
+    /// The estimate assumes that the batch was just published, so it is the batch's publish time minus
+    /// `age_ms`. If the batch's stream is itself an awaited predecessor, the result is no earlier than the
+    /// estimate already stored for that stream. Without this bound, each outbox run would make the run before
+    /// it look recent.
     pub(super) fn start_ms(&self, logged: &LoggedBatch, age_ms: u64) -> u64 {
         let inherited = self.awaited.get(&logged.stream).copied().unwrap_or_default();
         logged.batch.published_ms().saturating_sub(age_ms).max(inherited)

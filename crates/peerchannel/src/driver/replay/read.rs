@@ -39,8 +39,8 @@ pub(super) struct Pass<'a> {
     output: &'a mut Output,
     verifier: Verifier,
     awaited: Awaited,
-    /// Maps each stream that waits for its predecessor to that predecessor and the last sequence skipped
-    /// meanwhile.
+    /// The streams that wait for their predecessor. Each value holds the predecessor, and the last sequence
+    /// of the waiting stream that this pass has skipped.
     deferred: HashMap<StreamId, (Position, Sequence)>,
     needs_lookup: bool,
     /// The streams that have waited too long for their predecessor. If `Some`, all other streams keep

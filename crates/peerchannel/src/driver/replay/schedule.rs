@@ -14,8 +14,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// archive takes some seconds to be listed as alive again.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// How long a stream waits for a missing archive before it reports a gap, unless `is_patient` is set (a
-/// guess: the duration of a reboot).
+/// How long a stream waits for a missing archive before its hole is reported as a gap. The value is about the
+/// duration of a reboot (a guess). The timeout does not apply if `is_patient` is set.
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
 
 /// Number of rounds without progress after which catch-up reports a gap for messages that a source lists but

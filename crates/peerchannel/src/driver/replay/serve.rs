@@ -26,8 +26,10 @@ const SESSIONS_PER_MEMBER_MAX: usize = 16;
 /// Maximum number of requests answered concurrently. Each holds a page and up to 8 MiB of positions.
 const ANSWERS_MAX: usize = 64;
 
-/// Maximum number of reply pages in progress, which bounds memory: one page may hold a 64 MiB message. A page
-/// counts while it is read, and also while it is sent if it is larger than [`SMALL_PAGE`].
+/// Maximum number of reply pages in progress. It bounds memory, because one page may hold a 64 MiB message.
+///
+/// A page counts against the limit while this node reads it from its store or memory. A page larger than
+/// [`SMALL_PAGE`] also counts while it is being sent.
 const PAGES_MAX: usize = 4;
 const SMALL_PAGE: usize = 2 << 20;
 

@@ -11,8 +11,10 @@ use super::plan::Cut;
 use super::source::Source;
 use super::survey::{Offer, Survey};
 
-/// Maximum number of entries in `holes`, which is cleared when full. Later surveys list growing streams
-/// again, and `note_survey` detects new messages in the other streams.
+/// Maximum number of entries in `holes`. The map is cleared when it is full.
+///
+/// Later surveys restore the entries of streams that still grow. In the other streams, `note_survey` detects
+/// new messages.
 const HOLES_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -64,8 +66,9 @@ impl Staleness {
     }
 
     /// Returns whether an archive has newly stored messages that the subscription may have skipped as old.
-    /// Messages that the archive received live are not old, unless the core had them when the subscription
-    /// began.
+    ///
+    /// Messages that the archive received live do not count as old. The exception is messages that the core
+    /// already had when the subscription began.
     fn may_be_skipped(&self, stream: &StreamId, growth: Growth) -> bool {
         let is_live = growth.live_since == Some(growth.before.next());
         let precedes_start = self.skipped.get(stream).is_some_and(|skipped| growth.before < *skipped);

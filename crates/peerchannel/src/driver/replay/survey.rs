@@ -172,9 +172,9 @@ impl Survey {
         });
     }
 
-    /// Removes the messages that lie beyond the archives' current pages, so that the subscription reads
-    /// messages in the order in which they were stored. Streams for which `is_exempt` returns `true` are left
-    /// unchanged.
+    /// Removes from the survey the messages that lie beyond the archives' current scan pages. The
+    /// subscription then reads messages in the order in which the archives stored them. Streams for which
+    /// `is_exempt` returns `true` are left unchanged.
     pub(super) fn clip(&mut self, is_exempt: impl Fn(&StreamId) -> bool) {
         let partial =
             |offer: &&Offer| self.pages.get(&offer.source).is_some_and(|page| page.more_since_ms.is_some());
@@ -200,8 +200,8 @@ impl Survey {
         self.pages.keys().filter_map(|source| self.page(*source))
     }
 
-    /// Returns `Some` if any archive has more pages, with the earliest time from which those pages list
-    /// streams.
+    /// Returns the earliest time from which the archives' remaining scan pages list streams, or `None` if no
+    /// archive has more pages.
     pub(super) fn more_since_ms(&self) -> Option<u64> {
         self.pages().filter_map(|page| page.more_since_ms).min()
     }
@@ -231,8 +231,9 @@ impl Survey {
         self.sources.iter().any(|(source, end)| source.tier == Tier::Archive && end.is_some())
     }
 
-    /// Returns how far the archives have copied each other, as pairs of the copying store and its watermark
-    /// in the copied store. Includes only archives that have sent their last page.
+    /// Returns how far the archives have copied each other. Each pair holds the id of the copying store, and
+    /// the watermark that it has reached in the other store. Only archives that have sent their last page are
+    /// included.
     pub(super) fn copies(&self) -> impl Iterator<Item = (NonZeroU64, Watermark)> {
         let complete = |source| self.page(source).filter(|page| page.more_since_ms.is_none());
         let copies = self

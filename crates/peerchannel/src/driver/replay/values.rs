@@ -32,20 +32,20 @@ const NEIGHBORS_MAX: usize = 2;
 /// values that it already has.
 pub(super) struct Latest {
     query: ReplayQuery,
-    /// The sources that the values were last fetched from. `steps` is the result of `Output::steps` after
-    /// that fetch.
+    /// The sources from which the values were last fetched. The field `steps` holds the result of
+    /// `Output::steps` after that fetch.
     listed: Vec<Source>,
     steps: u64,
     staleness: Staleness,
-    /// The last value of a listing, which is not sent yet.
+    /// The most recently fetched value, which is held back instead of being sent to the subscription.
     last: Vec<Incoming>,
     resumed: Option<Resumed>,
 }
 
 /// The state of a latest-value subscription that resumes from a cursor.
 ///
-/// Its first listing delivers no values, and only marks each as read or unread (a [`Baseline`]). The unread
-/// values then arrive as ordinary messages, which advance the cursor.
+/// The first fetch of the latest values delivers none of them. It only marks each value as read or unread (a
+/// [`Baseline`]). The unread values then arrive as ordinary messages, which advance the cursor.
 struct Resumed {
     /// The time from which the cursor counts values as unread.
     since_ms: u64,
@@ -184,8 +184,8 @@ impl Latest {
         Ok(())
     }
 
-    /// Fetches the values that the first listing marked as unread. This delivers those that did not arrive as
-    /// ordinary messages, because the messages had expired.
+    /// Fetches and delivers the unread values that did not arrive as ordinary messages, because those
+    /// messages had expired. The first fetch after resuming a cursor determines which values are unread.
     pub(super) async fn list_unread(
         &mut self,
         host: &Arc<Host>,

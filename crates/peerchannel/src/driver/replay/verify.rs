@@ -12,8 +12,11 @@ use super::session::SessionError;
 use crate::driver::host::Host;
 use crate::platform::wall_ms;
 
-/// Size at which the cache of publisher records is rotated: `current` replaces `previous`. No needed record
-/// is evicted, because sources repeat the records in each page and a page has fewer publishers than this.
+/// Maximum number of publisher records in the cache's `current` generation. When it is full, it replaces
+/// `previous`.
+///
+/// This never evicts a record that is still needed. Sources repeat the records in each page, and a page has
+/// fewer publishers than this limit.
 const GENERATION_MAX: usize = 4096;
 
 /// Verifies the batches of one replay, and caches their publishers' records.

@@ -22,16 +22,18 @@ use crate::driver::host::Host;
 use crate::driver::shared::SharedCore;
 use crate::types::{Left, PublishError};
 
-/// Maximum number of channels checked concurrently. The checks then use a quarter of the sessions that a
-/// member allows one node.
+/// Maximum number of channels whose writes are checked concurrently. A member limits the number of sessions
+/// per node, and this many checks use a quarter of that limit.
 const CHECKS_MAX: usize = 4;
 
 /// Delay before a failed check is retried, and interval for checking writes that no caller is waiting on (a
 /// guess).
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Payload size above which a check avoids downloading the write itself. If the write was stamped with a
-/// synced value clock, the check then requests only later stamps.
+/// Payload size in bytes above which a check avoids downloading this node's own write from the sources.
+///
+/// The check then requests only values with later stamps. This applies only if the write was stamped with a
+/// synced value clock.
 const ECHO_BYTES_MAX: usize = 64 << 10;
 
 /// A snapshot of a write at the start of its check.

@@ -111,8 +111,8 @@ impl KeyedWrites {
         Ok(result?.map(|accepted| (accepted, write)))
     }
 
-    /// Waits until `archives` archives, or any member if that is zero, have answered a check of a write for
-    /// rivals.
+    /// Waits until a write has been checked for rivals. The check needs answers from `archives` archives, or
+    /// from any member if `archives` is zero.
     ///
     /// Returns the message whose delivery the caller must still await: the write itself, its republished
     /// copy, or a later write of the key. Cancel safe.

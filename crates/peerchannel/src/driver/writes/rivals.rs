@@ -32,8 +32,8 @@ pub(super) struct Claim {
     pub(super) stamp_ms: u64,
     /// The earliest stamp of the values to request from the sources, in ms since 1970.
     pub(super) since_ms: u64,
-    /// The publish time by the monotonic clock. `published_ms` is the wall-clock time, and `slept` the time
-    /// spent in suspend since.
+    /// The publish time by the monotonic clock. The field `published_ms` holds it by the wall clock, and
+    /// `slept` is how long the machine has been suspended since then.
     pub(super) published: Instant,
     pub(super) published_ms: u64,
     pub(super) slept: Duration,

@@ -13,8 +13,10 @@ use super::rivals::Rival;
 use crate::driver::command::Accepted;
 use crate::platform::SleepClock;
 
-/// How soon after a write the application must request confirmation for a rival of unknown age to cause a
-/// republish. A later request only asks what became of the write.
+/// Time after a write within which the application must request confirmation to count as waiting for it.
+///
+/// For such a write, a rival of unknown age causes a republish. A later request only asks what became of the
+/// write.
 const CONFIRM_WINDOW: Duration = Duration::from_secs(1);
 
 /// The state shared by all write handles of one key. Only the latest write may be republished.
@@ -27,8 +29,8 @@ pub(super) struct Slot {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// The number of the last write that was started and not refused. It exceeds the number of `latest` if
-    /// that write's future was cancelled.
+    /// The number of the last write that was started and not refused. If the caller cancelled that write,
+    /// this number is greater than the number in `latest`.
     pub(super) begun: u64,
     pub(super) latest: Option<Write>,
     pub(super) checked: Option<Checked>,
@@ -63,7 +65,7 @@ pub(super) struct Dating {
     pub(super) was_synced: bool,
 }
 
-/// The result of a check: the writes numbered up to `through` need not be republished.
+/// The result of a check for rivals. Writes numbered up to `through` need not be republished.
 #[derive(Debug)]
 pub(super) struct Checked {
     pub(super) through: u64,
@@ -132,8 +134,8 @@ impl State {
 }
 
 impl Write {
-    /// Returns whether the write can be confirmed even if no member answers. That requires a stamp from a
-    /// synced value clock, and that no rival has forced a republish.
+    /// Returns whether the write can be confirmed even if no member answers. The write must have been stamped
+    /// with a synced value clock, and never republished because of a rival.
     pub(super) const fn is_trusted(&self) -> bool {
         self.dating.was_synced && !self.was_outranked
     }

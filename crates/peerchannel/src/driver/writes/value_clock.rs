@@ -38,8 +38,8 @@ pub(super) struct ValueClock {
 
 #[derive(Default)]
 struct State {
-    /// The disruption counts when `fetches` began. Once the counts change, the node may have missed values
-    /// and must fetch again.
+    /// The disruption counters (reconnects and similar events) when the current fetches began. Once the
+    /// counters change, the node may have missed values and must fetch again.
     since: Disruptions,
     fetches: Vec<Fetch>,
     /// One task per fetch.

@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use super::{ALL, Time, crash, expect, expect_nothing, history, join_via, kill, on, publish};
 use crate::world::{World, within};
 
-/// A number of 1 KB messages that is too large for the retention limit of the [`small`] configuration.
+/// How many 1 KB messages the tests publish. Together they exceed the retention limit of the [`small`]
+/// configuration.
 const MANY: u32 = 2500;
 
 fn small() -> Config {
@@ -21,7 +22,7 @@ fn small() -> Config {
     config
 }
 
-/// Starts an archive, a publisher and a reader. Also returns a subscription of the reader that has fallen so
+/// Starts an archive, a publisher and a reader. Also returns a lagging subscription of the reader. It is so
 /// far behind that no node retains its backlog in memory.
 async fn stalled(
     world: &mut World,

@@ -20,7 +20,7 @@ use crate::world::{World, next_message, within};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// A number of streams that is too large for an archive to list in one response.
+/// How many streams the tests store. An archive cannot list this many in one response.
 const MANY: u32 = 1300;
 
 /// Base time shared by all disks, so that they get identical stream ids.

@@ -17,7 +17,7 @@ use crate::world::{World, within};
 /// for them.
 const FIRST: u32 = 777_777_000;
 
-/// Flips the byte that lies `before` bytes ahead of a stored number.
+/// Finds the decimal text of `number` on the disk, and inverts the byte `before` bytes earlier.
 fn flip(disk: &SimulatedDisk, number: u32, before: usize) {
     let mut content = vec![0; disk.size().unwrap() as usize];
     disk.read(0, &mut content).unwrap();

@@ -6,7 +6,7 @@ use peerchannel::{Config, Mesh, MeshEvent, NodeId};
 
 use crate::world::{World, next_message, within};
 
-/// A duration that exceeds every timer of a mesh.
+/// A wait that is longer than every timer of a mesh.
 const SETTLED: Duration = Duration::from_secs(1200);
 
 async fn neighbors(mesh: &Mesh) -> Vec<NodeId> {

@@ -13,7 +13,8 @@ use peerchannel_wire::ChannelName;
 pub(super) struct Backlog {
     /// The ids that remain to be scanned.
     ahead: Range<u64>,
-    /// The id below which the pump has processed all entries, except those of the channels in `passed`.
+    /// The pump has processed all entries with ids below this one, except entries of the skipped channels in
+    /// `passed`.
     frontier: u64,
     passed: BTreeMap<ChannelName, Passed>,
     held: BTreeSet<ChannelName>,

@@ -45,8 +45,9 @@ use crate::driver::command::{Accepted, WhenBusy};
 use crate::driver::host::Host;
 use crate::types::{Left, MeshEvent, PublishError, StoreId};
 
-/// Queue length up to which an online `publish` waits for the queue to drain, instead of appending to it.
-/// Otherwise a steady publisher would keep the queue from ever emptying.
+/// Maximum length of a queue that counts as short. While the node is online, `publish` waits for a short
+/// queue to drain instead of appending to it. Otherwise a steady publisher would keep the queue from ever
+/// emptying.
 const SHORT_QUEUE: u64 = 256;
 
 pub(crate) struct Outbox {
@@ -56,8 +57,8 @@ pub(crate) struct Outbox {
     inherited: u64,
     state: Mutex<State>,
     lineage: Lineage,
-    /// Wakes the pump when `backlog` has work. `staged`, `sealed` and `arrived` likewise signal additions to
-    /// the state's `staged`, `syncing` and `arrivals`.
+    /// Wakes the pump when `backlog` has work. Likewise, `staged` signals an addition to `State::staged`,
+    /// `sealed` to `State::syncing`, and `arrived` to `State::arrivals`.
     queued: Notify,
     staged: Notify,
     sealed: Notify,
@@ -83,8 +84,8 @@ struct State {
     arrivals: Vec<Sent>,
     /// Queued messages whose disk write is in progress.
     writes: VecDeque<(EntryRef, Receipt)>,
-    /// Per entry id, a channel that notifies the publisher when the core accepts the queued message. Closed
-    /// channels are pruned when the map grows to `prune_at`.
+    /// Senders that notify a publisher when the core accepts its queued message, keyed by entry id. Closed
+    /// senders are removed when the map grows to `prune_at` entries.
     waiting: BTreeMap<u64, watch::Sender<Option<Accepted>>>,
     prune_at: usize,
     /// Whether the application was notified that the outbox is full and messages are sent without being
@@ -279,7 +280,7 @@ impl Outbox {
         self.emptied.send_replace(());
     }
 
-    /// Hands a batch that an earlier run sent to the settlement. Blocks later messages of its channel, so
+    /// Passes a batch from an earlier run to the settlement. Blocks later messages of the batch's channel, so
     /// that they cannot overtake it.
     fn inherit(&self, sent: Sent) {
         let mut state = self.lock();

@@ -24,8 +24,10 @@ use crate::driver::host::Host;
 use crate::driver::replay::record_of;
 use crate::types::Left;
 
-/// How long a message waits in memory for its signature. After one to two of these periods it is written
-/// without a seal. Signing takes about a millisecond unless the links are congested or the node is rejoining.
+/// Interval at which the outbox checks for messages that are still waiting in memory for their signature.
+///
+/// A message that has waited one to two intervals is written to disk without a seal. Signing takes about a
+/// millisecond unless the links are congested or the node is rejoining.
 const STAGED_MAX: Duration = Duration::from_millis(20);
 
 /// An entry that is kept in memory until its batch is signed, so that both are written in one commit.
@@ -42,7 +44,8 @@ pub(super) struct Syncing {
     receipt: Receipt,
 }
 
-/// The methods that take no `Host` are called under the core's lock, so they see its events in order.
+/// `SharedCore` calls `stage`, `seal` and the `note_*` methods under the core's lock, so they see the core's
+/// events in order.
 impl Outbox {
     /// Keeps a message that bypassed the queue in memory until its batch is signed, and returns the receipt
     /// for its later write. Returns `None` if the message was filtered or the outbox is full or closed.

@@ -4,10 +4,10 @@ use std::num::NonZeroU64;
 
 use peerchannel_wire::{ArchiveScope, ChannelName, Channels};
 
-/// Maximum number of remembered stores. Above it, the oldest is evicted.
+/// Maximum number of archive stores that the outbox remembers. Above it, the oldest is evicted.
 ///
-/// `CHANNELS_MAX` bounds the channels learned from one store's receipts. Above it, the store is assumed to
-/// archive all channels.
+/// `CHANNELS_MAX` is the maximum number of channels that the outbox learns from one store's receipts. A store
+/// with more channels is assumed to archive all channels.
 const STORES_MAX: usize = 1024;
 const CHANNELS_MAX: usize = 256;
 

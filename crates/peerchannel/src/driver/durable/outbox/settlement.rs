@@ -24,8 +24,9 @@ use crate::driver::durable::receipts::Custody;
 /// receipt triggers while an archive is far behind.
 const WAITING_MAX: usize = 256;
 
-/// How long new messages of a channel wait for a live archive to store an earlier run's batches, if the
-/// members already have those batches (a guess: enough for many pulls).
+/// Maximum time that a channel's new messages wait for a live archive to store the batches of an earlier run.
+/// The timeout applies only if the members already have those batches. It allows for many pulls by the
+/// archive (a guess).
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a channel may be stalled before a warning is logged (a guess: longer than a restart).
@@ -69,7 +70,7 @@ pub(super) enum Proof {
     Committed,
     /// An earlier run signed the batch, and may have sent it.
     Sealed,
-    /// An earlier run recorded only the sequence number.
+    /// An earlier run stored only the message's sequence number, without a seal.
     Marked,
 }
 
@@ -88,7 +89,8 @@ pub(super) trait Facts {
     fn trace(&mut self, range: &StreamRange) -> Option<Trace>;
 }
 
-/// What archives and other members have answered about a batch that cannot be offered to an archive.
+/// The result of asking archives and other members whether they have a batch. It is used for batches that the
+/// outbox cannot offer to an archive.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Trace {
     pub(super) is_stored: bool,

@@ -35,8 +35,8 @@ struct Records {
     payloads: u64,
     stored: Vec<String>,
     queued: Vec<String>,
-    /// The state when [`Reader::LatePlain`] subscribed: the number of the last payload published, and the
-    /// payloads that had arrived well before.
+    /// A snapshot from when [`Reader::LatePlain`] subscribed. It holds the number of the last payload
+    /// published, and the payloads that had arrived well before that moment.
     late_start: Option<(u64, Vec<String>)>,
     /// Whether the clock of the outbox's machine was stepped.
     outbox_dates_jump: bool,
