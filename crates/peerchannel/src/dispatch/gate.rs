@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_that_may_repeat_waits_until_its_position_is_known() {
+    fn possibly_read_stream_is_parked_until_its_position_is_known() {
         let mut gate = Gate::new(usize::MAX, WallClock::default());
         gate.take_over(Vec::new(), 1);
         assert_eq!([1, 2, 3].map(|number| gate.admit(message(number))), [None, None, None]);

@@ -622,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_is_refused_if_too_large_or_queue_is_behind() {
+    fn batch_is_refused_if_too_large_or_if_earlier_items_were_refused() {
         let (sender, receiver) = queue(QueueLimits { largest: 60, ..limits(4, 100) });
         for refused in [1..6, 50..52, 61..62] {
             assert!(sender.offer_run_if(run(refused), || true).is_err());

@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn channel_is_wanted_only_while_it_has_a_subscription() {
+    async fn node_is_interested_in_a_channel_only_while_subscribed() {
         let registry = registry();
         assert_eq!(registry.interest(), Interest::Everything, "nobody could subscribe yet");
         tokio::time::sleep(EARLY_FOR).await;
@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pattern_is_wanted_only_while_it_has_a_subscription() {
+    async fn node_is_interested_in_a_pattern_only_while_subscribed() {
         let registry = registry();
         tokio::time::sleep(EARLY_FOR).await;
         let pattern = ChannelPattern::new("a/+").unwrap();

@@ -97,7 +97,7 @@ fn refused(event: &MeshEvent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificate_is_redelegated_for_raised_epoch() {
+async fn member_with_a_certificate_can_rejoin_with_a_higher_epoch() {
     let authority = Authority::new("plant authority");
     let ann = authority.member("ann", 1).await.unwrap();
     authority.issue("bob", 2, SystemTime::now() + DAY);
@@ -384,7 +384,7 @@ async fn history_attributes_messages_only_to_unrevoked_publishers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_of_old_or_revoked_signer_needs_explicit_trust() {
+async fn history_signed_under_old_ca_or_revoked_certificate_needs_explicit_trust() {
     let (mut old, new) = (Authority::new("old"), Authority::new("new"));
     let store = old.path("store");
     let archive = old.member("archive", 1).store(&store).await.unwrap();

@@ -15,7 +15,7 @@ use crate::common::{self, HANG, at, join, next_message, next_text, pair, within}
 use crate::world::World;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_nodes_chat() {
+async fn two_nodes_exchange_messages_in_both_directions() {
     let (ann, bob) = common::pair_with_password("chat").await;
     let mut at_ann = ann.channel("chat").subscribe();
     let mut at_bob = bob.channel("chat").subscribe();
@@ -48,7 +48,7 @@ async fn publish_now_works_without_a_runtime() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn delivered_reports_number_of_members_reached() {
+async fn delivery_count_reports_how_many_members_have_the_message() {
     let ann = join("reached").await.unwrap();
     let alone = ann.channel("c").publish("first").await.unwrap();
     let reached = within(alone.delivered_within(Duration::ZERO)).await.unwrap();

@@ -82,7 +82,7 @@ async fn clones_that_dial_each_other_report_the_conflict() {
 }
 
 #[tokio::test]
-async fn restores_of_identity_with_future_epoch_get_different_epochs() {
+async fn nodes_restored_from_one_backup_with_a_future_epoch_get_different_epochs() {
     let mesh = mesh_id(&MeshName::new("epochs").unwrap(), CredentialKind::Open);
     let mut epochs = std::collections::BTreeSet::new();
     for _ in 0..4 {

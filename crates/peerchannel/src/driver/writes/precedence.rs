@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn archive_storage_time_overrides_writer_clocks() {
+    fn storage_time_in_archive_decides_write_order_despite_writer_clocks() {
         for own_ms in [5, NOW - 30_000, NOW] {
             for published_ms in [NOW + 10, FAR] {
                 check(&write(own_ms), published_ms, Some(NOW - 1), Earlier);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn nearly_simultaneous_value_is_later_only_if_clocks_agree() {
+    fn nearly_simultaneous_rival_counts_as_later_only_if_clocks_agree() {
         check(&write(NOW), NOW + 1, Some(NOW + 5), Later);
         check(&write(NOW - 100), NOW + 1, Some(NOW + 5), Earlier);
     }

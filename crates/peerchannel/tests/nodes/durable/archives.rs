@@ -112,7 +112,7 @@ async fn archives_sync_missing_messages_and_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stored_counts_each_late_or_restarted_archive_once() {
+async fn late_or_restarted_archive_counts_as_one_stored_copy() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let (ann, _bob) = world.pair().await;
     let message = ann.channel("c").publish("early").await.unwrap();
@@ -183,7 +183,7 @@ async fn full_disk_delays_receipts_but_not_live_delivery() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expired_messages_and_dead_archive_are_reported() {
+async fn reader_is_notified_when_history_is_expired_or_unreachable() {
     let (mut world, disk) = (World::new(), SimulatedDisk::default());
     let options = |disk| on(disk).keep("c".parse().unwrap(), Limits::default().bytes(800));
     let archive = world.join("archive").store_with(options(&disk)).await.unwrap();

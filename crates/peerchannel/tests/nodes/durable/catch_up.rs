@@ -109,7 +109,7 @@ async fn stream_and_cursor_wait_for_unreachable_archive() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn plain_subscription_gets_gap_if_archive_stays_down() {
+async fn subscription_without_history_gets_a_gap_if_archive_stays_down() {
     let mut world = World::new();
     let ([archive, _ann, _], mut plain) = stalled(&mut world, &SimulatedDisk::default(), None).await;
     kill(&world, archive);
@@ -131,7 +131,7 @@ async fn leave_with_backlog_does_not_advance_cursor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_of_many_archives_is_found_by_channel() {
+async fn node_finds_the_archive_of_each_channel_among_many_archives() {
     let mut world = World::new();
     let (ann, mut archives) = (world.join("ann").await.unwrap(), Vec::new());
     for index in 0..18 {

@@ -151,7 +151,7 @@ async fn check_run_order(count: u32, follows: fn(u32) -> Option<u32>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_orders_outbox_run_after_predecessor_stored_later() {
+async fn history_keeps_outbox_runs_in_order_if_the_earlier_run_is_stored_later() {
     check_run_order(MANY, |number| (number == LATER).then_some(0)).await;
 }
 
@@ -175,7 +175,7 @@ async fn missing_outbox_run_does_not_reorder_the_other_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_stays_small_after_last_n_of_many_publishers() {
+async fn cursor_stays_small_if_history_omits_most_of_many_publishers() {
     let mut world = World::new();
     let archive = unsigned(&mut world, "archive")
         .store_with(on(&filled(0..MANY, Duration::from_secs(30))))
@@ -189,7 +189,7 @@ async fn cursor_stays_small_after_last_n_of_many_publishers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_does_not_skip_archive_offline_for_days() {
+async fn reader_gets_old_messages_from_an_archive_that_was_offline_for_days() {
     let mut world = World::new();
     let (early, late) = (filled(0..1, 9 * DAY), filled(MANY..MANY + 3, 7 * DAY));
     fill(&early, 1..MANY, 2 * DAY);
@@ -263,7 +263,7 @@ async fn replacement_archive_serves_late_messages_to_cursor() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restored_archive_is_reported_and_skips_nothing() {
+async fn resumed_reader_detects_a_restored_archive_and_gets_its_new_messages() {
     let (mut world, disk) = (World::new(), filled(0..MANY - 5, DAY));
     let [backup, disk] = [(); 2].map(|()| disk.crash(|| false));
     fill(&disk, MANY - 5..MANY, DAY);
@@ -359,7 +359,7 @@ async fn cursor_does_not_skip_publisher_with_slow_clock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_created_with_fast_clock_skips_nothing() {
+async fn reader_misses_nothing_if_its_cursor_was_created_with_a_fast_clock() {
     for later_skew in [3 * DAY, Duration::ZERO] {
         let (mut world, disk) = (World::new(), SimulatedDisk::default());
         let member = world.join("member").await.unwrap();
@@ -378,7 +378,7 @@ async fn cursor_created_with_fast_clock_skips_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn cursor_from_fast_clock_skips_nothing_among_many_streams() {
+async fn reader_with_a_fast_clock_misses_nothing_when_resuming_from_a_large_archive() {
     let (mut world, fast) = (World::new(), || *NOW + 3 * DAY);
     let member = unsigned(&mut world, "member").await.unwrap();
     let reader = join_via(&member, unsigned(&mut world, "reader").wall_clock(fast)).await;

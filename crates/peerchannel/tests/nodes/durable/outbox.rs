@@ -275,7 +275,7 @@ async fn resent_unsigned_message_keeps_sequence_number() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn crash_creates_no_duplicates_in_disjoint_archives() {
+async fn message_resent_to_a_second_archive_after_a_crash_is_not_duplicated() {
     for round in 0..20 {
         let (mut world, outbox) = (World::new(), SimulatedDisk::default());
         let offline = sensor(&mut world, &outbox).await.unwrap();

@@ -68,7 +68,7 @@ async fn messages_from_first_neighbor_are_delivered_live() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unrelated_archive_does_not_mask_missing_archive() {
+async fn missing_archive_is_reported_even_if_an_unrelated_archive_answers() {
     let mut world = World::new();
     let keeping =
         |pattern: &str| on(&SimulatedDisk::default()).keep(pattern.parse().unwrap(), Limits::default());

@@ -124,7 +124,7 @@ async fn expect_damage(reader: &Mesh, damaged: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_skip_absent_archive_known_to_lack_batch() {
+async fn reader_does_not_wait_for_an_absent_archive_that_lacks_the_batch() {
     for (damaged, stopped) in (FIRST..FIRST + 3).flat_map(|number| [(number, 0), (number, 1)]) {
         let mut world = World::new();
         let [disk, _] = two_copies(&mut world).await;
@@ -139,7 +139,7 @@ async fn readers_skip_absent_archive_known_to_lack_batch() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replicated_loss_persists_until_it_is_repaired() {
+async fn copy_of_a_damaged_archive_reports_the_loss_until_it_is_repaired() {
     let (mut world, copied) = (World::new(), SimulatedDisk::default());
     let [damaged, intact] = two_copies(&mut world).await;
     let original = world.join("original").store_with(on(&damaged)).await.unwrap();
@@ -159,7 +159,7 @@ async fn replicated_loss_persists_until_it_is_repaired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_await_absent_archive_that_may_have_batch() {
+async fn reader_waits_for_an_absent_archive_that_may_have_the_batch() {
     let mut world = World::new();
     let [damaged, intact] = two_copies(&mut world).await;
     let original = world.join("original").store_with(on(&damaged)).await.unwrap();

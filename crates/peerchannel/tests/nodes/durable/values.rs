@@ -277,7 +277,7 @@ async fn a_late_confirmation_does_not_undo_a_later_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_supersedes_filtered_future_dated_value() {
+async fn write_supersedes_a_future_dated_value_that_the_writer_filters_out() {
     let (mut world, time) = (World::new(), Time::new());
     let (archive, ann) = archive_and_writer(&mut world, time, YEAR).await;
     write(&ann, "1").await;
@@ -293,7 +293,7 @@ async fn write_supersedes_filtered_future_dated_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_yields_only_latest_value_of_changed_keys() {
+async fn resumed_reader_gets_only_the_latest_value_of_each_changed_key() {
     for has_archive in [false, true] {
         let (mut world, time) = (World::new(), Time::new());
         let mut join = world.join("keeper").wall_clock(time.clock(0));
@@ -330,7 +330,7 @@ async fn resume_yields_only_latest_value_of_changed_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_yields_value_whose_message_expired() {
+async fn resumed_reader_gets_a_value_whose_message_has_expired() {
     let (mut world, time, disk) = (World::new(), Time::new(), SimulatedDisk::default());
     let store = |disk| on(disk).keep("v".parse().unwrap(), Limits::default().age(Duration::from_secs(60)));
     let archive = world.join("archive").wall_clock(time.clock(0)).store_with(store(&disk)).await.unwrap();
@@ -405,7 +405,7 @@ async fn resumed_reader_gets_value_that_it_missed_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn resume_ignores_older_value_of_stale_archive() {
+async fn resumed_reader_ignores_an_older_value_from_a_stale_archive() {
     // With 600 newer keys, the cursor no longer holds the timestamp of the first key.
     for other_keys in [0, 600] {
         let (mut world, time) = (World::new(), Time::new());

@@ -61,7 +61,7 @@ fn last_n_messages_are_chosen_by_most_up_to_date_source() {
 }
 
 #[test]
-fn messages_ahead_of_the_core_are_read_even_without_history() {
+fn empty_history_still_reads_messages_that_the_core_has_not_received() {
     assert_eq!(plan(History::Last(0), &[(0, 1, &[1, 8], None)], &[(1, 6)]).0, [(1, 7, 8)]);
 }
 
@@ -83,7 +83,7 @@ fn resumed_cursor_plans_all_unread_messages_of_every_stream() {
 }
 
 #[test]
-fn messages_since_subscribing_are_read_even_without_history() {
+fn empty_history_still_reads_messages_published_since_subscribing() {
     let progress = Progress::new(stream(0).channel, History::Last(0), NOW_MS, None);
     let (cut, arrivals) = ([(stream(1), seq(8))].into(), [(stream(1), seq(5))].into());
     let part = &progress.draft(&mut Survey::default(), &cut, &arrivals).into_parts().0[0];
@@ -219,7 +219,7 @@ fn clock_jump_does_not_affect_waiting_for_a_predecessor() {
 }
 
 #[test]
-fn only_recent_predecessors_are_awaited_if_publisher_clock_lags() {
+fn reader_waits_only_for_recent_outbox_runs_if_publisher_clock_is_slow() {
     let mut progress = Progress::live(NOW_MS, Cut::new());
     let runs = [(500_000, 510_000), (490_000, 500_000), (480_000, 490_000)];
     assert_eq!(runs.map(|runs| awaits(&mut progress, runs, NOW_MS + 25_000)), [true, true, false]);
