@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 use crate::info::{Info, Kind};
 use crate::names::numbered;
 
-/// Maximum number of numbered names (`a (2).txt`, `a (3).txt`, …) to try for a received file. If all are
-/// taken, the offer is refused (a guess).
+/// Maximum number of numbered names (`a (2).txt`, `a (3).txt`, …) to try for a received file (a guess). If
+/// all of these names are taken, this node refuses the offer.
 const NAMES_MAX: usize = 10_000;
 
 /// The metadata that is sent with a file or folder.

@@ -45,24 +45,26 @@ pub enum ContentEvent {
         /// The member.
         member: NodeId,
     },
-    /// A member has the complete content of an object that this node offers. [`Delivered`](Self::Delivered)
-    /// follows, or [`Declined`](Self::Declined) if the member has that content only under another name.
+    /// A member has the complete content of an object that this node offers.
+    ///
+    /// The next event for that member is [`Delivered`](Self::Delivered). It is [`Declined`](Self::Declined)
+    /// instead if the member has stored the content only under a different file name.
     Has {
         /// The object.
         id: ObjectId,
         /// The member.
         member: NodeId,
     },
-    /// A member has stored a file that this node offers. Unlike [`Has`](Self::Has), this distinguishes
-    /// files with the same content.
+    /// A member has stored a file that this node offers. [`Has`](Self::Has) names only the content, whereas
+    /// this event names the file, so it distinguishes files with identical content.
     Delivered {
         /// The file.
         info: Info,
         /// The member.
         member: NodeId,
     },
-    /// A member will not store an object that this node offers, unless the member restarts or gets a new
-    /// offer.
+    /// A member has declined an object that this node offers. The member may reconsider after it restarts or
+    /// receives a new offer.
     Declined {
         /// The file or folder.
         info: Info,

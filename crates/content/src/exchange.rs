@@ -30,8 +30,10 @@ use crate::serve::serve;
 use crate::shares::{Role, Shares};
 use crate::stall::Expected;
 
-/// Maximum number of members to which this node serves one object concurrently (a guess). Those members pass
-/// the pieces on, so serving more would split this node's bandwidth without speeding up the distribution.
+/// Maximum number of members that may download one object from this node at the same time (a guess).
+///
+/// Those members forward the pieces to others. Serving more members would only divide this node's bandwidth,
+/// and would not speed up the distribution.
 const SERVED_MAX: usize = 4;
 
 /// Maximum number of inbound streams awaiting their first frame, in total and per member.
@@ -41,24 +43,27 @@ const ACCEPTING_PER_MEMBER_MAX: usize = 8;
 /// Timeout for reading the first frame of an inbound stream, and for replying `Busy` to it.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval of the timer that reports progress and republishes this node's offers when they are due. Every
-/// tenth tick also saves the resume state of downloads and republishes offers of received files.
+/// Interval of the periodic timer. On every tick, this node reports progress and republishes its own offers
+/// that are due. On every tenth tick, it also saves the resume state of downloads and republishes the offers
+/// of files that it has received.
 const TICK: Duration = Duration::from_millis(500);
 const OFFERED_EVERY: u64 = 10;
 
 /// Maximum number of offers republished at once (a guess). The others follow on later ticks.
 const REPEATED_MAX: usize = 64;
 
-/// Number of pending publishes at which this node stops republishing its offers. It tries again on a later
+/// Maximum number of pending publishes. At this limit, the node postpones republishing its offers to a later
 /// tick.
 const PUBLISHING_MAX: usize = 64;
 
-/// Maximum number of events queued for the application. At the limit, this node ignores new offers, which
-/// their senders repeat later, and drops events about other members' downloads.
+/// Maximum number of events queued for the application. At the limit, this node ignores new offers and drops
+/// events about other members' downloads. The sender of an ignored offer repeats it later.
 const UNREAD_MAX: usize = 1024;
 
-/// Number of ticks (ten minutes) that a download waits while another receiver has locked the same content in
-/// the same folder. When the sender repeats the offer, a new wait starts.
+/// Maximum number of ticks (ten minutes) that a download waits for the lock on its temporary files.
+///
+/// The lock is taken while another receiver downloads the same content into the same folder. After a timeout,
+/// the wait starts again when the sender repeats the offer.
 const LOCKED_TICKS_MAX: usize = 1200;
 
 /// A command from the `Contents` handle.
@@ -68,7 +73,7 @@ pub(crate) enum Command {
 }
 
 enum Done {
-    /// The first frame of an inbound stream was read, or `None` on failure.
+    /// A subtask has read the first frame of an inbound stream. The frame is `None` if reading failed.
     FirstFrame(Box<MemberStream>, Option<FrameBody>),
     /// A download was prepared, or could not be started.
     Prepared { key: Key, object: io::Result<Arc<Object>> },
@@ -76,10 +81,10 @@ enum Done {
     Fetched { key: Key, stored: io::Result<(PathBuf, Sources)> },
     /// A member closed the stream on which it was fetching an object from this node.
     Served { key: Key, member: NodeId, receipt: Option<Receipt> },
-    /// A member confirmed that it has stored an object that this node offered to it alone.
+    /// A member confirmed that it has stored an object from a direct offer of this node.
     Given { key: Key, member: NodeId, receipt: Receipt },
-    /// A notice was published in the channel. The attached event was delayed until now, because the
-    /// application may leave the mesh as soon as it sees the event.
+    /// A subtask has published a notice in the channel. Holds an event to report now, if any. The event had
+    /// to wait for the publish, because the application may leave the mesh as soon as it sees the event.
     Published(Option<ContentEvent>),
     /// The subtask finished and needs no follow-up.
     Nothing,

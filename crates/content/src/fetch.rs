@@ -20,26 +20,27 @@ use crate::stall::no_answer;
 /// Maximum number of members from which one object is fetched concurrently.
 const SOURCES_MAX: usize = 4;
 
-/// Minimum and maximum number of piece requests in flight to one member: 1 MiB and 8 MiB. Between these
-/// bounds, the number covers two round trips.
+/// Minimum and maximum number of piece requests in flight to one member: 1 MiB and 8 MiB. Within these
+/// bounds, this node requests about as many pieces as the member delivers in two round trips.
 const AHEAD_MIN: usize = 4;
 const AHEAD_MAX: usize = 32;
 
 /// Timeout for a source to send a requested piece (a guess: 256 KiB at 10 KiB/s).
 const PIECE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time after which this node disconnects from a source that has none of the missing pieces, to make room for
-/// other sources.
+/// Idle timeout for a source that has none of the missing pieces. This node then disconnects from the source,
+/// which frees a slot for another one.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Time without a new piece after which a download fails. By then, it is possible that no member has the
-/// object.
+/// Timeout after which a download fails if no new piece has arrived. After such a long stall, the object may
+/// no longer be available from any member.
 const STALLED: Duration = Duration::from_secs(600);
 
 /// Timeout for confirming a completed download to all of its sources.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Initial backoff before retrying a busy or unreachable source. It doubles up to the maximum below.
+/// Initial backoff before retrying a busy or unreachable source. It doubles with each retry, up to
+/// `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
@@ -88,8 +89,8 @@ struct Retry {
     backoff: Duration,
 }
 
-/// The streams to the sources of a completed download, which are still open for the receipt. Dropping this
-/// sends no receipt.
+/// The streams to the sources of a completed download. They stay open so that this node can send each source
+/// a receipt. Dropping the value sends no receipt.
 pub(crate) struct Sources {
     tasks: JoinSet<(NodeId, Ended)>,
     stored: watch::Sender<Option<Receipt>>,
@@ -99,8 +100,8 @@ pub(crate) struct Sources {
 type Stored = watch::Receiver<Option<Receipt>>;
 
 impl Sources {
-    /// Sends the receipt to each source. Also sends it on `others`, the streams of additional direct offers
-    /// of the same file.
+    /// Sends the receipt to each source, and on each stream in `others`. Those streams belong to further
+    /// direct offers of the same file.
     pub(crate) async fn confirm(mut self, receipt: Receipt, pieces: u64, others: Vec<MemberStream>) {
         for stream in others {
             let (member, confirmed) = (stream.member(), confirm(stream, pieces, receipt.clone()));

@@ -17,7 +17,7 @@ use crate::disk::Attributes;
 use crate::frames::EntryFrame;
 use crate::info::Kind;
 
-/// Maximum number of entries in a folder object: five times the Linux source tree.
+/// Maximum number of entries in a folder object. This is five times as many as the Linux source tree has.
 pub(crate) const ENTRIES_MAX: usize = 500_000;
 
 /// Maximum size of a folder's index in bytes. It allows `ENTRIES_MAX` entries with names of 45 bytes.
@@ -105,7 +105,8 @@ impl Folder {
         Ok((folder, listing))
     }
 
-    /// Adds the next entry. `parent` is 0 or the number of an earlier entry.
+    /// Adds the next entry. `parent` is 0 for the root folder, or else the 1-based position of an earlier
+    /// entry.
     pub(crate) fn push(&mut self, parent: usize, name: OsString, size: u64) {
         assert!(parent <= self.entries.len());
         self.entries.push(Entry { parent, name, size, end: self.size().saturating_add(size) });

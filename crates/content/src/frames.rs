@@ -80,7 +80,8 @@ pub(crate) enum News {
     /// The publisher has the complete object with this key.
     #[prost(bytes = "bytes", tag = "3")]
     Has(Bytes),
-    /// An offer of a folder. Version 0.1.0 ignores this tag, and would store an `Offer` as a file.
+    /// The publisher offers a folder to all members. Folders need their own tag because version 0.1.0 would
+    /// store an `Offer` as a file. That version ignores this tag.
     #[prost(message, tag = "5")]
     OfferFolder(InfoFrame),
     /// The publisher will not store the object. Version 0.1.0 ignores this tag.

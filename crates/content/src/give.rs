@@ -17,22 +17,25 @@ use crate::offer::{Offer, Receipt};
 use crate::serve::serve;
 use crate::stall::{STALLED_AFTER, no_answer};
 
-/// Maximum number of concurrent offers to one member. This stays below 8, because a receiver runs at most 8
+/// Maximum number of concurrent offers to one member. It must stay below 8, because a receiver runs at most 8
 /// downloads and drops further offers.
 const CONCURRENT_MAX: usize = 6;
 
 /// Timeout for sending the offer frame.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Initial backoff before repeating an unconfirmed offer. It doubles up to the maximum below.
+/// Initial backoff before repeating an unconfirmed offer. It doubles with each attempt, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// Initial period in which failed attempts are not reported, because the receiver may still be starting.
+/// Grace period at the start of a direct offer. During this period, failed attempts are not reported to the
+/// application, because the receiver may still be starting.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Semaphores that limit concurrent direct offers to what a receiver accepts. The key `(member, None)` limits
-/// all offers to a member, and `(member, Some(key))` limits those of one content.
+/// Semaphores that keep the number of concurrent direct offers within a receiver's limits.
+///
+/// The semaphore under the key `(member, None)` counts all offers to that member. The one under
+/// `(member, Some(key))` counts only the offers of the content with that key.
 #[derive(Default)]
 pub(crate) struct Queues(BTreeMap<(NodeId, Option<Key>), Weak<Semaphore>>);
 

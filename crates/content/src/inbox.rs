@@ -1,8 +1,8 @@
 //! Tracks the offers of other members: new, downloading, waiting, stored or refused.
 //!
-//! For a new offer, this node always checks whether the download folder has the file. For a repeated offer it
-//! does not. So a file that the application has moved away is not downloaded again until a member makes a new
-//! offer.
+//! When a new offer arrives, this node checks whether the download folder already has the file. It skips the
+//! check when a member merely repeats an offer. If the application moves a received file away, the file is
+//! therefore downloaded again only after a member makes a new offer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,7 +29,8 @@ const REQUESTS_MAX: usize = 8;
 /// them.
 const WAITING_MAX: usize = 256;
 
-/// Time after which a waiting offer is dropped. Its sender has then missed two repeats, and is probably gone.
+/// Maximum time for which an offer waits for a download slot without being repeated. After this time the
+/// sender has missed two repeats and is probably gone, so the offer is dropped.
 const WAITING_TIME: Duration = Duration::from_secs(12);
 
 /// Maximum number of known sources per download.
@@ -146,8 +147,10 @@ impl Inbox {
         current.map(|(received, request)| self.accept(request, received)).collect()
     }
 
-    /// Builds the offer for a version 0.1.0 notice, which has no offer id. If the author only relays a file
-    /// that this node has stored, marks the offer as stored too.
+    /// Builds an `Offer` from a notice of version 0.1.0, which carries no offer id.
+    ///
+    /// The notice may come from a member that merely relays a file that this node has already stored. In that
+    /// case, this function also marks the offer as stored.
     pub(crate) fn legacy_published(&mut self, info: Info, author: Author) -> Offer {
         let offer = Offer::legacy(info, author);
         if self.legacy_relays.touch(&(author, offer.info.key())) && self.was_stored(&offer.info) {
@@ -156,8 +159,10 @@ impl Inbox {
         offer
     }
 
-    /// Builds the offer for a version 0.1.0 direct offer, which has no offer id. The sender stops repeating
-    /// once it has a receipt, so an offer of an already confirmed file gets a new id.
+    /// Builds an `Offer` from a direct offer of version 0.1.0, which carries no offer id.
+    ///
+    /// Such a sender stops repeating its offer once it has a receipt. If this node has already confirmed the
+    /// file, the offer must therefore be a new one, and gets a fresh id.
     pub(crate) fn legacy_direct(&mut self, info: Info, member: NodeId) -> Offer {
         let offer = Offer::legacy(info, (member, 0));
         if self.stored.touch(&offer.id) { Offer::new(offer.info, offer.attributes) } else { offer }
@@ -205,8 +210,8 @@ impl Inbox {
 }
 
 impl Download {
-    /// Returns the ids of the published offers that this download answers. Returns `None` if it answers only
-    /// direct offers, in which case it is not announced to other members.
+    /// Returns the ids of this download's offers that were published to all members. Returns `None` if the
+    /// download has only direct offers. This node does not announce such a download to other members.
     pub(crate) fn published(&self) -> Option<Receipt> {
         let published = self.requests.iter().filter(|request| matches!(request.route, Route::Channel));
         Some(Receipt(published.map(|request| request.offer.id).collect())).filter(|ids| !ids.0.is_empty())

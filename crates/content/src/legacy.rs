@@ -1,7 +1,8 @@
 //! Interprets the receipts of version 0.1.0.
 //!
-//! These receipts name only the content, and a 0.1.0 member stores each content once, whatever its name. So
-//! only the first name that it confirms counts as delivered.
+//! Such a receipt identifies only the content, not the file name. A member that runs 0.1.0 also stores each
+//! content only once, even if it is offered under several names. So only the first file name that the member
+//! confirms counts as delivered.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +12,17 @@ use crate::event::ContentEvent;
 use crate::info::{Info, Key};
 use crate::recent::Recent;
 
-/// Maximum number of members tracked per content.
+/// Maximum number of members whose receipts are remembered for one content key.
 const MEMBERS_MAX: usize = 256;
 
-/// Maps the key of content that this node offers to the members that confirmed it, each with the file name
-/// that counted as delivered.
+/// The receipts received from members that run version 0.1.0. For each content key, maps the id of each
+/// confirming member to the file name that was reported as delivered to it.
 #[derive(Default)]
 pub(crate) struct LegacyReceipts(Recent<Key, BTreeMap<NodeId, String>>);
 
 impl LegacyReceipts {
-    /// Returns an event for each of `files`, which have equal content and share one receipt from `member`.
-    /// The first name that the member confirmed is `Delivered`, and any other name is `Declined`.
+    /// Handles a receipt from `member` for `files`, which all have the same content. Returns one event per
+    /// file: `Delivered` for the first name that the member confirmed, and `Declined` for every other name.
     pub(crate) fn confirm(&mut self, files: Vec<Info>, member: NodeId) -> Vec<ContentEvent> {
         let Some(first) = files.first() else { return Vec::new() };
         let members = self.0.entry(first.key());

@@ -3,8 +3,8 @@
 //! Every function returns one path component. Whether two names collide, by case or by Unicode normalization,
 //! is left to the file system: callers create files exclusively and try the next number.
 
-/// Maximum length of an offer's name in bytes. Version 0.1.0 truncates longer names and loses their
-/// extension.
+/// Maximum length of an offer's name in bytes. A receiver that runs version 0.1.0 would truncate a longer
+/// name and cut off its extension.
 const OFFER_NAME_MAX: usize = 200;
 
 /// Maximum length of a name on common file systems, in bytes.

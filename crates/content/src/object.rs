@@ -27,8 +27,9 @@ use crate::unpack::unpack;
 const PIECE_CHUNKS: u64 = PIECE / 1024;
 const BLOCK: BlockSize = BlockSize::from_chunk_log(PIECE_CHUNKS.ilog2() as u8);
 
-/// Number of missing pieces, counted from the first, from which the next request is chosen at random (a
-/// guess). Concurrent receivers then fetch different pieces, which they can exchange.
+/// Number of candidates for the next piece request (a guess). The downloader takes this many of the first
+/// missing pieces and picks one at random. Concurrent receivers therefore fetch different pieces, which they
+/// can then exchange.
 const WINDOW: usize = 32;
 
 /// Number of consecutive read errors after which a file is considered unreadable (a guess).
@@ -62,8 +63,8 @@ enum Storage {
     /// A file with an open handle: a download in progress, or a file that the application offers. The
     /// application may rename or unlink an offered file while it is open.
     Open(RandomAccessFile),
-    /// A file that is reopened for each piece. Received files are kept closed, because peers could otherwise
-    /// exhaust the file descriptors.
+    /// A file that is reopened for each piece. This node keeps received files closed. Otherwise peers could
+    /// exhaust its file descriptors by sending many files.
     Closed { path: PathBuf, modified: Option<SystemTime> },
     /// An offered or unpacked folder.
     Folder(Folder),

@@ -29,8 +29,8 @@ impl Offer {
         Self { id: rand::random(), info, attributes }
     }
 
-    /// Creates an offer that was received from version 0.1.0, which sends no offer id. The id is derived, so
-    /// that all receivers get the same one.
+    /// Creates an offer that was received from version 0.1.0, which sends no offer id. The id is a hash of
+    /// the sender, its epoch, the content key and the file name, so all receivers compute the same id.
     pub(crate) fn legacy(info: Info, (member, epoch): Author) -> Self {
         let mut hasher = Hasher::new();
         hasher.update(member.as_bytes()).update(&epoch.to_be_bytes());
@@ -45,8 +45,8 @@ impl Offer {
 pub(crate) struct Receipt(pub(crate) Vec<OfferId>);
 
 impl Receipt {
-    /// Returns whether the receipt applies to the offer `id`. An empty receipt, as version 0.1.0 sends it,
-    /// applies to all offers of the content.
+    /// Returns whether the receipt applies to the offer `id`. Version 0.1.0 sends receipts without ids, and
+    /// these apply to all offers of the content.
     pub(crate) fn covers(&self, id: OfferId) -> bool {
         self.0.is_empty() || self.0.contains(&id)
     }

@@ -1,7 +1,8 @@
-//! The temporary files of one download, and the lock that keeps other receivers away from them.
+//! The temporary files of one download, and the lock that keeps other receivers from using them.
 //!
-//! Their names depend only on the content, so that a later run resumes. The lock is a file of its own:
-//! the download must be closed to be renamed, and on Windows a lock would block its second handle.
+//! The file names depend only on the content, so a later run finds the files and resumes the download. The
+//! lock is held on a separate file for two reasons. The downloaded file must be closed before it is renamed,
+//! and on Windows a lock on that file would block a second handle to it.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};

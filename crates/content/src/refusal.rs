@@ -7,7 +7,7 @@ use std::io;
 use prost::Enumeration;
 use thiserror::Error;
 
-/// The reason for declining an offer. Unknown codes are read as `Unstorable`.
+/// The reason for declining an offer. An unknown code from a peer decodes as `Unstorable`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error, Enumeration)]
 #[repr(i32)]
 pub(crate) enum Refusal {

@@ -12,23 +12,25 @@ use crate::info::{Info, Key};
 use crate::object::Object;
 use crate::offer::{OfferId, Receipt};
 
-/// Maximum number of served objects. At the limit, adding one evicts the oldest object that this node only
-/// relays.
+/// Maximum number of served objects. At the limit, a new object evicts the oldest relayed one. This node's
+/// own offers are not evicted.
 const SHARES_MAX: usize = 1024;
 
-/// Memory limit in bytes for the indexes of relayed folders, enough for the largest index. The oldest are
-/// evicted first.
+/// Memory limit in bytes for the indexes of relayed folders. It is large enough for an index of the maximum
+/// size. Above the limit, this node stops relaying the oldest folders.
 const INDEXES_MAX: usize = 128 << 20;
 
 /// Interval at which this node repeats its own offers.
 const REPEATED_AFTER: Duration = Duration::from_secs(5);
 
-/// Maximum number of members that are remembered per served object in order to suppress duplicate events and
-/// receipts.
+/// Maximum number of members that this node remembers for each served object. It remembers them to avoid
+/// duplicate events and receipts.
 const MEMBERS_MAX: usize = 256;
 
-/// Base delay before this node offers a received file itself. It does so when no member has offered the file
-/// for a random time of one to three times this delay.
+/// Base delay before this node starts to offer a file that it has received.
+///
+/// The node offers the file only if no other member has offered it for a while. That period is a random one
+/// to three times this delay.
 const RELAYED_AFTER: Duration = Duration::from_secs(8);
 
 /// The objects that this node serves, oldest first.
@@ -40,7 +42,7 @@ pub(crate) enum Role {
     Published,
     /// Offered by this node to one member. Dropping the sender stops the task that delivers it.
     Direct { member: NodeId, _delivering: oneshot::Sender<()> },
-    /// Received through another member's published offer, and now served to others.
+    /// Downloaded after another member offered it to all members. This node now serves it to others.
     Relayed,
 }
 
@@ -49,8 +51,8 @@ struct Share {
     object: Arc<Object>,
     role: Role,
     fetching: BTreeSet<NodeId>,
-    /// The members that have sent a receipt for this object. For a relayed object, the members to which this
-    /// node has repeated its own receipt.
+    /// For an object that this node offers, the members that have sent a receipt. For a relayed object, the
+    /// members to which this node has resent its own receipt.
     confirmed: BTreeSet<NodeId>,
     offered: Instant,
     reported_bytes: u64,
@@ -98,8 +100,8 @@ impl Shares {
             .cloned()
     }
 
-    /// Records that `member` is fetching the published offers that `receipt` names. Returns the offers for
-    /// which this was not yet known.
+    /// Records that `member` is fetching the published offers listed in `receipt`. Returns the offers that
+    /// the member was not already known to be fetching.
     pub(crate) fn fetched_by(&mut self, member: NodeId, key: &Key, receipt: &Receipt) -> Vec<Info> {
         let new =
             |share: &mut Share| remember(&mut share.fetching, member).then(|| share.object.info.clone());

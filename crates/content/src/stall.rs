@@ -13,7 +13,8 @@ use crate::info::{Info, Key};
 /// sooner.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(8);
 
-/// Maximum number of announced fetches that are monitored (a guess). Further ones are ignored.
+/// Maximum number of other members' downloads that this node monitors for stalls (a guess). Further downloads
+/// are not monitored.
 const EXPECTED_MAX: usize = 256;
 
 /// Returns the message that explains a stall while the dial to `member` is still pending.
@@ -52,8 +53,8 @@ impl Stall {
     }
 }
 
-/// The downloads of this node's offers that other members have announced, by content key and member. Each has
-/// a stall detector.
+/// Stall detectors for the members that have announced a download of one of this node's offers. Keyed by the
+/// content key and the downloading member.
 #[derive(Default)]
 pub(crate) struct Expected(BTreeMap<(Key, NodeId), (Info, Stall)>);
 
@@ -68,8 +69,10 @@ impl Expected {
         self.0.remove(&(key, member));
     }
 
-    /// Removes and returns the announced downloads that have stalled. While this node serves an object to any
-    /// member, no download of it counts as stalled, because the others may be fetching from that member.
+    /// Removes and returns the announced downloads that have stalled.
+    ///
+    /// No download of an object counts as stalled while this node serves that object to some member. The
+    /// other members may be fetching the pieces from that member.
     pub(crate) fn take_stalled(
         &mut self,
         now: Instant,

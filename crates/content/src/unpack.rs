@@ -16,10 +16,10 @@ use crate::frames::EntryFrame;
 use crate::info::Kind;
 use crate::names::{Rules, entry_name, is_component, numbered};
 
-/// Disk space in bytes that each folder entry is assumed to take at least: one block.
+/// Minimum disk space in bytes that one folder entry is assumed to take: one block.
 const ENTRY_BYTES: u64 = 4096;
 
-/// Number of entries that a folder may always have, however small the size limit is.
+/// Lower bound on the limit for a folder's number of entries. It applies however small the size limit is.
 const ENTRIES_MIN: usize = 1024;
 
 /// Number of files synced concurrently. The file system commits concurrent syncs together.

@@ -35,12 +35,12 @@ pub struct EchoService {
 pub enum UdpReach {
     /// Datagrams large enough for QUIC pass in both directions.
     Open {
-        /// This endpoint's address as the other sees it.
+        /// This endpoint's address as the remote endpoint sees it.
         observed: SocketAddr,
     },
-    /// Small datagrams pass and those of 1,200 bytes do not: the path MTU is too small for QUIC.
+    /// Small datagrams arrive, but datagrams of 1,200 bytes are lost. The path MTU is too small for QUIC.
     SmallOnly {
-        /// This endpoint's address as the other sees it.
+        /// This endpoint's address as the remote endpoint sees it.
         observed: SocketAddr,
     },
     /// No answer: UDP is blocked, or the other endpoint is down or runs an older release.
@@ -112,25 +112,32 @@ impl EchoService {
 }
 
 /// How the NAT in front of an endpoint maps addresses (RFC 4787 section 4.1).
+///
+/// The kind is inferred from *observers*: remote endpoints that report the source address of this endpoint's
+/// datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NatKind {
-    /// No observer answered.
+    /// No remote endpoint has reported this endpoint's public address.
     Unknown,
-    /// Others see the endpoint's own address. There may still be a firewall.
+    /// Remote endpoints see this endpoint's local address, so there is no NAT. There may still be a firewall.
     NoNat,
-    /// Several observers see the same public address. Hole punching works.
+    /// Several remote endpoints see the same public address and port for this endpoint. Hole punching works.
     EndpointIndependent,
-    /// Observers see different addresses. Links to other NATed nodes are relayed.
+    /// Remote endpoints see different public addresses or ports for this endpoint. Links to other nodes
+    /// behind NATs are relayed.
     Symmetric,
-    /// One observer answered, and sees the local port. That is typical of endpoint-independent NATs.
+    /// Only one remote endpoint has reported this endpoint's public address, and the public port equals the
+    /// local port. That is typical of endpoint-independent NATs.
     PortPreserving,
-    /// One observer answered, and sees another port. The NAT may be symmetric.
+    /// Only one remote endpoint has reported this endpoint's public address, and the public port differs from
+    /// the local port. The NAT may be symmetric.
     PortChanging,
 }
 
 impl NatKind {
-    /// Classifies a NAT by the endpoint's `local` addresses and what distinct observers reported.
+    /// Classifies a NAT by comparing the endpoint's `local` addresses with its `observed` public addresses.
+    /// Each observed address must come from a different remote endpoint.
     #[must_use]
     pub fn classify(local: &[SocketAddr], observed: &[SocketAddr]) -> Self {
         let mut translated: Vec<_> = observed.iter().filter(|address| !local.contains(address)).collect();

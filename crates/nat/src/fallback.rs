@@ -36,7 +36,7 @@ pub async fn prefer_udp<T, E>(
     }
 }
 
-/// A WebSocket that could not be opened.
+/// An error from opening a WebSocket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no WebSocket to {host}: {reason}")]
 pub struct WebSocketError {

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 /// bursts, or 120 ms at 20 Mbit/s.
 pub(crate) const QUEUED_MAX: usize = 256;
 
-/// Maximum number of frames per write, and the buffer size in bytes for a read. Both are enough to fill one
-/// UDP send with segmentation offload.
+/// Maximum number of frames per write, and the size in bytes of the read buffer. Each is large enough to fill
+/// one UDP send with segmentation offload.
 const BATCH_MAX: usize = 16;
 const READ_BYTES: usize = 16 * 1024;
 

@@ -37,7 +37,7 @@ pub(crate) struct Punch {
 pub(crate) struct Outcome {
     /// The reply to send to the probe's source address.
     pub(crate) reply: Option<Vec<u8>>,
-    /// Whether both sides have accepted the path.
+    /// Whether both peers have accepted the probed direct path.
     pub(crate) is_usable: bool,
 }
 
@@ -64,8 +64,10 @@ impl Punch {
         self.seal(self.challenge(to), 0, false)
     }
 
-    /// Handles a probe from the address `from`. If the probe validates that address, calls `accept`, which
-    /// must return whether the connection accepts packets from it.
+    /// Handles a probe from the address `from`.
+    ///
+    /// If the probe proves that the peer receives datagrams at `from`, this function calls `accept`. The
+    /// callback must return whether the connection accepts packets from that address.
     pub(crate) fn handle(
         &self,
         from: SocketAddr,

@@ -46,8 +46,10 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayLimits {
-    /// Maximum number of concurrent sessions. One subnet may use at most half of the slots that other subnets
-    /// leave free. Default: 10,000.
+    /// Maximum number of concurrent sessions. Default: 10,000.
+    ///
+    /// The clients of one subnet may use at most half of the sessions that remain after subtracting those of
+    /// all other subnets.
     pub clients_max: usize,
     /// Maximum bytes per second that one client may send; a faster client is throttled. Default: 12.5 MB,
     /// which is 100 Mbit/s.
@@ -78,7 +80,8 @@ pub struct RelayMetrics {
     pub bytes: u64,
     /// Frames dropped: the receiver was slow or gone, or the sender made too many offers.
     pub dropped: u64,
-    /// Times that a client was paused for exceeding its byte rate or the total one.
+    /// Number of times that the relay paused a client because the per-client or the total bandwidth limit was
+    /// exceeded.
     pub throttled: u64,
 }
 
@@ -262,8 +265,8 @@ impl<'a> Client<'a> {
         (self.connection.remote_address(), !self.relay.unreachable.load(Ordering::Relaxed))
     }
 
-    /// Queues a `Welcome` frame. Returns the observed address and the reachability flag in it, or `None` if
-    /// the queue is full.
+    /// Queues a `Welcome` frame for the client. Returns the two values that the frame reports: the client's
+    /// observed address, and whether the relay is publicly reachable. Returns `None` if the queue is full.
     fn welcome(&self) -> Option<(SocketAddr, bool)> {
         let (observed, reachable) = self.welcome_contents();
         let queued = self.queue.try_send(RelayFrame::Welcome { observed, reachable }.encode());

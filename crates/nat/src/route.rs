@@ -15,8 +15,8 @@ use crate::lock;
 use crate::punch::Punch;
 use crate::session::RelaySession;
 
-/// Delays between the rounds of probes that follow a path offer. Several rounds are needed, because the first
-/// usually reaches the peer's NAT before the peer has opened it.
+/// Delays between the rounds of hole-punching probes that follow a path offer. One round is not enough: the
+/// first probes usually reach the peer's NAT before the peer has sent the packets that open it.
 const ROUNDS: [Duration; 6] = [ms(100), ms(200), ms(400), ms(800), ms(1600), ms(1000)];
 
 /// Initial and maximum exponential backoff before a relayed route retries hole punching.
@@ -25,7 +25,8 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 /// Idle timeout of a route. It is longer than the idle timeout of any QUIC connection that uses the route.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
-/// Maximum number of a peer's addresses to probe. One offer causes at most 48 small datagrams.
+/// Maximum number of a peer's addresses to probe. With this limit, one path offer makes this node send at
+/// most 48 small datagrams.
 const CANDIDATES_MAX: usize = 8;
 
 /// Maximum number of candidate ports per IP address: one from port mapping and one that a relay observed.
@@ -35,8 +36,8 @@ const CANDIDATES_PER_HOST_MAX: usize = 2;
 const PROBES_MAX: u32 = 128;
 const PROBES_WINDOW: Duration = Duration::from_secs(4);
 
-/// Maximum number of relay sessions through which one peer may send at once (a guess: enough for all relays
-/// of both sides).
+/// Maximum number of relay paths to one peer. The value is a guess, meant to cover all relays of both this
+/// node and the peer.
 const LEGS_MAX: usize = 6;
 
 const fn ms(count: u64) -> Duration {
@@ -79,8 +80,8 @@ struct State {
     asked: Vec<u64>,
     candidates: Vec<SocketAddr>,
     probes: TokenBucket,
-    /// Start of the idle timer: when the peer last sent an offer or answer, or this node last sent an offer
-    /// in order to dial.
+    /// When the route's idle timer was last reset. It is reset when the peer sends a path offer or answer,
+    /// and when this node sends an offer to dial the peer.
     touched: Instant,
 }
 
@@ -120,8 +121,8 @@ impl Route {
         self.offer_signal.subscribe()
     }
 
-    /// Records that this node dials the peer through `session`, so that the peer's offers are accepted from
-    /// that relay.
+    /// Records that this node dials the peer through the relay of `session`. From then on, this node accepts
+    /// the peer's path offers from that relay.
     pub(crate) fn note_offer_via(&self, session: &RelaySession) {
         let asked = &mut lock(&self.state).asked;
         asked.retain(|other| *other != session.id());
@@ -146,8 +147,8 @@ impl Route {
         self.idle_for() >= IDLE_MAX
     }
 
-    /// Builds a path offer for the peer. To answer the peer's offer instead, pass the session that it came
-    /// from as `answering`.
+    /// Builds a path offer for the peer, or an answer to the peer's offer. For an answer, `answering` is the
+    /// id of the relay session from which the peer sent its offer.
     pub(crate) fn offer(&self, answering: Option<SessionId>, candidates: Vec<SocketAddr>) -> RelayFrame {
         RelayFrame::Offer(PathOffer {
             node: self.peer,

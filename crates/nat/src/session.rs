@@ -47,7 +47,7 @@ struct Welcome {
     reachable: bool,
 }
 
-/// A session that could not be opened.
+/// An error from opening a relay session.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SessionError {
@@ -148,8 +148,8 @@ impl RelaySession {
         self.inner.connection.close(CloseReason::Unused);
     }
 
-    /// Returns a future that completes when the session ends, or when the relay next reports a change of this
-    /// node's address or of its own reachability.
+    /// Returns a future that completes when the session ends or the relay reports a change. The relay reports
+    /// changes of this node's observed address and of the relay's public reachability.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut welcome, connection) = (self.inner.welcome.subscribe(), self.inner.connection.clone());
         async move {

@@ -23,8 +23,10 @@ use crate::route::{Leg, LegId, Route};
 use crate::session::{RelaySession, SessionError, WeakRelaySession};
 use crate::websocket::WebSocketLink;
 
-/// Maximum number of routes opened by peers, equal to a node's connection limit. One subnet may use at most
-/// half of the slots that other subnets leave free.
+/// Maximum number of routes opened by peers, equal to a node's connection limit.
+///
+/// The peers of one subnet may use at most half of the routes that remain after subtracting those of all
+/// other subnets.
 const ROUTES_MAX: usize = 1024;
 
 /// Per-subnet rate limit for answering offers: burst size and refill window.
@@ -54,11 +56,11 @@ pub struct PeerPath {
     endpoint: Endpoint,
 }
 
-/// A peer that could not be reached through a relay.
+/// An error from reaching a peer through a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ReachError {
-    /// The peer is not a client of this relay, or accepts no offers there.
+    /// The peer is not a client of this relay, or does not accept path offers through it.
     #[error("the peer does not answer through the relay")]
     NoAnswer,
     /// The session with the relay is over.
@@ -248,8 +250,8 @@ impl Shared {
         }
     }
 
-    /// Removes the route if it has expired. Checks under the table lock, so that a route that was just handed
-    /// out is not removed.
+    /// Removes the route if it has expired. The check runs under the lock of the route map, so it cannot
+    /// remove a route that another task has just obtained.
     fn remove_if_expired(&self, route: &Arc<Route>) -> bool {
         let mut table = lock(&self.table);
         let is_expired = route.is_expired();
@@ -261,8 +263,8 @@ impl Shared {
         is_expired
     }
 
-    /// Resends a route's path offer through the relays that the route uses, and through those at which this
-    /// node accepts offers.
+    /// Resends a route's path offer. The offer goes through every relay that the route uses, and every relay
+    /// at which this node accepts offers.
     fn offer_again(&self, route: &Route) {
         let own: Vec<_> = lock(&self.table).sessions.iter().filter_map(WeakRelaySession::upgrade).collect();
         let mut sessions: Vec<_> = route.legs().into_iter().map(|leg| leg.session).collect();

@@ -30,9 +30,10 @@ const PATH: &str = "/peerchannel";
 /// Idle timeout of a WebSocket. It is longer than the idle timeout of any QUIC connection inside it.
 const IDLE_MAX: Duration = Duration::from_secs(12);
 
-/// Maximum number of pings before a socket is closed. This bounds memory, because the WebSocket library
-/// queues a pong for each ping even if the peer never reads. A proxy that pings every 30 s causes a reconnect
-/// after eight hours.
+/// Maximum number of pings that a peer may send before this node closes the socket.
+///
+/// The WebSocket library queues a pong for each ping even if the peer never reads, so the limit bounds
+/// memory. Behind a proxy that pings every 30 s, the client has to reconnect every eight hours.
 const PINGS_MAX: usize = 1024;
 
 fn limits() -> Limits {

@@ -17,7 +17,8 @@ use crate::store::{Change, Store};
 /// few batches.
 const WAITING_MAX: usize = 4096;
 
-/// Maximum requests per commit. Bounds client latency, and is far more than arrive during one fsync.
+/// Maximum number of requests per commit. The limit bounds client latency. It is far above the number of
+/// requests that arrive during one fsync.
 const BATCH_MAX: usize = 1024;
 
 /// Changes to persist, with a channel for the result.

@@ -1,5 +1,5 @@
-//! The backend that handles requests and stores registrations: this process, or a database shared by several
-//! instances.
+//! The backend that handles requests and stores registrations. It is either a registry in this process or a
+//! database that several server instances share.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,7 +14,8 @@ use crate::metrics::Counters;
 use crate::postgres::Database;
 use crate::registry::{Answer, Registry};
 
-/// Interval for removing expired registrations. Until removed, they are omitted from replies.
+/// Interval at which the server removes expired registrations. Replies omit an expired registration even
+/// before it is removed.
 pub(crate) const EXPIRE_EVERY: Duration = Duration::from_secs(1);
 
 /// Maximum registrations removed per pass, so that requests are not blocked for long.

@@ -54,7 +54,8 @@ pub(crate) use database::Database;
 #[derive(Clone)]
 pub struct PostgresStore {
     options: Options,
-    /// The trusted CAs, if configured separately. They replace `sslrootcert` and make TLS mandatory.
+    /// The trusted CAs, if they were set outside the connection string. They replace `sslrootcert` and make
+    /// TLS mandatory.
     authority: Option<Arc<Roots>>,
     /// The database name and hosts, for display. Contains no secrets.
     place: String,

@@ -39,8 +39,8 @@ pub struct RegistryConfig {
     /// Maximum number of registrations per client. A client needs one for each mesh. Default: 64 (a guess:
     /// ten times what a heavy user needs).
     pub client_registrations_max: usize,
-    /// Maximum registrations per mesh. Default: 100 000, ten times the size of a node's member table and
-    /// enough to join any mesh.
+    /// Maximum number of registrations per mesh. Default: 100 000. That is ten times the size of a node's
+    /// member table, and enough for a node to join a mesh of any size.
     pub mesh_registrations_max: usize,
     /// Maximum total registrations. Default: 1 000 000, about 500 MB.
     pub registrations_max: usize,

@@ -110,7 +110,7 @@ pub(crate) struct Shared {
     pub(crate) config: ServerConfig,
     pub(crate) directory: Directory,
     pub(crate) counters: Arc<Counters>,
-    /// The origin of time for the clients' token buckets.
+    /// The reference instant from which the clients' token buckets measure time.
     pub(crate) started: Instant,
     certificate: Mutex<Option<MemberCertificate>>,
 }
@@ -284,8 +284,8 @@ impl Server {
     }
 }
 
-/// Per-client state. Retained after disconnecting until the token bucket has refilled, so that reconnecting
-/// does not bypass the rate limit.
+/// Per-client state. The server retains it after the client disconnects, until the token bucket has refilled.
+/// Otherwise a client could bypass the rate limit by reconnecting.
 #[derive(Debug)]
 struct Client {
     connections: usize,

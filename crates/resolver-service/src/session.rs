@@ -20,7 +20,8 @@ const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for sending a reply, which is one to a dozen packets. A slower client is disconnected.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum consecutive rate-limit refusals before a client is disconnected for ignoring them.
+/// Maximum number of consecutive requests that the server refuses because of the rate limit. A client that
+/// keeps sending beyond this number is disconnected.
 const THROTTLED_MAX: u32 = 200;
 
 /// Serves a client until it disconnects or the server stops, and logs the reason.

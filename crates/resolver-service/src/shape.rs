@@ -1,8 +1,8 @@
 //! Mesh topology control: which peers a directory returns to each node.
 //!
-//! Nodes that use a directory with a shaper share no referrals. They link to the peers that it returns, and
-//! accept links from nodes that it referred to them. This corresponds to `ControlMeshShape` in the original
-//! Peer Channel, which left the selection unspecified.
+//! If a directory has a shaper, its nodes send each other no referrals. Each node links to the peers that the
+//! directory returns, and accepts links from nodes to which the directory returned it. This corresponds to
+//! `ControlMeshShape` in the original Peer Channel, which left the selection unspecified.
 
 use std::cmp::Reverse;
 use std::fmt;

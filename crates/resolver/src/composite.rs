@@ -13,20 +13,24 @@ use crate::composite::late::Late;
 use crate::ended::without_result;
 use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverError, sample};
 
-/// Timeout for one inner resolver. It exceeds the directory client's 5 s timeout, so that the client can
-/// report its own error, and is short enough for an interactive join.
+/// Timeout for a call to one inner resolver. It exceeds the directory client's 5 s timeout, so the client can
+/// still report its own error. It is also short enough for an interactive join.
 const PART_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// How long to wait for the remaining resolvers after one has found a node. Covers both a LAN and a directory
-/// on another continent.
+/// How long to wait for the remaining resolvers after one has found a node. This is enough for an answer from
+/// the LAN or from a directory on another continent.
 const LINGER: Duration = Duration::from_millis(300);
 
-/// Initial delay before retrying a resolver that found no nodes while other resolvers are still pending. It
-/// doubles with each retry. Retrying helps when nodes start together and have not yet registered.
+/// Initial delay before querying a resolver again after it found no nodes. The delay doubles with each retry.
+///
+/// Retries happen only while other resolvers have not answered yet. They help when nodes start together and
+/// have not yet registered.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Lease to report when registration failed with some of the resolvers. The caller refreshes after half of
-/// the lease, so the failed ones are retried after 30 s. That matches the retry interval of an isolated node.
+/// The lease that the composite resolver returns if registration failed with some of its inner resolvers.
+///
+/// The caller refreshes after half of the lease, so the failed resolvers are retried after 30 s. A node
+/// without neighbors retries at the same interval.
 const RETRY_LEASE: Duration = Duration::from_secs(60);
 
 /// Queries several resolvers concurrently and merges their results.
@@ -237,7 +241,8 @@ impl Resolver for CompositeResolver {
     }
 }
 
-/// Collects the errors of inner resolvers. Logs each one, and keeps that of the first resolver in the list.
+/// Collects the errors of inner resolvers and logs each one. Retains only one error: that of the failed
+/// resolver that comes first in the list.
 #[derive(Default)]
 struct Failures {
     first: Option<(usize, ResolverError)>,

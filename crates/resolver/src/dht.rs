@@ -34,8 +34,8 @@ use crate::service::routable_addresses;
 /// Timeout for a search. The lookup continues in the background and speeds up the next search.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
 
-/// How long to wait for more results after the first node is found, since replicas of different slots answer
-/// from all over the world.
+/// How long a search waits for more results after it has found the first node. The answers arrive at
+/// different times, because the DHT nodes that store a mesh's items are spread around the world.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Timeout for reading a slot (a mutable DHT item that lists nodes) before writing to it.
@@ -57,16 +57,21 @@ const ADDRESSES_MAX: usize = 4;
 /// Number of DHT nodes asked for the public address: enough to detect one wrong answer.
 const OBSERVERS_MAX: usize = 3;
 
-/// Lease to report after writing this node's DHT entry. It is short, so that the refresh half a minute later
-/// detects whether a concurrent write dropped the entry.
+/// The lease that the resolver returns after writing this node's DHT entry.
+///
+/// A concurrent write by another node may drop the entry. The lease is short so that the next refresh detects
+/// this after half a minute.
 const YOUNG_LEASE: Duration = Duration::from_secs(60);
 
-/// Lease to report once this node's DHT entry is confirmed. The node refreshes after half of the lease, so an
-/// entry that newer nodes have displaced is restored within that time.
+/// The lease that the resolver returns after it has found this node's entry intact in the DHT.
+///
+/// The node refreshes after half of the lease. If newer entries have displaced its entry, that refresh
+/// restores it.
 const SETTLED_LEASE: Duration = Duration::from_secs(6 * 60);
 
-/// Number of slots (mutable DHT items) from which a leaving node removes its entry: the current slot and the
-/// previous one. A node's slot changes at midnight and when the password changes.
+/// Number of slots (mutable DHT items) that a node remembers having written to: the current slot and the
+/// previous one. A node's slot changes at midnight and when the password changes. When the node leaves, it
+/// removes its entry from each remembered slot.
 const PLACEMENTS_MAX: usize = 2;
 
 /// Finds and announces nodes through the BitTorrent DHT.
@@ -106,7 +111,7 @@ pub struct DhtResolver {
 
 #[derive(Default)]
 struct Registered {
-    /// Slots that may hold the node's entry, most recent first.
+    /// The slots (mutable DHT items) that may hold this node's entry, most recent first.
     placements: Vec<Placement>,
     /// Number of consecutive register or refresh calls that did not find this node's entry in the DHT.
     missing: u32,
@@ -117,10 +122,10 @@ struct Placement {
     replicas: Vec<SocketAddrV4>,
 }
 
-/// The result of one slot lookup.
+/// The result of reading one slot (a mutable DHT item that lists nodes) from its replicas.
 struct Reading {
     entries: Vec<DhtEntry>,
-    /// The highest sequence number.
+    /// The highest sequence number that any replica returned.
     latest: Option<i64>,
     /// Whether all replicas that hold the item have the same version.
     is_unanimous: bool,
@@ -241,7 +246,8 @@ impl DhtResolver {
         Ok(youngest)
     }
 
-    /// Ensures that the node is listed in a slot, and that the slot's replicas agree.
+    /// Ensures that the node is listed in a slot (a mutable DHT item), and that all replicas of the slot hold
+    /// the same version.
     async fn announce(&self, registration: &Registration) -> Result<Lease, ResolverError> {
         let key = (registration.mesh, registration.node);
         self.registered().entry(key).or_default();
@@ -269,7 +275,7 @@ impl DhtResolver {
         Err(self.contention())
     }
 
-    /// Removes the node from the slots that it wrote to.
+    /// Removes the node's entry from the slots (mutable DHT items) that it has written to.
     async fn withdraw(&self, registration: &Registration) -> Result<(), ResolverError> {
         let registered = self.registered().remove(&(registration.mesh, registration.node));
         let mut placements = registered.unwrap_or_default().placements;
@@ -293,7 +299,8 @@ impl DhtResolver {
         outcome
     }
 
-    /// Removes a node from a slot. Returns `false` if no replica returned the slot.
+    /// Removes a node's entry from a slot (a mutable DHT item). Returns `false` if no replica returned the
+    /// slot.
     async fn remove(&self, caller: &DhtHandle, slot: &Slot, node: NodeId) -> Result<bool, ResolverError> {
         for _ in 0..ATTEMPTS_MAX {
             let reading = self.read(caller, slot).await?;
@@ -334,7 +341,8 @@ impl DhtResolver {
         })
     }
 
-    /// Writes the next version of a slot. Returns `false` if another node wrote it concurrently.
+    /// Writes the next version of a slot (a mutable DHT item). Returns `false` if another node wrote the slot
+    /// concurrently.
     async fn write(
         &self,
         caller: &DhtHandle,
@@ -401,7 +409,8 @@ impl Resolver for DhtResolver {
         Box::pin(self.announce(registration))
     }
 
-    /// Registers again, which writes only if the slot's contents require it.
+    /// Registers the node again. This writes to the DHT only if the node's entry is missing or outdated, or
+    /// if the replicas disagree.
     fn refresh<'a>(&'a self, registration: &'a Registration) -> BoxFuture<'a, Result<Lease, ResolverError>> {
         Box::pin(self.announce(registration))
     }
@@ -426,9 +435,11 @@ impl Registered {
         self.placements.truncate(PLACEMENTS_MAX);
     }
 
-    /// Returns the lease to report, given the state in which the node's entry was found. The lease doubles
-    /// each time that the entry is missing again. This limits rewrites in a large mesh, whose nodes do not
-    /// all fit into the DHT items and keep displacing each other.
+    /// Returns the lease to give the caller, depending on whether the node's DHT entry was current, outdated
+    /// or missing.
+    ///
+    /// The lease doubles each time that the entry is missing again. In a large mesh, the entries do not all
+    /// fit into the DHT items and keep displacing each other. Longer leases limit the resulting rewrites.
     fn lease_after(&mut self, presence: Presence) -> Lease {
         let missing = std::mem::take(&mut self.missing);
         Lease::of(match presence {
@@ -443,7 +454,8 @@ impl Registered {
 }
 
 impl Reading {
-    /// Builds the next version of the slot. Returns `None` if an attacker has exhausted its sequence numbers.
+    /// Builds the next version of the slot's DHT item. Returns `None` if an attacker has exhausted the item's
+    /// sequence numbers.
     fn successor(&self, slot: &Slot, content: &DhtSlot) -> Option<MutableItem> {
         slot.seal(content, slot::next_sequence(self.latest)?)
     }

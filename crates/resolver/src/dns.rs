@@ -26,8 +26,8 @@ use crate::resolver::{BoxFuture, Found, Resolver, ResolverError};
 /// Timeout for a call, equal to that of a host name lookup. The query continues for the next caller.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a caller waits for more once a node is known, so that an unanswered record type or host
-/// does not hold up the others.
+/// How long a call waits for more records after it has found the first node. The limit keeps one unanswered
+/// query, for a record type or a host, from delaying the nodes already found.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Maximum number of queries that keep running after their callers have stopped waiting. A node never has
@@ -63,7 +63,8 @@ const DETACHED_MAX: usize = 8;
 #[derive(Debug)]
 pub struct DnsResolver {
     name: DnsName,
-    /// The resolver's state. The first call creates it, because `new` is `const` and cannot.
+    /// The resolver's state. It is created lazily by the first call, because the `const` constructor cannot
+    /// create it.
     state: Mutex<Option<State>>,
 }
 
@@ -126,8 +127,8 @@ impl Resolver for DnsResolver {
     }
 }
 
-/// Waits for a usable cached answer. An answer is usable within its TTL. One that arrived after its caller
-/// stopped waiting is also usable once, regardless of its TTL.
+/// Waits until the cache holds a usable answer. An answer is usable within its TTL. An answer that arrived
+/// after its caller had stopped waiting may also be used once after its TTL.
 async fn cached_answer(latest: &watch::Sender<Option<Answer>>) -> Vec<Listed> {
     let mut changes = latest.subscribe();
     loop {

@@ -14,10 +14,11 @@ use crate::resolver::{BoxFuture, Lease, Registration, Resolver, ResolverError};
 /// report its own error.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for unregistering, so that a node can leave within 2 s.
+/// Timeout for the resolver call that removes the registration on shutdown. It is short because leaving a
+/// mesh must take at most 2 s in total.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The state of a node that its registrations must reflect.
+/// The current addresses of a node, and a counter that triggers a refresh of its registrations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Announcement {
     /// The node's current dialable addresses.

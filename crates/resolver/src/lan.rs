@@ -30,13 +30,15 @@ use crate::resolver::{BoxFuture, Found, Lease, Registration, Resolver, ResolverE
 /// The service type under which nodes announce themselves.
 const SERVICE_TYPE: &str = "_peerchannel._udp.local.";
 
-/// How long a resolve waits for the first answer: answers come within 120 ms (RFC 6762
-/// section 6), and a node that starts at the same moment needs about a second to announce
-/// itself (measured over a veth pair: 0.9 s).
+/// How long a resolve call waits for the first mDNS answer.
+///
+/// Running nodes answer within 120 ms (RFC 6762 section 6). A node that starts at the same moment needs about
+/// a second to announce itself (measured over a veth pair: 0.9 s).
 const FIRST_ANSWER: Duration = Duration::from_millis(1500);
 
-/// How long to wait for more answers once a node is found, measured from the last query. This is twice the
-/// random delay of an mDNS response (RFC 6762 section 6).
+/// Time after an mDNS query during which more answers are expected. Once a resolve call has found a node, it
+/// waits only for the rest of this time. The value is twice the random delay of an mDNS response (RFC 6762
+/// section 6).
 const MORE_ANSWERS: Duration = Duration::from_millis(250);
 
 /// Timeout for sending the mDNS goodbye, a single packet sent by the daemon's thread.

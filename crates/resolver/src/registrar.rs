@@ -74,9 +74,10 @@ pub struct Registrar {
     registration: Registration,
     rng: SmallRng,
     state: State,
-    /// Whether the resolver has accepted the registration since it last returned `NotFound`.
+    /// Whether the resolver is believed to hold the registration. Set by a successful call, and cleared when
+    /// a call returns `NotFound`.
     registered: bool,
-    /// Whether the addresses changed after the running step started.
+    /// Whether the node's addresses changed after the resolver call in progress had started.
     stale: bool,
     /// Consecutive failures.
     failures: u32,

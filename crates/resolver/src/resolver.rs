@@ -126,9 +126,11 @@ pub trait Resolver: fmt::Debug + Send + Sync + 'static {
         true
     }
 
-    /// Returns whether this resolver's first answer is often incomplete, for example because each node
-    /// responds for itself. If so, nodes that join simultaneously resolve again before they conclude that
-    /// they have found the whole mesh. Default: `false`.
+    /// Returns whether this resolver's first answer is often incomplete, for example because each node sends
+    /// its own response. Default: `false`.
+    ///
+    /// With such a resolver, nodes that join at the same time resolve a second time. Only then do they assume
+    /// that they have found the whole mesh.
     fn answers_in_parts(&self) -> bool {
         false
     }

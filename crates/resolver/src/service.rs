@@ -106,7 +106,7 @@ impl ServiceResolver {
         self
     }
 
-    /// Returns a receiver for the node key of the directory that was last authenticated by the
+    /// Returns a receiver for the directory's node key. The key is updated whenever a directory proves the
     /// [name](crate::DirectoryProof::Name) in its certificate. Callers can use the key to authenticate other
     /// connections to that directory.
     #[must_use]

@@ -16,8 +16,8 @@ const ADDRESSES_MAX: usize = 64;
 const FORMS: &str = "lan | static:HOST:PORT[,HOST:PORT...] | ticket:TICKET | dns:NAME[:PORT][@SERVER] | \
                      dht[:HOST:PORT,...] | service:[NODEKEY@]HOST:PORT[,...] | none";
 
-/// Minimum length at which mostly hexadecimal text is reported as a mistyped node key instead of being parsed
-/// as a certificate name.
+/// Minimum length of text that can count as a mistyped node key. If text of this length is mostly
+/// hexadecimal, the parser reports an error instead of treating it as a certificate name.
 const KEY_DIGITS_MIN: usize = 32;
 
 /// Maximum non-hex characters in text that still counts as a mistyped node key.
@@ -101,7 +101,7 @@ pub enum ParseResolverUriError {
     /// The scheme is unknown.
     #[error("{0:?} is not a resolver: use one of {FORMS}")]
     Unknown(String),
-    /// `lan` and `none` take nothing after them.
+    /// An argument follows `lan` or `none`, which take no arguments.
     #[error("the resolver {resolver:?} takes no arguments, found {found:?}")]
     Argument {
         /// The scheme: `lan` or `none`.

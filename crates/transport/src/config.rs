@@ -44,19 +44,22 @@ pub struct EndpointConfig {
     /// Timeout for an incoming or outgoing QUIC and TLS handshake. Default 5 s (a guess: three lost packets
     /// on a satellite link).
     pub handshake_timeout: Duration,
-    /// Maximum concurrent incoming handshakes; further ones are refused. One network (IPv4 /24, IPv6 /48) may
-    /// use half of them. Address validation (QUIC Retry) is required above half of the limit, or above a
-    /// quarter for one network. Default 64 (a guess: each costs about 0.5 ms of one core, so a flood can queue
-    /// at most about 32 ms of work).
+    /// Maximum number of concurrent incoming handshakes. The endpoint refuses further ones. Default 64 (a
+    /// guess: each costs about 0.5 ms of one core, so a flood can queue at most about 32 ms of work).
+    ///
+    /// One network (IPv4 /24, IPv6 /48) may use half of the limit. The endpoint requires address validation
+    /// (QUIC Retry) when more than half of the limit is in use, or when one network uses more than a quarter.
     pub handshakes_max: usize,
     /// Receive window of one stream, in bytes. Default 1 MiB: 80 Mbit/s at 100 ms.
     pub stream_window: u32,
     /// Receive window of one stream on connections to public addresses, in bytes. It applies only if it is
     /// larger than `stream_window`. Default 4 MiB: twice the bandwidth-delay product of 160 Mbit/s at 100 ms.
     pub wan_stream_window: u32,
-    /// Total bytes that the endpoint may grant as `wan_stream_window` receive windows. Each connection
-    /// reserves three windows, enough for one link. Further links and byte streams on that connection add
-    /// their own windows.
+    /// Budget in bytes for the larger `wan_stream_window` receive windows, across all connections of the
+    /// endpoint.
+    ///
+    /// Each connection reserves three such windows from the budget, which is enough for one link. Further
+    /// links and byte streams on that connection add their own windows.
     ///
     /// Once the budget is exhausted, new connections get `stream_window`. Default 256 MiB, which is enough
     /// for 21 connections. Memory is only used while a reader is behind.
@@ -84,12 +87,12 @@ pub struct EndpointConfig {
     /// Capacity of a link's outgoing queues, in bytes. The interactive queue grows on fast links. Default:
     /// [`LaneLimits::QUEUES`].
     pub queues: LaneLimits,
-    /// Per-lane limit on the bytes of received frames that the caller has not yet released by dropping their
-    /// [`InFlight`](crate::InFlight) permits. At the limit, the link stops reading that lane. Default:
-    /// [`LaneLimits::IN_FLIGHT`].
+    /// Per-lane limit on the bytes of received frames that the caller is still processing. Frames count until
+    /// the caller drops their [`InFlight`](crate::InFlight) permit. At the limit, the link stops reading that
+    /// lane. Default: [`LaneLimits::IN_FLIGHT`].
     pub in_flight: LaneLimits,
-    /// Timeout for [`Link::finish`](crate::Link::finish), and the longest time that a link's final frame
-    /// waits for its data lanes to end. Default 2 s (a guess).
+    /// Timeout for [`Link::finish`](crate::Link::finish). It also limits how long a link's final frame is
+    /// delayed while the data lanes are still open. Default 2 s (a guess).
     pub finish_timeout: Duration,
     /// How long [`Endpoint::close`](crate::Endpoint::close) waits for the close frames to be sent. Default 1
     /// s (a guess: three probe timeouts on a slow path).

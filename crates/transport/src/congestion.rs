@@ -20,14 +20,14 @@ const QUEUE_DIVISOR: u32 = 4;
 /// buffers cause such loss.
 const LOSS_RATE_MAX: f64 = 0.05;
 
-/// The loss rate is a moving average over about this many bytes: 200 packets.
+/// Number of bytes over which the moving average of the loss rate is taken: about 200 packets.
 const LOSS_MEMORY_BYTES: f64 = 256.0 * 1024.0;
 
 /// The algorithm that limits how fast a connection sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum CongestionControl {
-    /// Cubic, except that up to 5 % of loss is ignored while no queue builds up.
+    /// Cubic, modified to ignore loss rates of up to 5 % as long as the RTT shows no queueing delay.
     #[default]
     LossTolerant,
     /// Cubic (RFC 9438).

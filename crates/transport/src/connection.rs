@@ -1,4 +1,4 @@
-//! One authenticated QUIC connection to another node, shared by all meshes of the two.
+//! An authenticated QUIC connection to another node. All meshes that the two nodes have in common share it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -140,8 +140,8 @@ impl Connection {
     /// Limits the bytes that are written but not yet acknowledged to twice the current congestion window.
     /// Call it before each write.
     ///
-    /// This is meant for a connection that has no links and carries other connections' packets, which should
-    /// be dropped rather than queued.
+    /// This is meant for a relay connection, which has no links and carries the packets of other connections.
+    /// Under congestion, such packets should be dropped rather than queued.
     pub fn limit_backlog(&self) {
         let quic = &self.inner.quic;
         quic.set_send_window(quic.stats().path.cwnd.saturating_mul(2).max(BACKLOG_MIN));

@@ -9,12 +9,13 @@ use quinn_proto::{ConnectionId, ConnectionIdGenerator, InvalidCid};
 /// which use four or five ids each. After a collision, a new id is generated.
 const NUMBER: usize = 3;
 
-/// Length of a connection id's keyed checksum, in bytes. One unrelated packet in 65,536 passes the check by
-/// chance. The endpoint takes it for a packet of a connection from before a restart, and answers with a
-/// stateless reset.
+/// Length of a connection id's keyed checksum, in bytes.
+///
+/// One unrelated packet in 65,536 passes the check by chance. The endpoint then assumes that the packet
+/// belongs to a connection from before a restart, and answers with a stateless reset.
 const CHECK: usize = 2;
 
-/// Generates connection ids that the same identity can validate after a restart.
+/// Generates connection ids that a node still recognizes as its own after a restart with the same identity.
 pub(crate) struct ConnectionIds {
     key: [u8; 32],
 }

@@ -122,7 +122,7 @@ pub enum BindError {
     NoRuntime,
 }
 
-/// A connection that could not be opened.
+/// An error from dialing a node.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConnectError {
@@ -353,8 +353,9 @@ impl Endpoint {
         }
     }
 
-    /// Like [`send_raw`](Self::send_raw), for a datagram that opens a NAT or firewall to a peer.
-    /// Connections from that host are then not [unsolicited](Connection::is_unsolicited).
+    /// Sends a hole-punching datagram, which opens a NAT or firewall to a peer. Works like
+    /// [`send_raw`](Self::send_raw), except that later connections from that host do not count as
+    /// [unsolicited](Connection::is_unsolicited).
     pub fn punch(&self, address: SocketAddr, datagram: &[u8]) {
         self.inner.shared.routes.lock().note_contacted(address);
         self.send_raw(address, datagram);

@@ -25,14 +25,17 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::time::Instant;
 
-/// How recently the socket must have been polled for connection tasks to run. After a longer gap, they are
-/// paused until the socket is drained. A shorter gap cannot cause an idle timeout, since keep-alives come
-/// every 3 s and the timeout is twice that.
+/// Maximum time since the last poll of the socket for which connection tasks may still run.
+///
+/// After a longer gap, the process may have been suspended, so the tasks are paused until the socket is
+/// drained. A shorter gap cannot cause an idle timeout, since keep-alives come every 3 s and the timeout is
+/// twice that.
 const RECENT: Duration = Duration::from_millis(500);
 
-/// Maximum time for which connection tasks are paused while the socket is drained. The limit matters when
-/// datagrams arrive faster than the endpoint reads them (a guess: draining a 2 MiB socket buffer takes about
-/// 10 ms).
+/// Maximum time for which connection tasks are paused while the endpoint drains the socket.
+///
+/// Without this limit, the tasks would stay paused as long as datagrams arrive faster than the endpoint reads
+/// them. The value is a guess: draining a 2 MiB socket buffer takes about 10 ms.
 const CLOSED_MAX: Duration = Duration::from_millis(250);
 
 /// Pauses connection tasks after the process resumes, until the socket has been drained. Tasks run only while
@@ -79,7 +82,8 @@ impl Gate {
         open(state);
     }
 
-    /// Returns whether a connection may run now. If not, `waker` is woken when the gate opens.
+    /// Returns whether a connection's task may run now. If the task is paused, `waker` is woken when it may
+    /// resume.
     fn pass(&self, now: Instant, connection: u64, waker: &Waker) -> bool {
         let mut state = self.state();
         match state.closed_since {
@@ -127,9 +131,11 @@ impl Gate {
         state.closed_since.is_some()
     }
 
-    /// Resumes connection tasks after the socket returned `Pending`, unless datagrams are still queued. An OS
-    /// socket can return `Pending` with datagrams queued if tokio has not yet processed its readiness events.
-    /// tokio then wakes the reading task later.
+    /// Resumes the paused connection tasks if the socket is really drained. Called when a read has returned
+    /// `Pending`.
+    ///
+    /// An OS socket can return `Pending` with datagrams still queued, if tokio has not yet processed its
+    /// readiness events. In that case the tasks stay paused, and tokio wakes the reading task later.
     fn read_all(&self) {
         let state = self.state();
         if state.holds_datagrams() != Some(true) {
@@ -142,7 +148,7 @@ impl Gate {
     }
 }
 
-/// Opens the gate and wakes all blocked tasks.
+/// Ends the pause and wakes all paused connection tasks.
 fn open(mut state: MutexGuard<'_, State>) {
     state.closed_since = None;
     let waiting = std::mem::take(&mut state.waiting);
@@ -211,7 +217,7 @@ impl Drop for EndsGate {
     }
 }
 
-/// A connection's task, which is polled only while the `Gate` is open.
+/// A connection's task, wrapped so that the `Gate` can pause it until the socket has been drained.
 struct GatedConnection {
     connection: u64,
     gate: Arc<Gate>,
@@ -230,7 +236,8 @@ impl Future for GatedConnection {
     }
 }
 
-/// A socket wrapper that notifies the gate of every read.
+/// A socket wrapper that reports every read to the `Gate`, which pauses connection tasks until the socket has
+/// been drained.
 pub(crate) struct GatedSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     gate: Arc<Gate>,

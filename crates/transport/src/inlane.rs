@@ -25,7 +25,8 @@ const READ_CHUNKS_QUIET: usize = 4;
 const FRAME_COST: usize = 64;
 
 /// A backpressure permit for received frames that the caller is still processing. A lane stops reading while
-/// its permits cover too many bytes. Dropping the permit releases its bytes.
+/// the frames of its outstanding permits exceed its byte limit. Dropping the permit returns its bytes to the
+/// lane.
 #[derive(Debug)]
 pub struct InFlight {
     _permit: Option<OwnedSemaphorePermit>,

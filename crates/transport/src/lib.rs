@@ -110,7 +110,7 @@ pub use stats::{ConnectionStats, EndpointStats, Traffic};
 pub use tunnel::Tunnel;
 pub use windows::is_public;
 
-/// The README's program compiles.
+/// Compiles the README's example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

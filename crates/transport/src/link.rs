@@ -56,7 +56,7 @@ struct Unestablished {
     route: Route,
 }
 
-/// A link that could not be established.
+/// An error from establishing a link.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum EstablishError {
@@ -71,7 +71,7 @@ pub enum EstablishError {
     Closed,
 }
 
-/// A datagram that was not sent.
+/// An error from sending a datagram. The datagram was not sent.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum DatagramError {
@@ -370,7 +370,7 @@ enum FinalFrameState {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FinishProgress {
     pub(crate) begun: bool,
-    /// Data lanes whose FIN was written.
+    /// Number of data lanes on which this side has written the FIN.
     pub(crate) ended: usize,
     /// Number of data lanes that the peer has fully acknowledged.
     pub(crate) acknowledged: usize,

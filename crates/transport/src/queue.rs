@@ -27,9 +27,10 @@ const COPY_BYTES_MAX: usize = 256;
 /// and their allocations.
 const FRAME_COST: usize = 64;
 
-/// Interval over which a lane's throughput is measured (a guess). On a fast link, the queue may grow to hold
-/// the bytes written in one interval. It then absorbs bursts without retransmissions, and adds at most this
-/// much delay.
+/// Interval over which a lane's throughput is measured (a guess).
+///
+/// On a fast link, the queue may grow until it holds as many bytes as the lane writes in one interval. The
+/// larger queue absorbs bursts without retransmissions, and delays frames by at most one interval.
 const THROUGHPUT_WINDOW: Duration = Duration::from_millis(100);
 
 /// How full a lane's queue is after a push.
@@ -42,7 +43,7 @@ pub enum QueueLevel {
     High,
 }
 
-/// A frame that was not queued.
+/// An error from pushing a frame onto a lane. The frame was not queued.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum PushError {

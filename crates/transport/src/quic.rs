@@ -26,14 +26,18 @@ const INCOMING_BYTES_EACH: u64 = 16 * 1024;
 
 /// The dialer's keep-alive interval, as a fraction of `keep_alive`.
 ///
-/// Every packet resets the timers at both ends, half a round trip apart. With equal intervals, the acceptor's
-/// keep-alive would reach the dialer just as the dialer's own is due, so both would be sent and acknowledged
-/// (measured: twice the packets). With a 300 ms difference, the acceptor's timer never fires while the dialer
-/// is alive, for round trips up to 275 ms.
+/// Every packet resets the keep-alive timers at both ends, half a round trip apart. With equal intervals, the
+/// acceptor's keep-alive would reach the dialer just as the dialer's own is due. Both sides would then send
+/// and acknowledge keep-alives (measured: twice the packets).
+///
+/// With this factor, the dialer's timer fires 300 ms earlier. For round trips up to 275 ms, the acceptor then
+/// sends no keep-alives while the dialer is alive.
 const DIALER_KEEP_ALIVE_FACTOR: f64 = 0.9;
 
-/// Minimum MTU increase in bytes that is worth a probe. The search ranges from QUIC's minimum of 1200 to
-/// 1452. A step just above half of that range makes quinn probe 1452 first.
+/// Minimum MTU increase in bytes for which quinn sends a probe.
+///
+/// MTU discovery searches between QUIC's minimum of 1200 and 1452. This step is just above half of that
+/// range, which makes quinn probe 1452 first.
 const MTU_STEP: u16 = 127;
 
 /// Key derivation context for stateless resets (RFC 9000 section 10.3.2).

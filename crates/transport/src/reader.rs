@@ -71,7 +71,8 @@ pub struct LinkReader {
     closed: Option<LinkLost>,
 }
 
-/// Maximum time for the accept task to route a lane to its link (a guess).
+/// How long a reader waits for missing data lanes after the connection is lost (a guess). The accept task may
+/// still be routing a lane that arrived just before the loss.
 const LANE_GRACE: Duration = Duration::from_millis(20);
 
 /// The event from one iteration of the loop in `recv`.
@@ -272,8 +273,8 @@ impl LinkReader {
         }
     }
 
-    /// Returns whether no more data frames can arrive, because both data lanes have ended or the link was
-    /// never going to be established.
+    /// Returns whether no more data frames can arrive. That is the case once both data lanes have ended, or
+    /// if the link is not established and no Welcome has announced its lanes.
     fn data_is_over(&self) -> bool {
         let over = |lane: &Option<InLane>| lane.as_ref().is_some_and(InLane::is_over);
         if self.shared.established.load(Ordering::Acquire) {
@@ -283,7 +284,7 @@ impl LinkReader {
         }
     }
 
-    /// Returns whether the driver has received a Welcome but not yet established the link.
+    /// Returns whether the peer's Welcome has been delivered but the caller has not yet established the link.
     fn awaits_lanes(&self) -> bool {
         // This runs on every iteration, so the cheap checks that fail on an established link come first.
         self.welcomed
@@ -364,8 +365,9 @@ pub(crate) struct Unread {
     _incoming: mpsc::Receiver<Box<IncomingLane>>,
 }
 
-/// Returns whether the reader should close immediately for this reason, discarding undelivered data. That is
-/// the case if this side ended the link or the data is no longer useful.
+/// Returns whether the reader should close immediately and discard undelivered data. Returns `false` only if
+/// the peer reset the link or the connection was lost, because the data that arrived before is then still
+/// useful.
 pub(crate) fn ends_at_once(lost: &LinkLost) -> bool {
     !matches!(lost, LinkLost::ClosedByPeer(_) | LinkLost::Connection(_))
 }

@@ -1,11 +1,14 @@
-//! Tracks whether one of a task's many sources was woken, so that the others need not be polled.
+//! Tracks whether a poll source has woken its task. A task with many sources can then poll only those that
+//! may be ready.
 //!
-//! A link's reader waits for three QUIC streams, and each poll of one takes the connection's lock.
+//! A link's reader needs this because it waits for three QUIC streams, and each poll of a stream takes the
+//! connection's lock.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Wraps a source's waker to skip polls until the source has woken it.
+/// Remembers whether one poll source, such as a QUIC stream, has woken the task. Polls of the source are
+/// skipped until it has.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     shared: Arc<Shared>,
@@ -17,7 +20,7 @@ struct Shared(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The source returned `Pending` and has not woken since.
+    /// Whether the source returned `Pending` and has not woken the task since.
     idle: bool,
     task: Option<Waker>,
 }

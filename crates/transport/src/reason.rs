@@ -27,7 +27,7 @@ pub enum CloseReason {
     UnknownLink,
     /// 6: not admitted, or refused as a neighbor. A preceding frame gives the reason.
     Refused,
-    /// 7: the two nodes have another link or connection, and keep that one instead.
+    /// 7: the two nodes already have another link or connection, which they use instead of this one.
     Duplicate,
     /// 8: the other side reads too slowly.
     TooSlow,

@@ -37,7 +37,8 @@ const ALIASES_MAX: usize = 4;
 /// connections).
 const CONTACTED_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 
-/// How long a NAT or firewall may admit a host after the last packet to it (RFC 4787 section 4.3).
+/// How long after this endpoint's last packet to a host a NAT or firewall may still admit packets from that
+/// host (RFC 4787 section 4.3).
 const CONTACTED_FOR: Duration = Duration::from_secs(300);
 
 /// A datagram and its source.
@@ -68,7 +69,8 @@ pub(crate) struct Table {
     tunnels: HashMap<SocketAddr, Entry>,
     tunnels_opened: u64,
     aliases: HashMap<SocketAddr, Arc<TunnelState>>,
-    /// How many direct connections and dials use each address.
+    /// Number of direct connections and dials that use each real address. No tunnel may claim these
+    /// addresses.
     pinned: HashMap<SocketAddr, usize>,
     contacted: LruCache<IpAddr, Instant>,
     interceptors: Vec<(&'static [u8], mpsc::Sender<Received>)>,
@@ -119,8 +121,9 @@ impl Routes {
         }
     }
 
-    /// Attributes datagrams from the real address `alias` to `tunnel`, replacing any other tunnel. Returns
-    /// `false` if a direct connection or dial is using the address.
+    /// Makes the real address `alias` belong to `tunnel`, so that QUIC sees its datagrams as coming from the
+    /// tunnel. Removes the address from any other tunnel. Returns `false` if a direct connection or dial is
+    /// using the address.
     pub(crate) fn add_alias(&self, alias: SocketAddr, tunnel: &Arc<TunnelState>) -> bool {
         let (table, alias) = (&mut *self.lock(), canonical(alias));
         if table.pinned.contains_key(&alias) {
@@ -220,7 +223,8 @@ impl Table {
         self.contacted.put(address.ip().to_canonical(), Instant::now());
     }
 
-    /// Whether a NAT or firewall in front of this endpoint may still be open for a host.
+    /// Returns whether this endpoint has recently contacted the host of `address`. If so, a local NAT or
+    /// firewall may still admit packets from that host.
     pub(crate) fn has_contacted(&self, address: SocketAddr) -> bool {
         let ip = address.ip().to_canonical();
         self.contacted.peek(&ip).is_some_and(|at| at.elapsed() < CONTACTED_FOR)

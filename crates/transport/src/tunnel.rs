@@ -25,13 +25,16 @@ use tokio::time::Instant;
 use crate::path::Path;
 use crate::routes::Routes;
 
-/// Time without a reply after which a tunnel counts as stalled, if QUIC is still sending. It is measured from
-/// the first unanswered packet. It exceeds any terrestrial round trip, and leaves most of the idle timeout
-/// for switching paths.
+/// Time without a reply after which a tunnel counts as stalled.
+///
+/// The timer starts with the first unanswered packet, and is checked only when QUIC sends. The value exceeds
+/// any terrestrial round trip, and leaves most of the idle timeout for switching paths.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// Time after receiving a packet during which outgoing packets do not start the stall timer. They may be pure
-/// acknowledgements, which get no reply. QUIC delays an acknowledgement by at most 25 ms.
+/// Period after each received packet in which this node may still be acknowledging it. QUIC delays an
+/// acknowledgement by at most 25 ms.
+///
+/// Pure acknowledgements get no reply, so packets sent in this period do not start the stall timer.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(100);
 
 /// Hands a datagram to a relay without waiting, or drops it.
@@ -157,7 +160,7 @@ struct Route {
     unanswered_since: Option<Instant>,
 }
 
-/// The destinations of one transmit.
+/// The destinations of one outgoing transmit: the relay, a direct address, or both.
 pub(crate) struct Outlets {
     pub(crate) direct: Option<SocketAddr>,
     pub(crate) relay: Option<SendToRelay>,

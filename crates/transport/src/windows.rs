@@ -1,8 +1,9 @@
 //! Chooses the flow control windows of each connection.
 //!
-//! A stream carries at most one window per round trip, and QUIC fixes that window in the handshake, before
-//! the RTT is known. The peer's address stands in for it: connections to public addresses get the WAN
-//! window while the endpoint's budget lasts.
+//! A stream carries at most one window of data per round trip, so a long RTT needs a large window. However,
+//! QUIC fixes the window in the handshake, before the RTT is known. This module therefore estimates the
+//! distance from the peer's address. Connections to public addresses get the larger WAN window, as long as
+//! the endpoint's memory budget allows.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use crate::lane::Lane;
 #[derive(Debug)]
 pub(crate) struct WindowBudget(Arc<Semaphore>);
 
-/// The windows of one connection. Dropping it returns them to the budget.
+/// The flow control window sizes of one connection. Dropping the value returns their memory to the endpoint's
+/// budget.
 #[derive(Debug)]
 pub(crate) struct Windows {
     /// Receive window of each stream.

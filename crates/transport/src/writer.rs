@@ -54,9 +54,11 @@ async fn control(mut out: OutStream) -> Result<(), LinkLost> {
     Ok(())
 }
 
-/// Completes when the connection is lost or the peer stops reading the stream. An idle writer would not
-/// notice either. During a graceful close the peer is expected to stop reading, and `control` handles that
-/// case.
+/// Completes when the connection is lost or the peer stops reading the stream. A writer with nothing to write
+/// would otherwise notice neither event.
+///
+/// During a graceful close, the peer is expected to stop reading. The function `control` handles that case
+/// instead.
 async fn unexpected_close(
     link: &LinkShared,
     stopped: impl Future<Output = Result<Option<VarInt>, StoppedError>>,
@@ -113,9 +115,10 @@ async fn data(link: &Arc<LinkShared>, quic: &quinn::Connection, header: LaneHead
 
 /// Waits until QUIC has accepted the link's first control frame for sending, if one is queued.
 ///
-/// That frame is the accepting side's `Welcome`. The dialer reads no data lane until it has received it. If
-/// data frames used up the connection's flow control credit first, the link would deadlock. Stream priorities
-/// do not prevent this, because credit is spent when a write is accepted, not when it is sent.
+/// That frame is the accepting side's `Welcome`, and the dialer reads no data lane before the `Welcome`
+/// arrives. If data frames used up the connection's flow control credit first, the link would deadlock.
+/// Stream priorities do not prevent this, because QUIC spends credit when it accepts a write, not when it
+/// sends the data.
 async fn first_control_write(link: &LinkShared) {
     if link.queue(Lane::Control).queued_bytes() > 0 {
         let _ = link.control_started.subscribe().wait_for(|started| *started).await;

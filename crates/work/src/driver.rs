@@ -1,5 +1,5 @@
-//! The task behind a [`WorkQueue`](crate::WorkQueue). It feeds notices and events to the ledger and executes
-//! the ledger's actions. All scheduling decisions are the ledger's.
+//! The task behind a [`WorkQueue`](crate::WorkQueue). It feeds notices and events to the `Ledger`, the state
+//! machine that makes all scheduling decisions, and executes the resulting actions.
 
 use std::collections::HashMap;
 use std::panic::resume_unwind;
@@ -36,8 +36,8 @@ pub(crate) enum Command {
 /// The result of one of the driver's subtasks.
 enum Done {
     Ended(TaskId, Outcome),
-    /// A batch of notices was published. Lists those that failed, with their errors. If one of them submitted
-    /// a task, that submission fails.
+    /// A subtask has finished publishing a batch of notices. Holds the notices that could not be published,
+    /// with their errors. If such a notice carried a new task, the task's submission fails.
     Published(Vec<(News, PublishError)>),
     Renewed,
 }

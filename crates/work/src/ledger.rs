@@ -26,8 +26,9 @@ use crate::workers::{Workers, weight};
 /// Time since the queue was opened.
 pub(crate) type Time = Duration;
 
-/// Delay between the turns of successive workers to claim a task (a guess). A worker of rank n waits n times
-/// this delay. It usually exceeds the time for a claim to reach all members.
+/// Claim delay per rank (a guess). The workers are ranked for each task, and the worker of rank n waits n
+/// times this delay before it claims the task. The delay usually exceeds the time that a claim needs to reach
+/// all members.
 pub(crate) const STEP: Duration = Duration::from_millis(250);
 
 /// Time after which a claim expires unless it is renewed. It spans a few renewal intervals, and is about the
@@ -37,21 +38,22 @@ pub(crate) const LEASE: Duration = Duration::from_secs(15);
 /// Interval between lease renewals. It is short enough for a lease to survive two lost renewals.
 const RENEWED_EVERY: Duration = Duration::from_secs(5);
 
-/// Time that a task may stay unclaimed while there are workers, before its submitter republishes it. It
-/// doubles with each repeat, up to the maximum below.
+/// Initial delay before a submitter republishes a task that no worker has claimed. The delay doubles with
+/// each republish, up to `REPEATED_AFTER_MAX`.
 const REPEATED_AFTER: Duration = Duration::from_secs(30);
 const REPEATED_AFTER_MAX: Duration = Duration::from_secs(600);
 
 /// Maximum number of unclaimed tasks that a submitter republishes when a new worker appears. This is more
-/// than a worker can start at once. The remaining tasks are republished later, like any unclaimed task.
+/// than a worker can start at once. The submitter republishes the remaining tasks later, when their regular
+/// republish timers expire.
 const REPEATED_AT_ONCE: usize = 32;
 
-/// Minimum interval between republishing tasks for new workers. It keeps one member's repeated `Ready`
-/// notices from triggering a flood of messages.
+/// Minimum interval at which a submitter republishes its tasks for new workers. Without it, one member could
+/// trigger a flood of messages by repeating its `Ready` notice.
 const NEWCOMERS_EVERY: Duration = Duration::from_secs(1);
 
-/// Maximum number of open tasks from all submitters, and of their total payload bytes. Further tasks from
-/// other members are ignored and left to other workers.
+/// Maximum number of open tasks from all submitters, and maximum total size of their payloads in bytes. At
+/// either limit, this member ignores new tasks from other members and leaves them to other workers.
 pub(crate) const TASKS_MAX: usize = 16_384;
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
@@ -106,8 +108,8 @@ pub(crate) struct Ledger {
     finished: BTreeSet<TaskId>,
     finished_in_order: VecDeque<TaskId>,
     renew_at: Time,
-    /// Whether new workers have appeared since tasks were last republished for them. The next republish is
-    /// allowed at `newcomers_at`.
+    /// Whether a new worker has appeared since this member last republished its tasks. If so, it republishes
+    /// them at `newcomers_at`.
     newcomers: bool,
     newcomers_at: Time,
     pub(crate) actions: VecDeque<Action>,
@@ -131,8 +133,8 @@ impl Ledger {
         }
     }
 
-    /// Sets the number of tasks that this member runs concurrently, and announces it as a worker when that
-    /// becomes nonzero.
+    /// Sets the number of tasks that this member runs concurrently. When the number becomes nonzero, this
+    /// member announces itself as a worker.
     pub(crate) fn serve(&mut self, now: Time, slots: usize) {
         if self.slots == 0 && slots > 0 {
             self.workers.add_self();
@@ -225,8 +227,10 @@ impl Ledger {
         self.assign(now);
     }
 
-    /// Frees the claims of a worker that is gone. If the worker has rejoined, `joined` is its new epoch, and
-    /// its claims are kept if it has already been seen in that epoch.
+    /// Removes a worker that is gone, and frees its claims.
+    ///
+    /// If the worker has rejoined, `joined` is its new epoch. The call does nothing if this member has
+    /// already received a notice from the worker in that epoch.
     pub(crate) fn gone(&mut self, now: Time, node: NodeId, joined: Option<Epoch>) {
         if node == self.me || joined.is_some_and(|joined| self.workers.is_known_since(node, joined)) {
             return;
@@ -330,9 +334,10 @@ impl Ledger {
         }
     }
 
-    /// Handles another worker's claim on a task. If claims conflict, the higher attempt number wins. The
-    /// numbers are equal only if two workers missed each other's claims, and then the worker that ranks first
-    /// wins.
+    /// Handles another worker's claim on a task.
+    ///
+    /// Of two conflicting claims, the one with the higher attempt number wins. Equal numbers mean that two
+    /// workers missed each other's claims. The worker that ranks first for the task then wins.
     fn claimed(&mut self, now: Time, by: NodeId, id: TaskId, attempt: u32) {
         if self.finished.contains(&id) || (!self.tasks.contains_key(&id) && !self.has_capacity(0)) {
             return;
@@ -397,8 +402,10 @@ impl Ledger {
 
     // ---- republishing unclaimed local tasks ----------------------------------
 
-    /// Returns when to republish a task that this member submitted, in case slow workers missed it. Returns
-    /// `None` if the task is claimed, or if it was never claimed and no other worker is known.
+    /// Returns when to republish a task that this member submitted, in case slow workers missed it.
+    ///
+    /// Returns `None` while the task is claimed. Also returns `None` if no worker can have missed the task,
+    /// because it was never claimed and no other worker is known.
     fn repeat_at(&self, entry: &Entry) -> Option<Time> {
         let own = entry.task.as_ref().is_some_and(|(from, _)| *from == self.me);
         let missed = entry.attempt > 0 || self.workers.has_others();

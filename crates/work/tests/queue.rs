@@ -103,8 +103,8 @@ async fn tasks_are_shared_by_all_workers_and_each_is_done_once() {
     assert!(of_workers.len() == 3 && of_workers.values().all(|tasks| *tasks >= 5), "{of_workers:?}");
 }
 
-/// A worker is partitioned during a task. It continues, another worker reruns the task, and only one result
-/// counts.
+/// A partition isolates a worker while it runs a task. That worker continues, and a second worker reruns the
+/// task. The submitter receives only one result.
 #[tokio::test(start_paused = true)]
 async fn partition_reruns_task_but_one_result_counts() {
     let mut world = World::new();

@@ -14,7 +14,8 @@ use peerchannel_content::{ContentEvent, ContentOptions, Contents};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-/// Hang timeout: five times what any step takes on a busy machine.
+/// Timeout after which a test counts as hung. It is five times as long as the slowest step takes on a busy
+/// machine.
 const HANG: Duration = Duration::from_secs(100);
 
 struct Member {

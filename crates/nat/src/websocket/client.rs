@@ -24,7 +24,7 @@ use tower_service::Service as _;
 use super::{PATH, attach, limits, pump, tune};
 use crate::WebSocketError;
 
-/// The port that firewalls leave open.
+/// The HTTPS port, which firewalls usually leave open.
 const HTTPS_PORT: u16 = 443;
 
 /// Timeout for the proxy, TCP, TLS and upgrade steps combined, equal to the QUIC handshake timeout.
@@ -60,7 +60,7 @@ impl WebSocketLink {
         Err(WebSocketError::new(host, reason))
     }
 
-    /// Like [`connect`](Self::connect), to one port and without a time limit.
+    /// Connects like [`connect`](Self::connect), but only to `port` and without a timeout.
     async fn connect_to(endpoint: &Endpoint, host: &str, port: u16) -> Result<Self, BoxError> {
         let name = ServerName::try_from(host.to_owned())?;
         let authority =

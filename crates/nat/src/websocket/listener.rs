@@ -37,8 +37,10 @@ pub struct WebSocketListener {
 }
 
 impl WebSocketListener {
-    /// Listens on a TCP address for at most `clients_max` concurrent sockets. One subnet may use at most half
-    /// of the slots that other subnets leave free. Cancel safe.
+    /// Listens on a TCP address for at most `clients_max` concurrent sockets. Cancel safe.
+    ///
+    /// The clients of one subnet may use at most half of the sockets that remain after subtracting those of
+    /// all other subnets.
     ///
     /// # Errors
     /// Fails if the address cannot be bound.

@@ -20,10 +20,12 @@ use super::options::{Mode, Options, Role, Target};
 use super::query::{self, QueryError, text_of};
 use super::tls::Tls;
 
-/// Delay before the next connection attempt starts, unless `connect_timeout` is set.
+/// Default delay between the starts of connection attempts to successive addresses. The `connect_timeout`
+/// parameter overrides it.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// Maximum delay before the next attempt. With a longer `connect_timeout`, attempts overlap.
+/// Maximum delay between the starts of connection attempts to successive addresses. If `connect_timeout` is
+/// longer, the next attempt starts while the previous one is still running.
 const HEAD_START_MAX: Duration = Duration::from_secs(5);
 
 /// Timeout per attempt, unless `connect_timeout` is set. Allows for the cold start of a serverless database.
@@ -108,8 +110,8 @@ impl Dialer {
         self.race(addresses.into_iter().map(attempt).collect()).await
     }
 
-    /// Runs staggered attempts and returns the first success. Each runs in its own task, which is aborted on
-    /// return.
+    /// Starts the connection attempts one after another with a delay, and returns the first that succeeds.
+    /// Each attempt runs in its own task, and the remaining tasks are aborted on return.
     async fn race<F>(&self, mut attempts: Vec<F>) -> Result<Connection, String>
     where
         F: Future<Output = Result<Connection, String>> + Send + 'static,

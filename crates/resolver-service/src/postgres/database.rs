@@ -23,8 +23,8 @@ use crate::metrics::Counters;
 use crate::registry::RegistryConfig;
 use crate::store::StoreError;
 
-/// Number of lookup connections, in addition to the one for changes. Limits how many database cores one
-/// instance can use. By default, PostgreSQL allows 100 connections in total.
+/// Number of database connections for lookups. One more connection carries the changes. The number limits how
+/// many database cores one instance can use. By default, PostgreSQL allows 100 connections in total.
 const LOOK_UP_CONNECTIONS: usize = 2;
 
 /// Capacity of each connection's request queue; further clients wait for a slot.
@@ -41,7 +41,8 @@ const LOOK_UPS_MAX: usize = 128;
 /// simultaneously.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// Connection lifetime after which the backoff is reset.
+/// Time for which a database connection must stay up before the reconnect backoff is reset to its initial
+/// value.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(10);
 
 /// Timeout for closing a database connection gracefully.
@@ -166,9 +167,11 @@ async fn ask<T>(queue: Option<&mpsc::Sender<Request<T>>>, client: NodeId, payloa
 /// The current session of a reconnecting connection, or `None` while disconnected.
 type Link = watch::Receiver<Option<Arc<Session>>>;
 
-/// Returns a batch's result, or `None` on failure. After a failure, the caller drops the batch's requests,
-/// which notifies their clients. Any error also triggers a reconnect, because the connection may be broken or
-/// the database may have failed over.
+/// Returns the result of a batch of requests, or `None` if the batch failed. The caller then drops the
+/// requests, and their clients see the closed reply channels as a failure.
+///
+/// Any error also triggers a reconnect, because the connection may be broken or the database may have failed
+/// over.
 fn check_result<T>(
     session: &Session,
     result: Result<Result<T, QueryError>, tokio::time::error::Elapsed>,

@@ -16,8 +16,9 @@ use super::query::STATEMENT_TIMEOUT;
 
 const PORT: u16 = 5432;
 
-/// Default TCP keepalive: an idle connection is probed after 5 s and dropped after three probes a second
-/// apart. Detects a dead database before a client's request does.
+/// Default TCP keepalive settings: the first probe follows 5 s of idle time, and the connection is dropped
+/// after three unanswered probes a second apart. The server thus detects a dead database before a client's
+/// request runs into it.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(5), Duration::from_secs(1), 3);
 
 /// The libpq keywords that this crate does not implement. A connection string that uses one is rejected.
@@ -258,10 +259,10 @@ impl fmt::Display for Target {
     }
 }
 
-/// The values of `host`, `hostaddr` and `port`, with `None` for an empty entry.
+/// The values of the `host`, `hostaddr` and `port` parameters, with `None` for an empty entry.
 ///
-/// Hosts in a URL's query string are added to those in its authority part, as in release 0.1.0. In libpq they
-/// replace them.
+/// A URL can name hosts both in its authority part and in its query string. This parser uses both sets, as
+/// release 0.1.0 did, whereas libpq lets the query string's hosts replace the others.
 #[derive(Default)]
 struct HostList {
     hosts: Vec<Option<Host>>,
@@ -311,7 +312,8 @@ impl<'a> Value<'a> {
         text.map(str::parse).transpose().map_err(|_| format!("invalid value for {}", self.key))
     }
 
-    /// Parses a number of seconds. Returns `None`, which selects the default, unless it is positive.
+    /// Parses a number of seconds. Returns `None` if the value is empty, zero or negative, and the caller
+    /// then uses the default.
     fn seconds(self) -> Result<Option<Duration>, String> {
         let seconds = self.parsed::<i64>()?.filter(|seconds| *seconds > 0);
         Ok(seconds.map(|seconds| Duration::from_secs(seconds.unsigned_abs().min(u32::MAX.into()))))

@@ -15,8 +15,10 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 /// database enforces it too, so that statements do not pile up there.
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Per-transaction settings. `schema.sql` needs this isolation level. Statements are short and always use an
-/// index, so JIT compilation or a plan made for an empty table would only slow them down.
+/// The settings that start every transaction. `schema.sql` needs the `READ COMMITTED` isolation level.
+///
+/// The other settings tune the planner. Statements are short and should always use an index. JIT compilation
+/// would only slow them down, and so would a query plan that was made while a table was empty.
 const SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL jit = off; \
                         SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off";
 

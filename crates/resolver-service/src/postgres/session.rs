@@ -27,12 +27,13 @@ const ABOUT: &str = "SELECT format, registrations, meshes, current_setting('sync
 
 const LOOK_UP: &str = include_str!("look_up.sql");
 
-/// A queued client request and its reply channel. A change is skipped if the receiver has been dropped.
+/// A queued client request and its reply channel. If the client has dropped the reply receiver, a requested
+/// change is not applied.
 #[derive(Debug)]
 pub(super) struct Request<T> {
     pub(super) client: NodeId,
     pub(super) payload: T,
-    /// Dropped without a reply if the database fails.
+    /// The reply channel. If the database fails, the sender is dropped without a reply.
     pub(super) reply: oneshot::Sender<ResolverReply>,
 }
 
@@ -177,7 +178,8 @@ impl Session {
     }
 }
 
-/// Creates the tables if they do not exist. The inner error is their format version, if it is unsupported.
+/// Creates the tables if they do not exist. If existing tables have an unsupported format, returns
+/// `Ok(Err(version))`.
 async fn set_up(client: &Client, is_read_only: bool) -> Result<Result<DatabaseStatus, i32>, QueryError> {
     let about = match query::run_one(client, ABOUT).await {
         Err(QueryError::Client(error)) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => {

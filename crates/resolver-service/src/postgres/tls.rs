@@ -1,8 +1,10 @@
 //! The TLS policy of a connection string, as a `rustls` configuration.
 //!
-//! It follows libpq, but is stricter in two cases. A CA that is configured outside the connection string
-//! makes every mode but `verify-ca` mean `verify-full`. And `require` never accepts an unauthenticated
-//! server.
+//! The policy follows libpq, but is stricter in two cases:
+//!
+//! - If a CA is configured outside the connection string, every `sslmode` except `verify-ca` is treated as
+//!   `verify-full`.
+//! - `sslmode=require` never accepts an unauthenticated server.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -57,7 +59,8 @@ impl Tls {
         if options.config.get_ssl_negotiation() == SslNegotiation::Direct {
             config.alpn_protocols = vec![b"postgresql".to_vec()];
         }
-        // With an authority, release 0.1.0 works through proxies that terminate TLS. Binding would not.
+        // With a separately configured CA, release 0.1.0 works through proxies that terminate TLS. Channel
+        // binding would break such setups.
         let binding = if authority.is_some() { ChannelBinding::Disable } else { ChannelBinding::Prefer };
         Ok(Self {
             config: Arc::new(config),

@@ -1,12 +1,13 @@
 //! Verification of the database's certificate.
 //!
-//! `webpki` verifies chains and names. The commands in PostgreSQL's manual make certificates that it
-//! rejects and libpq accepts, so there are three additions:
+//! `webpki` verifies chains and names. However, the commands in PostgreSQL's manual create certificates that
+//! libpq accepts and `webpki` rejects. This module therefore adds three exceptions:
 //!
-//! - A self-signed certificate that is itself trusted may be marked as a CA, and have its host in the
-//!   common name. Its key could have issued any certificate, so this grants nothing.
-//! - Under [`Rules::Libpq`], a trusted certificate may have issued one of X.509 version 1.
-//! - Under [`Rules::Libpq`], the common name counts if there is no alternative name of the host's kind.
+//! - A self-signed certificate that is itself trusted may be marked as a CA, and may name its host in the
+//!   common name. This is safe, because its key could have issued any certificate anyway.
+//! - Under [`Rules::Libpq`], an X.509 version 1 certificate is accepted if a trusted certificate issued it.
+//! - Under [`Rules::Libpq`], the common name may match the host if the certificate has no subject alternative
+//!   name of the host's type (DNS name or IP address).
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -31,7 +32,8 @@ pub(super) struct Roots {
 pub(super) enum Rules {
     /// The certificate must be X.509 version 3 and list the host among its subject alternative names.
     WebPki,
-    /// Also the older forms that libpq accepts.
+    /// Like `WebPki`, but also accepts what libpq accepts: X.509 version 1 certificates, and a host that
+    /// appears only in the common name.
     Libpq,
 }
 

@@ -22,7 +22,7 @@ struct Disk {
     cached: Vec<Cached>,
     /// What a reader sees: `synced` with `cached` applied.
     seen: Vec<u8>,
-    /// Operations until the power is cut.
+    /// Number of operations that remain until the simulated power loss.
     fuse: Option<u32>,
 }
 

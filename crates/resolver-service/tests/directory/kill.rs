@@ -29,7 +29,8 @@ const CLIENTS: u8 = 6;
 /// Number of meshes that each client cycles through.
 const MESHES: u8 = 40;
 
-/// Runs the directory in the child process. Does nothing unless the parent test has passed it a store path.
+/// The child process of the kill test, which runs the directory. Does nothing unless the parent test has
+/// passed it a store path.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_child_serves() {
     let Ok(path) = std::env::var(STORE) else { return };

@@ -75,7 +75,7 @@ impl Node {
 /// tests check behavior; speed is measured separately, on an idle machine.
 const HANG_FACTOR: u32 = 5;
 
-/// The five-second call timeout, plus a margin.
+/// Maximum expected duration of a resolver call: its five-second timeout, plus a margin.
 const CALL: Duration = Duration::from_secs(6);
 
 /// Maximum time to fail over from a dead directory address to another.

@@ -1,7 +1,7 @@
 //! Results that arrive after a composite resolve call has returned.
 //!
-//! A fast resolver with stale results, such as a static address whose node is gone, must not mask a slower
-//! one. The slower result is cached for the next call.
+//! A fast resolver may return stale results, such as a static address whose node is gone. It must not hide
+//! the results of a slower resolver, so those are cached for the next call.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use crate::composite::Answer;
 use crate::resolver::{Found, sample};
 
-/// How long a late result is cached. An isolated node resolves at least this often.
+/// How long a result is cached if it arrived after its resolve call had returned. A node without neighbors
+/// resolves again within this time.
 const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// Maximum number of cached nodes. The oldest are evicted.

@@ -30,20 +30,25 @@ const PUBLIC: [&str; 4] = [
     "relay.pkarr.org:6881",
 ];
 
-/// Idle time after which the DHT node stops. It is longer than the gaps between related calls.
+/// Idle time after which the local DHT node stops. It is longer than the interval between related resolver
+/// calls, so these share one DHT node.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Timeout for a request to a DHT node. Many known nodes are dead, and every lookup ends by waiting for some
-/// of them. Missing a few slow replicas out of twenty is acceptable.
+/// Timeout for a request to a remote DHT node.
+///
+/// It is short because many known nodes are dead, and every lookup has to wait for a few dead nodes to time
+/// out. An item has twenty replicas, so missing a few slow ones is acceptable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for a request to a DHT node while this node leaves the mesh. The write that removes its entry must
-/// be sent within 1.5 s, and the preceding lookup waits this long for unresponsive nodes.
+/// Shorter timeout for a request to a remote DHT node, used while this node leaves the mesh.
+///
+/// A leaving node has 1.5 s to send the write that removes its entry. A lookup precedes that write, and waits
+/// for this timeout if any DHT node is unresponsive.
 const SHORT_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum number of items that this node stores for other DHT users. It starts storing them when it becomes
-/// a DHT server, after a quarter of an hour. The limit reduces memory use from tens of MiB to a few hundred
-/// KiB.
+/// Maximum number of items that this node stores for other DHT users. The node begins to store such items
+/// after a quarter of an hour, when it becomes a DHT server. The limit reduces memory use from tens of MiB to
+/// a few hundred KiB.
 const SERVED_MAX: usize = 100;
 
 /// Maximum nodes saved for the next bootstrap: two routing table buckets.

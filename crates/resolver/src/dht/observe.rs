@@ -1,7 +1,8 @@
 //! Learns the public address of a mesh's own socket from nodes of the DHT (BEP 42).
 //!
-//! The DHT client has a socket of its own, whose NAT mapping says nothing about the mesh's. So the ping is
-//! sent from the mesh's endpoint, and the `ip` field of the response is read there.
+//! The DHT client uses a separate socket, which has a different NAT mapping than the mesh's socket. This
+//! module therefore sends a DHT ping from the mesh's endpoint, and reads the `ip` field of the response that
+//! arrives on that endpoint.
 
 use std::net::SocketAddr;
 use std::time::Duration;

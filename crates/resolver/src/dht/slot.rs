@@ -16,8 +16,9 @@ use peerchannel_security::ResolverSecret;
 use peerchannel_wire::{DhtEntry, DhtSlot, MeshKey, NodeId};
 use zeroize::Zeroizing;
 
-/// Number of slots per mesh and day. They lie in different parts of the DHT, so controlling one gives no
-/// control over the others. Each adds about fifty packets to a search.
+/// Number of slots (mutable DHT items that list nodes) per mesh and day. The slots lie in different parts of
+/// the DHT, so an attacker that controls one slot does not control the others. Each slot adds about fifty
+/// packets to a search.
 const SLOTS: u8 = 3;
 
 /// Size of every item in bytes. The DHT allows 1000, including its length prefix (BEP 44).
@@ -86,8 +87,8 @@ pub(super) fn root(mesh: MeshKey, secret: Option<&ResolverSecret>) -> Zeroizing<
     Zeroizing::new(hasher.finalize().into())
 }
 
-/// Returns the slot that a node writes to at `now_s` (seconds since 1970 UTC). `lost` is the number of slots
-/// to skip because an attacker has blocked them.
+/// Returns the slot (mutable DHT item) that a node writes to at `now_s`, in seconds since 1970 UTC. `lost` is
+/// the number of slots to skip because an attacker has blocked them.
 pub(super) fn slot_of(root: &[u8; 32], node: &NodeId, now_s: u64, lost: u8) -> Slot {
     let index = node.as_bytes()[0].wrapping_add(lost) % SLOTS;
     Slot::new(root, now_s / SECONDS_OF_DAY, index)
@@ -107,9 +108,10 @@ pub(super) fn slots_at(root: &[u8; 32], now_s: u64) -> Vec<Slot> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     Current,
-    /// Listed with different addresses, or due for a rewrite.
+    /// The entry exists, but has outdated addresses or is old enough to need rewriting.
     Outdated,
-    /// Never written, lost to a concurrent write, or displaced.
+    /// The entry is absent: it was never written, a concurrent write dropped it, or newer entries displaced
+    /// it.
     Missing,
 }
 
@@ -120,8 +122,8 @@ const REWRITE_MIN: u32 = 30;
 /// Age in minutes at which an entry's node is presumed gone. Equal to the DHT's item lifetime.
 pub(super) const FRESH_MIN: u32 = 120;
 
-/// Age in minutes at which a node that writes a slot drops other nodes' entries. It is long, so that a node
-/// with a wrong clock does not remove all others.
+/// Age in minutes at which an entry is removed from a slot. Any node that writes the slot removes such
+/// entries. The age is high, so that a writer with a wrong clock does not remove all other nodes.
 const DROPPED_MIN: u32 = 24 * 60;
 
 pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
@@ -132,8 +134,10 @@ pub(super) fn presence(entries: &[DhtEntry], me: &DhtEntry) -> Presence {
     }
 }
 
-/// Returns the slot content with `me` first, followed by `others`. If they do not all fit, `Slot::seal` later
-/// drops the oldest entries, since only the writer is known to be alive.
+/// Returns the slot content with `me` first, followed by `others`.
+///
+/// If the entries do not all fit, `Slot::seal` later drops the oldest. The writer's own entry always stays,
+/// because the writer is the only node that is known to be alive.
 pub(super) fn with_entry(mut others: Vec<DhtEntry>, me: DhtEntry) -> DhtSlot {
     others.retain(|entry| entry.node.node() != me.node.node() && age(entry, me.written_min) < DROPPED_MIN);
     DhtSlot { entries: std::iter::once(me).chain(others).collect() }

@@ -26,12 +26,15 @@ use crate::resolver::{Found, ResolverError};
 /// a node asks for, since some may be down.
 const HOSTS_MAX: usize = 32;
 
-/// Upper bound on an answer's TTL, so that a misconfigured zone cannot hide a moved host for longer.
+/// Upper bound on an answer's TTL. Even if a zone sets an excessive TTL, the resolver finds a host's new
+/// address within this time.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 
-/// How long to wait for a combined A and AAAA lookup before querying A records alone. After the same delay
-/// again, the A records are used without AAAA records. Some DNS forwarders drop AAAA queries (RFC 4074
-/// section 4.1).
+/// Delay of each of the two fallback steps for an unanswered AAAA query. Some DNS forwarders drop AAAA
+/// queries (RFC 4074 section 4.1).
+///
+/// If a combined A and AAAA lookup takes longer than this delay, the resolver also queries the A records
+/// alone. It then waits for this delay once more before it uses only the A records.
 const AAAA_WAIT: Duration = Duration::from_millis(750);
 
 /// The partial result so far, which a caller gets if it stops waiting.
@@ -53,8 +56,8 @@ pub(super) struct Answer {
     pub(super) listed: Vec<Listed>,
     /// When the shortest TTL among the records expires.
     pub(super) until: Instant,
-    /// When a node was added to this answer after the caller had stopped waiting. `None` once a caller has
-    /// used the answer.
+    /// When a node was last added to this answer, if that happened after the caller had stopped waiting.
+    /// Reset to `None` once another caller has used the answer.
     pub(super) late: Option<Instant>,
 }
 
@@ -174,8 +177,8 @@ impl Query {
         Ok(())
     }
 
-    /// Adds nodes to the answer and reports it, replacing any earlier negative result. If the caller has
-    /// gone, caches the answer for the next one.
+    /// Adds nodes to the answer and sends the answer to the caller, replacing any earlier negative result. If
+    /// the caller has stopped waiting, caches the answer for the next caller.
     fn add(&self, until: Instant, listed: impl IntoIterator<Item = Listed>) {
         let mut answer = self.answer();
         let before = answer.listed.len();

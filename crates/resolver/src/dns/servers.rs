@@ -21,11 +21,12 @@ use crate::ended::without_result;
 /// used.
 const HEAD_START: Duration = Duration::from_secs(2);
 
-/// Minimum timeout for one exchange, within which hickory sends the query three times. This is glibc's
-/// default.
+/// Minimum timeout for one DNS query to one server, equal to glibc's default. Within this time, hickory
+/// transmits the query three times.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout for one server to resolve a name, including the search list: two exchanges plus a margin.
+/// Timeout for one server to resolve a name, including the variants from the search list. It allows for two
+/// queries plus a margin.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The name servers in the order of their configuration.
@@ -33,8 +34,8 @@ pub(super) struct Servers(Vec<Server>);
 
 struct Server {
     resolver: TokioResolver,
-    /// Whether this server has ever taken longer than `HEAD_START`. If so, the next server is queried without
-    /// that delay.
+    /// Whether this server has ever taken longer than `HEAD_START` to answer. If so, the resolver queries the
+    /// next server at the same time as this one.
     is_slow: AtomicBool,
 }
 

@@ -13,16 +13,18 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::task::spawn_blocking;
 
-/// Minimum duration of a lookup for its answer to be cached after the caller has stopped waiting. Faster
-/// lookups are cheap to repeat, and the host's addresses may change.
+/// Threshold above which a host name lookup counts as slow.
+///
+/// If a slow lookup completes after its caller has stopped waiting, its answer is cached. Faster answers are
+/// never cached: those lookups are cheap to repeat, and the host's addresses may change.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// How long an answer that arrived after its caller stopped waiting is cached. Equal to the longest interval
-/// between a node's resolve attempts.
+/// Cache lifetime of a late answer, which is one that arrived after its caller had stopped waiting. It equals
+/// the longest interval between a node's resolve attempts.
 pub(crate) const LATE_ANSWER_TTL: Duration = Duration::from_secs(60);
 
-/// Maps a host name and port to the arrival time and addresses of a late answer. Only configured names are
-/// looked up, which bounds the map.
+/// A cache of answers that arrived after their callers had stopped waiting. Maps a host name and port to the
+/// answer's arrival time and addresses. The map is bounded, because only configured names are looked up.
 type Late = BTreeMap<(String, u16), (Instant, Vec<SocketAddr>)>;
 
 /// The cache of late answers. Global, like the system resolver.

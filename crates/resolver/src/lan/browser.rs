@@ -190,8 +190,10 @@ async fn follow(service: ServiceDaemon, mut events: mdns_sd::Receiver<ServiceEve
     }
 }
 
-/// Repeats this process's announcements when the host gains an IP address. The daemon does this only for
-/// services that announce all local addresses, and this process announces an explicit list.
+/// Repeats this process's announcements when the host gains an IP address.
+///
+/// The mDNS daemon repeats an announcement by itself only if the service uses all local addresses. This
+/// process announces an explicit list of addresses instead.
 async fn reannounce(service: ServiceDaemon, shared: Arc<Shared>) {
     loop {
         match service.monitor() {

@@ -7,8 +7,10 @@ use lru::LruCache;
 use crate::lan::record::Tag;
 use crate::resolver::Found;
 
-/// Maximum number of cached mDNS instances: four times the nodes of a large LAN party. Any host can announce
-/// unlimited names, so a full cache evicts the oldest instance instead of rejecting new ones.
+/// Maximum number of cached mDNS instances. This is four times the number of nodes at a large LAN party.
+///
+/// Any host can announce unlimited names, which could fill the cache. A full cache therefore evicts the
+/// oldest instance instead of rejecting new ones.
 pub(super) const INSTANCES_MAX: usize = 1024;
 
 /// Instances by name, evicted in order of arrival.

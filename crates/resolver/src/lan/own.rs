@@ -23,8 +23,11 @@ impl OwnAddresses {
         self.0.truncate(REMEMBERED_MAX);
     }
 
-    /// Takes an announcement under one of this process's own names, and returns the addresses in it that
-    /// another process announced. The result has no node id, because a node would not dial its own id.
+    /// Returns the addresses in `found` that this process has not announced, or `None` if there are none.
+    ///
+    /// `found` is an announcement under one of this process's own instance names, so such addresses belong to
+    /// another process with the same identity. The result has no node id, because a node would not dial its
+    /// own id.
     pub(super) fn foreign(&self, found: &Found) -> Option<Found> {
         let mut addresses = found.addresses.clone();
         addresses.retain(|address| !self.0.contains(&(address.ip(), address.port())));

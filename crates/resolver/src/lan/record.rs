@@ -19,8 +19,8 @@ const VERSION: &str = "1";
 /// Longest `a=` value: one TXT string has 255 bytes (RFC 6763 section 6.1), key included.
 const ADDRESSES_TEXT_MAX: usize = 250;
 
-/// A blinded mesh identifier for mDNS. It is derived from the mesh key, so that an observer can correlate it
-/// with neither a mesh name nor a directory's records.
+/// A blinded mesh identifier for mDNS, derived from the mesh key. An observer cannot link it to a mesh name
+/// or to a directory's records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tag([u8; 16]);
 

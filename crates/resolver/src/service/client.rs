@@ -19,16 +19,20 @@ use crate::service::{REQUEST_TIMEOUT, Setup, routable_addresses};
 /// round trip.
 const IDLE: Duration = Duration::from_secs(15);
 
-/// Reply timeout on a reused connection, which may be dead. It is short enough to leave time for
-/// reconnecting, and longer than the directory's fsync on a busy disk.
+/// Timeout for a reply on a reused connection to a directory that has only one address.
+///
+/// A reused connection may be dead, so the timeout leaves time to reconnect within the same call. It is still
+/// longer than the directory's fsync on a busy disk.
 const REUSED_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Reply timeout on a reused connection if the directory has other addresses. Including the new handshake,
-/// failover completes within 2 s.
+/// Timeout for a reply on a reused connection to a directory that has several addresses. It is short, so that
+/// failover to another address completes within 2 s, including the new handshake.
 const REUSED_REPLY_FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for the first reply on a new connection if the directory has other addresses. The handshake has
-/// shown that the server is alive, but it may be waiting for a database.
+/// Timeout for the first reply on a new connection to a directory that has several addresses.
+///
+/// It is longer than the timeouts for a reused connection. The handshake has just shown that the server is
+/// alive, so the server may merely be waiting for its database.
 const FIRST_REPLY_FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Request number of the settings request that starts each connection.
@@ -281,8 +285,8 @@ impl Client {
     }
 }
 
-/// Returns whether a reply is final, meaning that retrying at another address of the directory would not
-/// change it.
+/// Returns whether a reply is final. A reply is final if another address of the directory would give the same
+/// one.
 const fn is_settled(reply: &ResolverReply) -> bool {
     !matches!(reply, ResolverReply::Refused(ResolverRefusal { kind: ResolverRefusalKind::Unavailable, .. }))
 }

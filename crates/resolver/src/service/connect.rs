@@ -16,23 +16,28 @@ use crate::resolver::ResolverError;
 use crate::service::Setup;
 use crate::uri::{DirectoryProof, ServiceAddress};
 
-/// Delay between dials to successive addresses. It lets two attempts fit well within the 2 s failover target.
-/// A directory on the same continent answers in half of this time.
+/// Delay between dials to successive addresses of a directory. With this delay, two attempts fit well within
+/// the 2 s target for failover. A directory on the same continent answers in half of the delay.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Delay before dialing an address that earlier accepted a connection and then failed. Without it, a nearby
-/// hung server would always connect before a distant working one, and every call would fail.
+/// Delay before dialing an address that has failed before.
 ///
-/// The delay allows for a handshake around the world with one lost packet, which costs a second (RFC 9002
-/// section 6.2.2). It still leaves enough of a call's 5 s if only the failed address works.
+/// It applies to addresses that accepted a connection and then failed. Without the delay, a nearby hung
+/// server would always connect before a distant working one, and every call would fail.
+///
+/// The delay is enough for a working address to complete a handshake around the world with one lost packet,
+/// which costs a second (RFC 9002 section 6.2.2). If only the failed address works, enough of the call's 5 s
+/// remains to dial it.
 const HEAD_START_OVER_BAD: Duration = Duration::from_secs(3);
 
-/// How long to wait for the remaining host name lookups once one address is known. A later answer serves the
-/// next attempt.
+/// How long to wait for the remaining host name lookups once one address is known. An answer that arrives
+/// later is used by the next connection attempt.
 const LOOKUP_LINGER: Duration = Duration::from_secs(2);
 
-/// Maximum number of dials per connection attempt while the directory reports being busy. The directory gives
-/// one subnet at most half of its handshake slots, so nodes that start together must take turns.
+/// Maximum number of times to dial one address while the directory refuses the connection as busy.
+///
+/// A directory gives one subnet at most half of its handshake slots. If many nodes of a subnet start
+/// together, some of them therefore have to retry.
 const BUSY_DIALS_MAX: u32 = 8;
 
 /// Range of the random delay between dials to a busy directory, in ms. The jitter spreads out clients.
@@ -68,8 +73,8 @@ pub(super) struct Connector {
     setup: Arc<Setup>,
     endpoint: Option<Endpoint>,
     last_good: Option<SocketAddr>,
-    /// Addresses that connected and then failed, oldest first. They are dialed last, in this order. At most
-    /// [`CANDIDATES_MAX`].
+    /// Addresses that accepted a connection and then failed, oldest failure first. The connector dials them
+    /// in this order, after all other addresses. Holds at most [`CANDIDATES_MAX`] entries.
     bad: Vec<SocketAddr>,
     /// Number of candidate addresses in the last attempt.
     places: usize,

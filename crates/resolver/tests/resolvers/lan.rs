@@ -89,7 +89,7 @@ async fn loopback_nodes_are_found_until_unregistered() {
     resolve_until(&bob, <[Found]>::is_empty).await.unwrap();
 }
 
-/// Two hosts with a cable between them: network namespaces with a veth pair.
+/// Tests with two simulated hosts: network namespaces that are connected by a veth pair.
 mod two_hosts {
     use std::io::{BufRead as _, BufReader};
     use std::process::{Child, Command, Output};

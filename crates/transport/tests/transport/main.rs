@@ -1,4 +1,4 @@
-//! Real endpoints over the loopback interface. One binary: it links once.
+//! Integration tests with real endpoints on the loopback interface. They form one binary to save link time.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::panic, reason = "tests")]
 

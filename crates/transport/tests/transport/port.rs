@@ -6,7 +6,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
-/// Below the default ephemeral ranges of Linux, macOS and Windows.
+/// The ports that tests reserve. They lie below the default ephemeral ranges of Linux, macOS and Windows.
 const PORTS: Range<u16> = 20_000..32_000;
 
 /// An unbound UDP port that no other test uses while this value lives.

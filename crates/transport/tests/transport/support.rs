@@ -1,4 +1,5 @@
-//! Pairs of endpoints, connections and links; a raw QUIC peer; a path that can be cut.
+//! Test helpers: pairs of endpoints, connections and links, a raw QUIC peer, and a proxy that can drop all
+//! traffic.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,8 +19,8 @@ use tokio::task::JoinHandle;
 /// Test timeout: five times the longest specified duration, the 9.5 s for detecting a dead peer.
 pub(crate) const HANG: Duration = Duration::from_secs(50);
 
-/// Records a measured duration and its specified limit. `cargo xtask test --timings` checks the limit, since
-/// other tests share the machine during this run.
+/// Records a measured duration and its specified limit. Only `cargo xtask test --timings` enforces the limit,
+/// because concurrent tests distort the timing of a normal run.
 pub(crate) fn timing(name: &str, stated: Duration, measured: Duration) {
     let Some(file) = std::env::var_os("PEERCHANNEL_TIMINGS") else { return };
     let mut file = std::fs::OpenOptions::new().append(true).create(true).open(file).unwrap();
@@ -45,7 +46,7 @@ pub(crate) struct Pair {
     pub(crate) b: Endpoint,
     pub(crate) a_identity: Identity,
     pub(crate) b_identity: Identity,
-    /// Opened by `a`.
+    /// The connection's handle at endpoint `a`, which dialed it.
     pub(crate) at_a: Connection,
     pub(crate) at_b: Connection,
 }

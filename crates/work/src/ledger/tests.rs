@@ -34,7 +34,7 @@ fn worker() -> Ledger {
     ledger
 }
 
-/// Returns the number of a task for which node `first` (1 or 2) ranks first.
+/// Returns the number of a test task for which the worker `first` (1 or 2) has the best rank.
 fn task_of(first: u8) -> u8 {
     let own = |number: &u8| weight(id(*number), node(first)) < weight(id(*number), node(3 - first));
     (0..).find(own).unwrap()

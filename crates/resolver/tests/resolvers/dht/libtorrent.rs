@@ -190,8 +190,10 @@ async fn unregister_removes_entry_written_under_an_earlier_secret() {
     }
 }
 
-/// Makes the first `stale` replicas miss the registration of node 4, and then registers or refreshes node
-/// `writer`. Asserts that those replicas alone then return `expected`.
+/// Checks that stale replicas catch up after a write.
+///
+/// The first `stale` replicas miss the registration of node 4. Node `writer` then registers or refreshes. A
+/// search that reaches only the formerly stale replicas must return `expected`.
 async fn check_catching_up(stale: usize, writer: u8, expected: &[Found]) {
     let Some(mut swarm) = Swarm::start() else { return };
     register(&swarm.client(), [1]).await;
