@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_folder_sync_undoes_rename_unless_sync_is_unsupported() {
+    fn rename_is_undone_if_a_supported_folder_sync_fails() {
         let [eio, einval, enospc, eopnotsupp] = [5, 22, 28, 95];
         for (code, is_stored) in [(eio, false), (enospc, false), (einval, true), (eopnotsupp, true)] {
             let folder = tempfile::tempdir().unwrap();

@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn second_receiver_waits_for_lock_then_finds_copy() {
+    fn second_receiver_reuses_the_file_after_waiting_for_the_lock() {
         let (outbox, inbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let path = file(outbox.path(), 10);
         for whole in [&path, outbox.path()].map(|path: &Path| Object::open(path).unwrap().0) {

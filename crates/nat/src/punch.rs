@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn exchange_takes_two_small_and_two_padded_probes() {
+    fn hole_punching_takes_two_small_and_two_padded_probes() {
         let (usable, lengths) = exchange([true; 2], 1500);
         assert_eq!(usable, [true; 2]);
         assert!(matches!(lengths[..], [..100, ..100, QUIC_DATAGRAM, QUIC_DATAGRAM]), "{lengths:?}");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn response_from_other_address_does_not_validate() {
+    fn probe_response_from_an_unprobed_address_is_not_accepted() {
         let [a, b] = pair();
         let first = PathProbe::decode(&a.probe(at(1)).unwrap()).unwrap();
         let reply = PathProbe::decode(&b.handle(at(0), &first, || true).reply.unwrap()).unwrap();

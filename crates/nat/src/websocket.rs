@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn ping_flood_without_reading_closes_socket() {
+    async fn socket_is_closed_if_the_peer_floods_pings_without_reading() {
         let mut config = EndpointConfig::default();
         config.listen = ([127, 0, 0, 1], 0).into();
         let endpoint = Endpoint::bind(&Identity::generate(), config).unwrap();

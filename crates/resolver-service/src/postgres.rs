@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn database_counts_as_exposed_only_if_remote_and_unauthenticated() {
+    fn only_a_remote_unauthenticated_database_is_open_to_interception() {
         let check = |url: &str, exposed: bool| {
             assert_eq!(PostgresStore::new(url).unwrap().is_exposed(), exposed, "{url}");
         };

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn node_stays_registered_through_a_timeout_until_shutdown() {
+    async fn node_stays_registered_despite_a_timed_out_refresh() {
         let recorder = Arc::new(Recorder::default());
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let registration = Registration {

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn timed_out_refresh_is_retried_as_refresh() {
+    fn refresh_is_retried_after_a_timeout_without_reregistering() {
         let (mut registrar, _) = registered();
         let now = registrar.poll_timeout().unwrap();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_registration_is_redone_once_before_backing_off() {
+    fn lost_registration_is_retried_immediately_only_once() {
         let (mut registrar, _) = registered();
         let now = registrar.poll_timeout().unwrap();
         assert_eq!(registrar.poll(now), Some(RegistrarStep::Refresh));

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn call_polled_after_deadline_times_out() {
+    async fn call_times_out_if_it_is_polled_after_its_deadline() {
         let silent = [0; 2].map(|_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
         let addresses = silent
             .each_ref()

@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn gate_peeks_os_socket_for_pending_datagrams() {
+    fn connections_stay_paused_while_the_os_socket_holds_datagrams() {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         socket.set_nonblocking(true).unwrap();
         let mut tasks = Tasks::new(Some(socket.try_clone().unwrap()));

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn abandoning_direct_address_removes_alias() {
+    fn tunnel_releases_the_address_of_an_abandoned_direct_path() {
         let (routes, _) = Routes::new();
         let tunnel = routes.open_tunnel(at(1));
         assert!(tunnel.accept_direct(at(1)));
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnel_evicts_oldest_aliases() {
+    fn tunnel_evicts_its_oldest_direct_addresses() {
         let (routes, _) = Routes::new();
         let tunnel = routes.open_tunnel(at(1));
         assert!((1..=100).all(|port| tunnel.accept_direct(at(port))));

@@ -71,7 +71,7 @@ impl Member {
 const NOWHERE: &str = "static:127.0.0.1:9";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_reaches_late_joiners_after_sender_leaves() {
+async fn late_joiner_receives_a_file_after_its_sender_has_left() {
     let mut ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let mut bob = Member::receiving("bob", &ann.at()).await;
     let mut cy = Member::receiving("cy", &ann.at()).await;
@@ -118,7 +118,7 @@ async fn direct_offer_reaches_only_its_recipient() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_and_missing_files_report_the_cause() {
+async fn error_for_an_oversized_or_missing_file_states_the_cause() {
     let ann = Member::join("ann", NOWHERE, |_| ContentOptions::default()).await;
     let small = |folder: &Path| {
         let mut options = ContentOptions::receive_into(folder);
@@ -175,7 +175,7 @@ async fn confirmed(sender: &mut Member) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn confirmed_file_exists_regardless_of_earlier_offers() {
+async fn file_is_on_disk_whenever_a_repeated_offer_is_confirmed() {
     for (private, size) in [(true, 300_000), (true, 0), (false, 300_000), (false, 0)] {
         let (mut ann, bob) = pair().await;
         let inbox = bob.folder.path();

@@ -15,7 +15,7 @@ fn relayed() -> Path {
 }
 
 #[tokio::test(start_paused = true)]
-async fn punched_connection_survives_relay_outage() {
+async fn hole_punched_connection_survives_a_relay_outage() {
     let world = World::new(RelayLimits::default());
     world.block_direct_paths(false);
     let (ann, bob) = (world.client(1).await, world.client(2).await);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::world::{MESH, UNSERVED, World, transfer};
 
 #[tokio::test(start_paused = true)]
-async fn peer_is_reachable_only_in_same_mesh_and_if_it_accepts_offers() {
+async fn relay_reaches_only_peers_of_the_same_mesh_that_accept_offers() {
     let world = World::new(RelayLimits::default());
     let ann = world.client(1).await;
     let stranger = world.guest(2, MeshKey::from_bytes([2; 32])).await.unwrap();

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn common_name_counts_only_under_libpq_rules_without_alt_names() {
+    fn only_libpq_rules_fall_back_to_the_certificate_common_name() {
         let check = |root: &CertificateParams, rules, leaf: CertificateParams, host: &str| {
             let (root_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
             let leaf = leaf.signed_by(&key, &Issuer::from_params(root, &root_key)).unwrap();
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn self_signed_root_needs_valid_name_dates_and_usage() {
+    fn self_signed_certificate_is_checked_for_host_expiry_and_key_usage() {
         let check = |change: fn(&mut CertificateParams), host: &str| {
             let mut params = authority("db.example");
             change(&mut params);

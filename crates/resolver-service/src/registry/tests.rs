@@ -95,7 +95,7 @@ fn registration_resolves_until_expiry() {
 }
 
 #[test]
-fn refresh_extends_lease_without_commit() {
+fn refresh_extends_the_lease_without_writing_to_the_store() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let refresh = ResolverRequest::Refresh { mesh: mesh(1), registration };
@@ -125,7 +125,7 @@ fn client_cannot_modify_another_registration() {
 }
 
 #[test]
-fn update_replaces_addresses_and_preserves_id() {
+fn update_replaces_addresses_under_the_same_registration_id() {
     let mut directory = Directory::new(RegistryConfig::default());
     let registration = directory.register(mesh(1), node(1)).unwrap();
     let update = ResolverRequest::Update { mesh: mesh(1), registration, addresses: address(9) };

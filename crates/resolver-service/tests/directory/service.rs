@@ -377,7 +377,7 @@ async fn relay(place: UdpSocket, directory: SocketAddr) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hung_directory_times_out_once_then_fails_over() {
+async fn client_avoids_a_hung_directory_after_one_timeout() {
     let mut config = EndpointConfig::default();
     config.listen = (Ipv4Addr::LOCALHOST, 0).into();
     config.alpn = RESOLVER_ALPN.to_vec();
@@ -434,7 +434,7 @@ fn lying(lie: Lie) -> (Endpoint, tokio::task::JoinHandle<()>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn invalid_reply_is_detected_and_fails_over() {
+async fn client_fails_over_after_an_invalid_reply() {
     let lies: [(&str, Lie); 4] = [
         ("another kind", |number, _| Some(ResolverReply::Unregistered.encode(number))),
         ("another number", |number, _| Some(ResolverReply::Resolved(vec![]).encode(number + 7))),
@@ -464,7 +464,7 @@ async fn invalid_reply_is_detected_and_fails_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_directory_fails_over_within_two_seconds() {
+async fn client_fails_over_from_a_dead_directory_within_two_seconds() {
     let first = serve(config(), MemoryStore).await;
     let place = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let port = ReservedPort::new();

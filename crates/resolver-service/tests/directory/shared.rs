@@ -166,8 +166,8 @@ async fn acknowledged_change_is_visible_to_all_instances() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn database_matches_in_memory_registry() {
-    let postgres = postgres_or_skip!("database_matches_in_memory_registry");
+async fn database_gives_the_same_replies_as_the_in_memory_registry() {
+    let postgres = postgres_or_skip!("database_gives_the_same_replies_as_the_in_memory_registry");
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(20_261_217);
     println!("replay with SEED={seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
@@ -273,8 +273,8 @@ async fn expired_lease_is_not_served_and_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn database_crash_yields_unavailable_then_recovers() {
-    let mut postgres = postgres_or_skip!("database_crash_yields_unavailable_then_recovers");
+async fn directory_is_unavailable_until_a_crashed_database_restarts() {
+    let mut postgres = postgres_or_skip!("directory_is_unavailable_until_a_crashed_database_restarts");
     let (one, two) = (serve(&postgres, config()).await, serve(&postgres, config()).await);
     let ((ann, registration), (bob, _)) = (client(1, &[&one, &two]), client(2, &[&two, &one]));
     let _ = ann.register(&registration).await.unwrap();
@@ -305,8 +305,8 @@ async fn database_crash_yields_unavailable_then_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn instance_without_database_is_skipped() {
-    let postgres = postgres_or_skip!("instance_without_database_is_skipped");
+async fn client_skips_a_server_that_has_lost_its_database() {
+    let postgres = postgres_or_skip!("client_skips_a_server_that_has_lost_its_database");
     let mut other = Postgres::start().unwrap();
     let (cut_off, well) = (serve(&other, config()).await, serve(&postgres, config()).await);
     other.crash();

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn full_slot_drops_its_oldest_entries_even_within_a_minute() {
+    fn full_dht_item_drops_the_earliest_written_entries_first() {
         let slot = Slot::new(&open_root(), 1, 0);
         let mut content = DhtSlot::default();
         for node in 1..=30 {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_older_than_the_most_common_are_ignored() {
+    fn item_versions_older_than_the_most_common_version_are_ignored() {
         let check = |held: &[u8], expected: &[u8]| {
             let content = |sequence: &u8| DhtSlot { entries: vec![entry(*sequence, 0)] };
             let versions = held.iter().map(|sequence| (i64::from(*sequence), content(sequence))).collect();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_merged_by_node() {
+    fn merging_item_versions_keeps_the_newest_entry_of_each_node() {
         let one = DhtSlot { entries: vec![entry(1, 50), entry(2, 3)] };
         let two = DhtSlot { entries: vec![entry(1, 7), entry(3, 1)] };
         assert_eq!(merged([one, two], NOW_MIN), [entry(3, 1), entry(2, 3), entry(1, 7)]);

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_entry_follows_reannouncement_and_removal() {
+    fn cache_reflects_updated_and_removed_announcements() {
         let mut cache = Cache::default();
         cache.insert("a", tag(1), at(1));
         cache.insert("a", tag(1), at(2));

@@ -124,7 +124,7 @@ async fn frames_received_before_close_are_delivered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unread_link_detects_connection_loss() {
+async fn link_detects_connection_loss_even_if_it_is_not_being_read() {
     let pair = pair().await;
     let ((_a, _at_a), (b, _at_b)) = link(&pair.at_a, &pair.at_b).await;
     pair.at_a.close(CloseReason::Busy);

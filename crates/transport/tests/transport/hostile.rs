@@ -113,7 +113,7 @@ async fn duplicate_lane_stream_is_a_violation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stop_sending_is_detected_by_idle_writer() {
+async fn idle_writer_detects_that_the_peer_stopped_reading() {
     let mut raw = raw().await;
     raw.control_in.stop(VarInt::from_u64(CloseReason::TooSlow.code()).unwrap()).unwrap();
     let lost = within("over", raw.link.over()).await;

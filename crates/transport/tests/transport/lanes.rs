@@ -88,7 +88,7 @@ async fn recv_is_cancel_safe() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_queue_returns_frame_and_notifies_once() {
+async fn sender_is_notified_once_after_a_full_queue_drains() {
     let pair = pair().await;
     let ((link, mut own), (_other, mut reader)) = link(&pair.at_a, &pair.at_b).await;
     let (mut pushed, mut high) = (0, false);
@@ -324,7 +324,7 @@ async fn frames_between_welcome_and_disconnect_arrive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn close_after_welcome_unblocks_reader() {
+async fn closing_a_link_wakes_a_reader_that_waits_for_establish() {
     let mut config = config();
     config.finish_timeout = Duration::from_secs(3600);
     let pair = pair_with(config).await;

@@ -100,7 +100,7 @@ fn losing_worker_aborts_on_conflicting_claim() {
 }
 
 #[test]
-fn first_outcome_wins_and_aborts_local_run() {
+fn outcome_from_another_worker_aborts_the_local_run() {
     let outcome = |number: u8| {
         News::Outcome(OutcomeFrame { id: id(number).to_bytes(), result: "7".into(), failure: String::new() })
     };

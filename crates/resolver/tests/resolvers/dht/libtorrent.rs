@@ -141,7 +141,7 @@ async fn dead_entries_do_not_lock_new_nodes_out() {
 }
 
 #[tokio::test]
-async fn displaced_node_returns_with_its_next_refresh() {
+async fn refresh_restores_an_entry_that_other_nodes_displaced() {
     let Some(swarm) = Swarm::start() else { return };
     let (live, reader) = (swarm.client(), swarm.client());
     let first = live.register(&registration(200)).await.unwrap();
@@ -153,7 +153,7 @@ async fn displaced_node_returns_with_its_next_refresh() {
 }
 
 #[tokio::test]
-async fn node_withdraws_while_a_quarter_of_the_dht_is_silent() {
+async fn node_can_unregister_while_a_quarter_of_the_dht_is_unresponsive() {
     let Some(mut swarm) = Swarm::start() else { return };
     register(&swarm.client(), [4]).await;
     let (announcement, announced) = watch::channel(Announcement::default());
@@ -211,7 +211,7 @@ async fn stale_replica_accepts_next_write() {
 }
 
 #[tokio::test]
-async fn stale_majority_does_not_block_writes() {
+async fn write_succeeds_even_if_most_replicas_are_stale() {
     check_catching_up(12, 7, &[1, 4, 7].map(found)).await;
 }
 

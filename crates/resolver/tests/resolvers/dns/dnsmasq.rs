@@ -140,7 +140,7 @@ async fn check(resolver: CompositeResolver, lookups: usize) {
 }
 
 #[test]
-fn faster_nxdomain_does_not_hide_a_private_name() {
+fn private_name_resolves_even_if_another_server_denies_it_first() {
     isolate(async {
         let _servers = [Server::start(0, PRIVATE, |_| Some(200)), Server::start(1, &[], |_| Some(0))];
         check(dns("mesh.test"), 1).await;
@@ -197,7 +197,7 @@ fn silent_first_server_is_skipped() {
 }
 
 #[test]
-fn static_name_resolves_after_first_server_times_out() {
+fn static_resolver_finds_a_host_despite_a_silent_first_name_server() {
     isolate(async {
         let _servers = [Server::start(0, &[], |_| None), Server::start(1, PRIVATE, |_| Some(200))];
         check(fixed("one.mesh.test:4000"), 2).await;
