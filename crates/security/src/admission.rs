@@ -166,9 +166,11 @@ impl Admission {
         Some(Self { password: Some(Passwords::new(former)), ..self.clone() })
     }
 
-    /// Returns the admissions to try, in order, if a responder cannot prove the current password. The first
-    /// uses the password's [other spelling](StretchedPassword::other_spelling) (with or without Unicode
-    /// normalization). The others use each spelling of the previous password.
+    /// Returns the admissions to try, in order, if a responder cannot prove the current password.
+    ///
+    /// A password can have two spellings: as typed, and Unicode-normalized. The first admission uses the
+    /// current password's [other spelling](StretchedPassword::other_spelling), if it has one. The rest use
+    /// each spelling of the previous password.
     #[must_use]
     pub fn fallbacks(&self) -> Vec<Self> {
         let Some(accepted) = self.password.as_ref().map(Passwords::accepted) else { return Vec::new() };
@@ -180,9 +182,9 @@ impl Admission {
             .collect()
     }
 
-    /// Adopts the spelling (raw or Unicode-normalized) that `fallback` uses for the current password.
-    /// `fallback` is one of the [`fallbacks`](Self::fallbacks). This node then tries that spelling first, and
-    /// derives tickets from it.
+    /// Switches the current password to the spelling (raw or Unicode-normalized) that `fallback` uses. This
+    /// node then tries that spelling first, and derives tickets from it. `fallback` must be one of the
+    /// [`fallbacks`](Self::fallbacks).
     pub fn prefer(&self, fallback: &Self) {
         let proven = fallback.password.as_ref().and_then(|passwords| passwords.accepted().newest);
         if let Some((passwords, proven)) = self.password.as_ref().zip(proven) {
@@ -360,7 +362,7 @@ impl Outbox {
         self.end(reason, retry_after, RefusedBy::Us);
     }
 
-    /// Fails the admission without notifying the peer. For use when the peer itself refused, or never saw the
+    /// Fails the admission without sending a refusal. Use this when the peer itself refused, or never saw the
     /// attempt.
     fn end(&mut self, reason: AdmissionRefusal, retry_after: Option<Duration>, by: RefusedBy) {
         self.queue.push_back(Output::Refused(Refused { reason, retry_after, by }));

@@ -121,8 +121,8 @@ impl CertificateFault {
         }
     }
 
-    /// Returns whether every member detects this fault, regardless of its clock, CAs and CRLs. If so, the
-    /// peer that forwarded the certificate should have detected the fault too.
+    /// Returns whether this fault is independent of the verifier's clock, CAs and CRLs. Every member detects
+    /// such a fault, so a peer that forwarded the certificate should have rejected it.
     #[must_use]
     pub const fn is_plain(&self) -> bool {
         matches!(self, Self::Nameless | Self::BadDelegation | Self::Missing | Self::OtherName)
@@ -148,8 +148,8 @@ impl From<webpki::Error> for CertificateFault {
     }
 }
 
-/// The first of two `openssl` commands that error messages suggest for reissuing a certificate with the same
-/// key. The missing extension follows it, and then `SIGN`.
+/// The `openssl` command that creates a signing request for an existing key. Error messages suggest it for
+/// reissuing a certificate. They append the missing extension, and then the `SIGN` command.
 const REQUEST: &str = "openssl req -new -key KEY -subj /CN=NAME -addext";
 const SIGN: &str =
     "openssl x509 -req -copy_extensions copy -CA CA_CERT -CAkey CA_KEY -days 365 -out NEW_CERT";

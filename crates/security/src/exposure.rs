@@ -2,8 +2,8 @@
 
 use std::fs::File;
 
-/// Returns the Unix mode of a secret file if other users can access the file and its owner can change the
-/// mode.
+/// Returns the Unix mode of a secret file if the file is exposed: other users can access it, and its owner
+/// could prevent that with `chmod`.
 ///
 /// Returns `None` for mode 0440 and for files on a read-only mount, because orchestrators such as Kubernetes
 /// provide secrets that way. Always returns `None` on other systems, and for a pipe.

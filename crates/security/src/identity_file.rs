@@ -227,8 +227,8 @@ fn is_read_only(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// Locks an identity in a read-only folder, without writing anything. Locks the lock file if it exists, which
-/// excludes processes that have write access. On Unix, also locks the key file itself.
+/// Locks an identity in a read-only folder, without writing anything. If the lock file exists, this function
+/// locks it to keep out processes that can write to the folder. On Unix, it also locks the key file itself.
 fn lock_read_only(key: &Path) -> Result<Vec<File>, IdentityError> {
     // On Windows a locked key could not be read.
     let files = [Some(durable::beside(key, "lock")), cfg!(unix).then(|| key.to_owned())];

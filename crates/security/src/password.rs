@@ -162,8 +162,8 @@ impl fmt::Debug for Password {
 pub struct StretchedPassword {
     mesh: MeshId,
     key: Zeroizing<[u8; 32]>,
-    /// A second key, if Unicode normalization changes the password. The raw and the normalized spelling then
-    /// each have a key, because release 0.1.0 stretches the bytes without normalizing them.
+    /// The key for the password's other spelling (raw or Unicode-normalized), if normalization changes the
+    /// password. Both keys are needed because release 0.1.0 stretches the raw bytes without normalizing them.
     other_key: Option<Zeroizing<[u8; 32]>>,
     strong: bool,
 }

@@ -11,15 +11,15 @@ use peerchannel_wire::{
 use crate::error::StoreError;
 use crate::log::{Head, Log, Page, ValueKey};
 
-/// Size in bytes of the batches after which a page of an answer ends. It is large enough to amortize the
-/// switch to a blocking thread.
+/// Maximum bytes of batches in one page of an answer. The page ends once it reaches this size. A page is
+/// large enough to amortize the switch to a blocking thread.
 pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
 /// Maximum number of entries in a page, regardless of their size.
 pub(crate) const PAGE_ENTRIES: usize = 1024;
 
-/// Maximum number of streams considered for a request for the last N messages (a guess, for 8 MiB of memory).
-/// The streams with the newest messages are preferred.
+/// Maximum number of streams to consider when a request asks for the last N messages. The streams with the
+/// newest messages are preferred. The value is a guess, and takes 8 MiB of memory.
 const CANDIDATES_MAX: usize = 1 << 16;
 
 /// The first message of a stream that lies in the requested history range, and its publish time.
@@ -247,8 +247,8 @@ struct Last {
     after: Option<StreamId>,
     /// Total number of messages in all listed streams.
     total: u64,
-    /// For each candidate stream, its newest batch that has not been chosen yet. `None` until all streams
-    /// have been listed.
+    /// A heap with one batch per candidate stream: the newest batch that the search has not selected yet.
+    /// `None` until all streams have been listed.
     newest: Option<BinaryHeap<(u64, StreamId, Sequence)>>,
     chosen: u64,
     starts: HashMap<StreamId, Start>,
@@ -301,8 +301,8 @@ impl Last {
     }
 }
 
-/// A k-way merge of stream ranges by publish time. The ranges of one publisher and channel form a chain that
-/// is read in order, so only one batch per chain is in the heap at a time.
+/// A k-way merge of stream ranges by publish time. The ranges of one publisher in one channel form a *chain*.
+/// Each chain is read in order, so the heap holds only its next batch.
 #[derive(Debug)]
 struct Merge {
     ranges: Vec<StreamRange>,

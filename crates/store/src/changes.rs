@@ -30,7 +30,7 @@ pub struct Changes {
     pub(crate) sealed_epoch: u64,
     pub(crate) tails: HashMap<ChannelName, Position>,
     pub(crate) archives: Option<Vec<ArchiveScope>>,
-    /// New `sent_as` values by outbox entry id. Applied after `outbox`.
+    /// New `sent_as` values by outbox entry id. A commit applies them after the changes in `outbox`.
     pub(crate) marks: BTreeMap<u64, Option<(NodeId, Epoch, Sequence)>>,
     /// Seals (the header and signature of a sent batch), keyed by the batch's lowest outbox entry id. Applied
     /// after `outbox`. `None` removes the seal.
@@ -53,8 +53,8 @@ impl Changes {
         self.batches.push((batch, true));
     }
 
-    /// Records that another archive has lost a batch. Does nothing if this store has any of the batch's
-    /// messages. Otherwise the store reports the loss as its own until it gets an intact copy.
+    /// Records that another archive has lost a batch to damage. This store then reports the batch as damaged
+    /// too, until it gets an intact copy. Does nothing if this store has any of the batch's messages.
     pub fn append_damaged(&mut self, damaged: DamagedBatch) {
         self.damaged.push(damaged);
     }
@@ -65,7 +65,8 @@ impl Changes {
         self.damaged_values.push(damaged);
     }
 
-    /// Records that this store is a copy of one with an [unidentified loss](crate::Health::has_unidentified_loss).
+    /// Records that this store has copied from a store with an [unidentified
+    /// loss](crate::Health::has_unidentified_loss). This store then reports such a loss too.
     pub const fn inherit_loss(&mut self) {
         self.inherits_loss = true;
     }
@@ -158,9 +159,11 @@ impl Changes {
             && !self.acknowledges_loss
     }
 
-    /// Copies the changes that callers do not resubmit from a failed commit into this one. These are
-    /// revocations, seen archives, each channel's last sent message, `sent_as` updates, batch signatures and
-    /// removals.
+    /// Copies the bookkeeping changes of the commit `failed` into this one, because callers do not resubmit
+    /// them.
+    ///
+    /// These changes are revocations, seen archives, each channel's last sent message, `sent_as` updates,
+    /// batch signatures and outbox removals.
     pub fn carry_over(&mut self, failed: &Self) {
         self.archives = self.archives.take().or_else(|| failed.archives.clone());
         self.tails = failed.tails.clone().into_iter().chain(self.tails.drain()).collect();
@@ -191,7 +194,7 @@ impl Changes {
             .chain([self.sealed_epoch])
     }
 
-    /// Returns whether the commit only records signatures for outbox entries or removes entries, and adds no
+    /// Returns whether the commit only drains the outbox: it signs or removes outbox entries, and adds no
     /// message.
     pub(crate) fn only_drains_outbox(&self) -> bool {
         !self.adds_messages() && (!self.outbox.is_empty() || !self.seals.is_empty())
@@ -214,8 +217,8 @@ impl ClockReading {
         Self { wall_ms, monotonic_ms: Some(monotonic_ms) }
     }
 
-    /// Creates a reading from the wall clock alone, in ms since 1970. Clock steps then count toward the age
-    /// of messages.
+    /// Creates a reading from the wall clock alone, in ms since 1970. The store then cannot detect a step of
+    /// the wall clock, and counts it toward the age of messages.
     #[must_use]
     pub const fn trusted(wall_ms: u64) -> Self {
         Self { wall_ms, monotonic_ms: None }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use peerchannel_wire::{ChannelName, ChannelPattern, Channels};
 
-/// A rule's byte limit is divided by this number to get the budget for latest values. That budget is in
-/// addition to the one for messages.
+/// Divisor for the budget of latest values: they may use a rule's byte limit divided by this number. This
+/// budget is in addition to the one for messages.
 const VALUES_SHARE: u64 = 8;
 
 /// Minimum byte budget for latest values, so that a rule can retain values without history.
@@ -15,8 +15,8 @@ const VALUE_BYTES_MIN: u64 = 8 << 20;
 /// 100,000 streams.
 const EXPIRED_BYTES: u64 = 32 << 20;
 
-/// The sum of all byte limits is divided by this number to get the disk budget for the positions of expired
-/// streams. Space for about 3,000 streams is added to that.
+/// Divisor for the disk budget in which the store remembers the positions of fully expired streams. The
+/// budget is the sum of all byte limits divided by this number, plus space for about 3,000 streams.
 const EXPIRED_SHARE: u64 = 50;
 const EXPIRED_BYTES_MIN: u64 = 2 << 20;
 
@@ -71,7 +71,7 @@ pub struct Rules(pub(crate) Vec<(Channels, Limits)>);
 pub(crate) enum Pool {
     /// Fully expired streams, of which only the position is retained.
     Expired,
-    /// The messages of the rule with this index, or with `None` those that match no rule.
+    /// The messages that match the rule with this index. `None` stands for the messages that match no rule.
     Messages(Option<usize>),
     Values(Option<usize>),
 }

@@ -1,7 +1,7 @@
-//! Seals, from which the store reconstructs the signed batch in which outbox entries were sent.
+//! Seals, which let the store rebuild a signed batch from the outbox entries that it contained.
 //!
-//! A seal holds the batch's header and signature, but not the payloads, which the outbox entries already
-//! hold. Sending thus writes no payload a second time.
+//! A seal holds the batch's header and signature. It omits the payloads, because the outbox entries already
+//! hold them. Sending a batch thus writes no payload a second time.
 
 use std::sync::Arc;
 

@@ -314,8 +314,9 @@ impl Batch {
         Self::decode(self.withhold(|other| other != sequence)?.encoded).ok()
     }
 
-    /// Returns the position of the last message that the publisher claims to have sent in this channel before
-    /// it restarted. Only the first batch of a stream that is published from an outbox has this field.
+    /// Returns the batch's predecessor: the last message that the publisher sent in this channel before it
+    /// restarted, according to the publisher. Only a publisher with an outbox sets this field, and only in
+    /// the first batch of a stream.
     #[must_use]
     pub fn follows(&self) -> Option<Position> {
         let encoded = (self.first().get() == 1).then(|| self.header.follows())?;

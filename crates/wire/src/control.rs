@@ -50,11 +50,11 @@ pub struct Connect {
     pub kind: LinkKind,
     /// The sender's network coordinate, if it reports one.
     pub coordinate: Option<Coordinate>,
-    /// Whether the sender suspects a partition, with the receiver on the other side. A receiver at its
-    /// neighbor limit then accepts the link, unless its member table lists the sender as alive.
+    /// Whether the sender dials to heal a suspected network partition. The receiver then accepts the link
+    /// even at its neighbor limit, unless its member table lists the sender as alive.
     pub healing: bool,
-    /// Whether the sender has had too few neighbors for some time. A receiver that has reached
-    /// `neighbors_high` then still accepts the link, if it has capacity left.
+    /// Whether the sender has had too few neighbors for some time. The receiver then accepts the link even if
+    /// it already has `neighbors_high` neighbors, provided that it has capacity left.
     pub lacking: bool,
     /// The sender's own record.
     pub member: MemberRecord,
@@ -158,8 +158,8 @@ pub enum ControlFrame {
         node: NodeId,
         /// Echoed by the result.
         nonce: u64,
-        /// Whether a receiver that has no link to the node forwards the probe to its other neighbors. Only a
-        /// positive result is then returned.
+        /// Whether the receiver should forward the probe to its other neighbors if it has no link to `node`.
+        /// A forwarded probe gets a result only if `node` answers.
         spread: bool,
     },
     /// Answers a [`ControlFrame::Probe`].
@@ -199,8 +199,8 @@ pub enum ControlFrame {
     MemberDigest(MemberDigest),
     /// Requests the member records of the given nodes; at most 256.
     MemberPull(Vec<NodeId>),
-    /// Asks the listed members to refute a report that they have failed. The sender still considers them
-    /// alive. At most 256 entries.
+    /// Asks the listed members to refute a report that they have failed, because the sender believes that
+    /// they are alive. At most 256 entries.
     MemberDoubt(Vec<MemberMark>),
     /// A message to the receiver alone; at most 32 KiB.
     Direct {

@@ -17,8 +17,8 @@ use crate::scan::Watermark;
 
 const RESERVED: Epoch = Epoch::new(SEQUENCE_MAX).expect("the limit itself");
 
-/// Key of the entry that marks a cursor as used with an archive. The entry's value is `Coverage::horizon_ms`
-/// plus one.
+/// Key of the reserved entry in `Cursor::positions` that shows that the cursor was used with an archive. The
+/// entry's value is `Coverage::horizon_ms` plus one.
 pub(crate) const ARCHIVE_MARK: (NodeId, Epoch) = key([0; 32]);
 
 /// Entry types, stored in the first word of an entry's node id.
@@ -32,15 +32,16 @@ const FORGOTTEN_DATE: u64 = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Coverage {
-    /// One pair for each archive. The watermark is how far the cursor has read the archive. The number
-    /// concerns streams that the cursor dropped although this watermark does not cover them: it is their
-    /// latest activity time, in ms since 1970.
+    /// A watermark and a time for each archive. The watermark is how far the cursor has read the archive.
+    ///
+    /// The cursor may have dropped the positions of streams that this watermark does not cover. The time is
+    /// the latest activity of any such stream, in ms since 1970.
     pub archives: Vec<(Watermark, u64)>,
     /// The latest activity time (join, publish or storage) of any stream whose position the cursor has
     /// dropped, in ms since 1970. Zero if the cursor has dropped none.
     pub horizon_ms: u64,
-    /// The time at which a paginated read of the history began, or zero. Messages that had expired by then
-    /// are not reported as gaps.
+    /// The time at which the subscription began to read the history page by page, or zero. Messages that had
+    /// expired by then are not reported as gaps.
     pub history_ms: u64,
 }
 
@@ -49,8 +50,8 @@ pub struct Coverage {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ValueDates {
-    /// One entry for each message key. The map key is a hash of the channel and the message key. The map
-    /// value is the publish time in ms, and a hash of the stream that carried the value.
+    /// The delivered value of each message key. The map's key is a hash of the channel and the message key.
+    /// The map's value is (publish time in ms, hash of the stream that carried the value).
     pub keys: BTreeMap<u64, (u64, u64)>,
     /// The latest publish time among the entries that were evicted from `keys`, in ms.
     pub forgotten_ms: u64,
@@ -112,8 +113,8 @@ impl Cursor {
         dates
     }
 
-    /// Replaces the publish times of the delivered latest values. An entry that does not fit in the cursor is
-    /// omitted, and raises `forgotten_ms` to its time instead.
+    /// Replaces the publish times of the delivered latest values. If an entry does not fit in the cursor, it
+    /// is omitted, and `forgotten_ms` is raised to the entry's publish time.
     pub fn set_value_dates(&mut self, dates: &ValueDates) {
         self.take_value_dates();
         let mut forgotten_ms = dates.forgotten_ms;

@@ -19,10 +19,12 @@ use crate::stream::channel;
 
 const PREFIX: &str = "pcc";
 const VERSION: u32 = 1;
-/// Format version of a cursor with more streams than version 1 allows. The encoding is unchanged.
+/// Format version of a cursor with more streams than version 1 allows. The encoding is the same as in version
+/// 1.
 const WIDE_VERSION: u32 = 2;
-/// Format version of a cursor that has dropped the positions of some streams. Only its
-/// [`Coverage`](crate::Coverage) records that those streams were read. The encoding is unchanged.
+/// Format version of a compacted cursor, which has dropped the positions of some streams. Only the cursor's
+/// [`Coverage`](crate::Coverage) records that those streams were read. The encoding is the same as in version
+/// 1.
 const COMPACT_VERSION: u32 = 3;
 const CHECKSUM_LEN: usize = 4;
 
@@ -72,8 +74,8 @@ impl Cursor {
         NodeId::from_bytes(blake3::keyed_hash(origin.as_bytes(), channel.as_str().as_bytes()).into())
     }
 
-    /// Returns whether the cursor was last used with an archive. If so, it may take an archive to determine
-    /// which messages the reader has missed.
+    /// Returns whether the cursor was last used with an archive. A subscription that resumes from such a
+    /// cursor may need an archive to find the messages that it missed.
     #[must_use]
     pub fn relies_on_archive(&self) -> bool {
         self.positions.contains_key(&ARCHIVE_MARK)

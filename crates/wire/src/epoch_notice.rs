@@ -8,7 +8,7 @@ use crate::generated as proto;
 use crate::id::{Epoch, NodeId};
 use crate::member::MemberRecord;
 
-/// The state of a join (one epoch of a node) according to the sender of an [`EpochNotice`]. The state is not
+/// The state of one join (one epoch of a node), as the sender of an [`EpochNotice`] sees it. The state is not
 /// signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]

@@ -46,10 +46,10 @@ pub enum Extension {
         /// For each requested range, the last message that the custodian holds.
         positions: Vec<Position>,
     },
-    /// Announces that the following [`HistoryList`](crate::HistoryList) with this nonce is incomplete.
+    /// Announces that the next [`HistoryList`](crate::HistoryList) with this nonce is incomplete.
     HistoryTruncated(u64),
-    /// Reports that a partition has healed, but the other side had already evicted some messages. Holds the
-    /// age of the newest evicted message.
+    /// Reports that messages were lost in a network partition: the other side evicted them before the
+    /// partition healed. Holds the age of the newest evicted message.
     PartitionLoss(Duration),
     /// Notifies the receiver that another process has joined with the same identity.
     EpochNotice(EpochNotice),
@@ -89,7 +89,7 @@ pub struct StreamTimeline {
     pub checkpoints: Vec<Checkpoint>,
 }
 
-/// A lower bound on the age of a stream's messages, up to a given sequence.
+/// A minimum age that holds for all messages of a stream up to a given sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The last message that the checkpoint covers.

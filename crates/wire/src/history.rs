@@ -21,8 +21,8 @@ pub enum HistoryPart {
     Since {
         /// The time in ms since 1970, by the origins' clocks.
         ms: u64,
-        /// Whether to also report the last sequence of each retained stream that has no message since that
-        /// time.
+        /// Whether the reply should also list the retained streams that have no message since that time, each
+        /// with its last sequence.
         ends: bool,
     },
     /// The latest value of each key. Only on links with

@@ -89,12 +89,12 @@ pub const TICKET_TEXT_MAX: usize = 8 * 1024;
 /// size fit.
 pub const POSITIONS_MAX: usize = 256;
 
-/// Maximum number of streams in one [`Extension`](crate::Extension). Even with the most age checkpoints per
-/// stream, the frame then fits in [`DIRECT_PAYLOAD_MAX`].
+/// Maximum number of streams in one [`Extension`](crate::Extension). The frame then fits in
+/// [`DIRECT_PAYLOAD_MAX`], even if every stream has the maximum number of message ages.
 pub const EXTENSION_STREAMS_MAX: usize = 64;
 
-/// Maximum number of message age checkpoints per stream. This is enough to space them geometrically from
-/// milliseconds to days.
+/// Maximum number of message ages (checkpoints) that a node reports for one stream. This is enough to space
+/// them geometrically from milliseconds to days.
 pub const CHECKPOINTS_MAX: usize = 16;
 
 /// Maximum number of streams in a cursor (50 KiB). A channel has one stream per recent publisher.
@@ -124,9 +124,10 @@ pub const BATCH_BYTES_MAX: usize = 64 * 1024;
 /// factor of 15, and larger batches only delay the first message.
 pub const BATCH_MESSAGES_MAX: usize = 1024;
 
-/// Maximum number of messages in a batch with keys. To verify the batch's signature, a node retains each
-/// latest value with the hashes of the batch's other messages. With sixteen messages, that costs half a
-/// kilobyte per value.
+/// Maximum number of messages in a batch that has keyed messages.
+///
+/// A node retains each latest value together with the hashes of the other messages in its batch, because the
+/// signature covers them all. With sixteen messages, the hashes cost half a kilobyte per value.
 pub const KEYED_BATCH_MAX: usize = 16;
 
 /// Upper bound in bytes for a mesh's `max_message` in this protocol version. Equals a member's default
@@ -200,12 +201,12 @@ pub const REPLAY_RANGES_MAX: usize = 4096;
 /// lists this many streams takes 70 kB.
 pub const SCAN_STREAMS_MAX: usize = 1024;
 
-/// Maximum number of sequence ranges with which a member lists the messages that it holds of one stream (a
-/// guess). Each hole between two ranges corresponds to an outage.
+/// Maximum number of sequence ranges per stream when a member lists the messages that it holds (a guess).
+/// Each hole between two ranges corresponds to an outage.
 pub const REPLAY_SPANS_MAX: usize = 1024;
 
-/// Maximum number of stores that a damage report lists as lacking the batch (a guess). A reader keeps waiting
-/// for any store that is not listed.
+/// Maximum number of store ids in a damage report (a guess). The report lists the stores that lack the
+/// damaged batch. A reader keeps waiting for any store that is not listed.
 pub const DAMAGED_STORES_MAX: usize = 64;
 
 /// Longest request of a replay session, in bytes (a guess).

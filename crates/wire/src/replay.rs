@@ -119,8 +119,8 @@ pub enum ReplayReply {
     Scanned(Scanned),
     /// Ends one page of a scan's result. [`End`](Self::End) follows.
     ScanEnd(ScanEnd),
-    /// Reports that the archive has copied another store's messages in the requested channels, up to this
-    /// watermark of that store. Precedes a page of a scan's result.
+    /// Reports how far the archive has replicated another store. It has copied that store's messages in the
+    /// requested channels up to this watermark. Precedes a page of a scan's result.
     Copied(Watermark),
     /// Sent instead of a batch if the archive has no intact copy of it.
     Damaged(DamagedBatch),
@@ -137,8 +137,8 @@ pub struct Listed {
     pub expired: Sequence,
     /// The held messages, in at most [`REPLAY_SPANS_MAX`] ranges.
     pub held: SequenceSet,
-    /// The part of `held` in which messages may be missing. It covers withheld bodies, and holes that were
-    /// filled in to limit the number of ranges.
+    /// The part of `held` in which messages may be missing. It includes messages whose bodies were withheld.
+    /// It also includes holes that `held` spans in order to limit its number of ranges.
     pub doubtful: SequenceSet,
     /// The publish time of the last batch, in ms since 1970.
     pub last_ms: u64,

@@ -124,7 +124,7 @@ impl MemberSum {
     }
 }
 
-/// The sender's marks in one range of node ids, either summarized or listed.
+/// The sender's marks (member versions and statuses) in one range of node ids, either summarized or listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberContent {
     /// The sum of the sender's marks.
@@ -152,8 +152,8 @@ pub struct MemberRange {
 /// A comparison of member tables, or a part of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberDigest {
-    /// Sampling level: the sender tracks members whose hash is in the lowest (7/8)^level of the hash space. 0
-    /// means all members.
+    /// The sender's sampling level. The sender tracks only the members whose hash is in the lowest
+    /// (7/8)^level of the hash space. At level 0, it tracks all members.
     pub level: u32,
     /// Number of members that the sender tracks, including itself. 0 until it has its first complete table.
     pub members: u32,

@@ -24,12 +24,13 @@ const STREAMS_FIELD: u32 = 2;
 pub struct Watermark {
     /// The store.
     pub store: NonZeroU64,
-    /// A random id of the run of the store that issued this watermark. A store that was restored from a
-    /// backup does not know later runs, and so rejects their watermarks.
+    /// The random id of the store's run that issued this watermark. A store that was restored from a backup
+    /// rejects the watermarks of runs after that backup, because it does not know their ids.
     pub era: u64,
     /// The number of log entries before this position.
     pub offset: u64,
-    /// Whether the scan is still in its first pass through the log, and has not reached the end yet.
+    /// Whether the watermark belongs to a reader's first pass through the archive's log, which has not
+    /// reached the end yet.
     pub is_backfill: bool,
 }
 
@@ -44,8 +45,8 @@ pub struct Scan {
     pub after: Option<Watermark>,
     /// If not empty, exactly these streams are looked up. At most [`SCAN_STREAMS_MAX`].
     pub streams: Vec<StreamId>,
-    /// Maximum time in ms since a message was stored for it to count as recent. Unlike a timestamp, an age
-    /// needs no synchronized clocks.
+    /// Maximum age in ms of a message that counts as recent, measured from when the archive stored it. Unlike
+    /// a timestamp, an age needs no synchronized clocks.
     pub age_ms: Option<u64>,
     /// Whether to list unchanged streams too. Applies only if the query selects at most [`SCAN_STREAMS_MAX`]
     /// streams.
@@ -74,7 +75,7 @@ pub struct Growth {
     pub first_ms: u64,
     /// The publish time or the storage time of the message `through`, whichever is later, in ms since 1970.
     pub through_ms: u64,
-    /// The first message after `before` that the archive stored within the time span that the scan requests.
+    /// The first message after `before` whose storage time lies in the scan's requested time span.
     pub stored_since: Option<Sequence>,
     /// The first message after the request's watermark that the archive received live, rather than by
     /// catching up. Without a watermark, the first such message within [`Scan::age_ms`].
@@ -96,8 +97,9 @@ pub struct ScanEnd {
     pub is_resumed: bool,
     /// Whether every selected stream was listed.
     pub is_exhaustive: bool,
-    /// Whether the result may be incomplete. Either streams with new messages were removed from the log after
-    /// the request's watermark, or corruption destroyed unidentified records in the scanned part.
+    /// Whether the result may be incomplete, for one of two reasons. The archive may have removed streams
+    /// that got new messages after the request's watermark. Or corruption may have destroyed unidentified
+    /// records in the scanned part of the log.
     pub is_truncated: bool,
     /// Set if more pages follow. Holds the start of the time span that those pages cover, in ms since 1970.
     pub more_since_ms: Option<u64>,

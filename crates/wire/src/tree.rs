@@ -109,8 +109,9 @@ pub struct TreeProbe {
     pub round: u64,
     /// The sender's distance from the root in microseconds.
     pub distance_us: u32,
-    /// Identifies the sender's branch, which is the subtree under one child of the root. Holds the first
-    /// bytes of that child's id, or 0 if the sender is the root. Branches have no nodes in common.
+    /// Identifies the branch of the tree that contains the sender. A branch is the subtree under one child of
+    /// the root, so branches share no nodes. The value is the first bytes of that child's id, or 0 if the
+    /// sender is the root.
     pub limb: u32,
 }
 

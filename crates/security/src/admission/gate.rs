@@ -44,8 +44,10 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 /// Time without a failure after which a prefix's failure count is reset.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
-/// Maximum number of address prefixes whose failures are tracked, and likewise of nodes (about 1 MB). An
-/// attacker with more prefixes gains nothing by evicting entries, because every new prefix may fail a few
+/// Maximum number of address prefixes whose failures the gate tracks. The same limit applies to nodes with
+/// failures (about 1 MB).
+///
+/// An attacker with more prefixes gains nothing by evicting entries, because every new prefix may fail a few
 /// times without backoff anyway.
 const PREFIXES_MAX: usize = 4096;
 
@@ -61,9 +63,9 @@ const ADMITTED_MAX: usize = 10_000;
 /// and at most 0.3 ms of CPU time. At one round trip each, 64 slots allow hundreds of joins per second.
 pub(super) const UNAUTHENTICATED_MAX: usize = 64;
 
-/// Maximum number of admission slots that all prefixes with failures may hold together. This is half of the
-/// slots for unauthenticated peers. The other half is reserved for prefixes without failures (protocol.md
-/// section 2).
+/// Maximum number of admission slots that peers may hold together if their address prefixes have recent
+/// failures. This is half of the slots for unauthenticated peers. The other half is reserved for prefixes
+/// without failures (protocol.md section 2).
 const SUSPECTS_MAX: usize = UNAUTHENTICATED_MAX / 2;
 
 /// Maximum number of concurrent admissions of previously admitted nodes, which have their own slots.
@@ -129,7 +131,7 @@ struct Failures {
     blocked_until: Duration,
 }
 
-/// The failed guesses of one node, and the prefix that they were charged to.
+/// The failed password guesses of one node, and the address prefix against which the gate counted them.
 #[derive(Debug, Clone, Copy)]
 struct Blame {
     prefix: Prefix,

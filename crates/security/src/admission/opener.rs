@@ -236,7 +236,7 @@ impl Opener {
         matches!(self.state, State::Done)
     }
 
-    /// Returns whether the responder chose a version and features that we offered.
+    /// Returns whether the responder's chosen version and features are among those that this node offered.
     fn offered(&self, reply: &HelloReply) -> bool {
         self.offer.versions.contains(reply.version) && self.offer.features.contains(reply.features)
     }

@@ -66,8 +66,8 @@ impl Passwords {
         accepted.newest.get_or_insert_with(|| StretchedPassword::of_member(*mesh, key));
     }
 
-    /// If `proven` is the raw or Unicode-normalized spelling of the current password, uses that spelling for
-    /// proofs and grants from now on.
+    /// Switches the current password to its other spelling (raw or Unicode-normalized) if `proven` is that
+    /// spelling. Later proofs and grants then use it.
     pub(super) fn prefer(&self, proven: &StretchedPassword) {
         let mut accepted = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let other = accepted.newest.as_ref().and_then(StretchedPassword::other_spelling);

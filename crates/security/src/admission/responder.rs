@@ -356,11 +356,11 @@ impl Responder {
         self.outbox.admit(admitted);
     }
 
-    /// Consumes a use of the opener's grant, if it has one, and sends the password from which the ticket was
-    /// derived.
+    /// Consumes a use of the opener's grant, if it has one. Then sends the password from which the opener's
+    /// ticket was derived.
     ///
-    /// That may be the previous password. Sending the newest one instead would leak it to a node that knows
-    /// only the previous password, because such a node can still issue tickets.
+    /// This may be the previous password. A node that knows only the previous password can still issue
+    /// tickets, so sending the current password would leak it to such a node.
     fn redeem_grant(&mut self, mesh: &MeshId, reception: &Reception<'_>) -> Result<(), AdmissionRefusal> {
         let Some(terms) = self.grant else { return Ok(()) };
         // This node may have left the mesh during the handshake.
@@ -396,8 +396,8 @@ impl Responder {
         self.outbox.refuse(reason, retry_after);
     }
 
-    /// Classifies an attempt that is aborted in the current state. It counts as a failed guess if the peer
-    /// has our confirmation but has proved nothing.
+    /// Returns the outcome to report to the gate if the attempt is aborted now. The attempt counts as a
+    /// failed guess if the peer has received our key confirmation but has not proved the password.
     fn ending(&self) -> AttemptOutcome {
         match self.state {
             State::AwaitConfirm(_) => AttemptOutcome::Failed,

@@ -82,8 +82,10 @@ impl Authorities {
         Ok(authorities)
     }
 
-    /// Adds CRLs that were already [parsed](Revocations::read). As long as one of them cannot be verified, a
-    /// chain is refused unless each of its issuers has a verified CRL. Default: none.
+    /// Adds CRLs that were already [parsed](Revocations::read). Default: none.
+    ///
+    /// If the signature of any CRL cannot be verified, a chain is accepted only if each of its issuers has a
+    /// verified CRL.
     #[must_use]
     pub fn revoke(mut self, lists: &Revocations) -> Self {
         self.revocations.crls.extend_from_slice(&lists.crls);
@@ -93,7 +95,8 @@ impl Authorities {
         self
     }
 
-    /// Adds the CRLs in `lists`. Skips a CRL if it is signed by a CA of `others` and by none of these CAs.
+    /// Adds the CRLs in `lists`, except those that belong only to `others`. A CRL is skipped if a CA in
+    /// `others` signed it and no CA in `self` did.
     pub(super) fn revoke_unless_of(self, lists: &Revocations, others: &Self) -> Self {
         let is_signed_by = |authorities: &Self, crl: &Crl| {
             let hierarchy = Hierarchy::new(authorities.anchors(), &lists.certificates, &[]);
@@ -122,8 +125,8 @@ impl Authorities {
         crls.iter().any(|crl| self.anchors().iter().any(|anchor| crl.is_issued_by(anchor)))
     }
 
-    /// Returns a copy with the CRLs of `checker`, whose hierarchy must be built on
-    /// [`anchors`](Self::anchors).
+    /// Returns a copy that uses `checker` for revocation checks. The checker's CA hierarchy must have been
+    /// built from [`anchors`](Self::anchors).
     pub(super) fn with_checker(&self, checker: RevocationChecker) -> Self {
         let (crls, certificates) = (checker.crls.clone(), checker.hierarchy.certificates.clone());
         let revocations = Revocations { crls, certificates };

@@ -159,8 +159,8 @@ impl Crl {
         })
     }
 
-    /// Returns whether this CRL has the same issuer as `other`, and a scope that includes the scope of
-    /// `other`.
+    /// Returns whether this CRL is an older or newer edition of `other`. That requires the same issuer, and a
+    /// scope that includes the scope of `other`.
     pub(super) fn is_version_of(&self, other: &Self) -> bool {
         self.signed.issuer == other.signed.issuer
             && self.signer == other.signer

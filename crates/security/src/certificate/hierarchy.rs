@@ -18,8 +18,9 @@ pub(super) struct Hierarchy {
 }
 
 impl Hierarchy {
-    /// Builds the hierarchy around `anchors`. Adds descendants and ancestors from `others`, but only
-    /// ancestors from `former`, the certificates of an earlier load.
+    /// Builds the hierarchy from the trust anchors and the certificates related to them. `others` supplies
+    /// both descendants and ancestors of the anchors. `former` holds the certificates of an earlier load, and
+    /// supplies only ancestors.
     pub(super) fn new(anchors: &[Certificate], others: &[Certificate], former: &[Certificate]) -> Self {
         let mut certificates = anchors.to_vec();
         let mut extend = |candidates: &[Certificate], related: fn(&Certificate, &Certificate) -> bool| {

@@ -1,5 +1,5 @@
-//! Trust for stored messages. Some certificates no longer admit a node, but the messages published under them
-//! remain readable.
+//! Verification of the publishers of stored messages. A certificate may no longer admit its node to the mesh,
+//! while the messages published under it must remain readable.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use peerchannel_wire::{MemberRecord, MeshId};
 
 use super::{Authorities, CertificateError, CertificateFault, Certified, Revocations, X509File};
 
-/// Additional trust for stored messages only: retired CAs, and revoked member certificates whose stored
-/// messages remain valid.
+/// Certificates that are trusted only for verifying stored messages, not for admission. They are retired CAs,
+/// and revoked member certificates whose stored messages remain valid.
 #[derive(Debug, Default)]
 pub struct HistoryTrust {
     retired: Vec<Authorities>,

@@ -13,8 +13,8 @@ use super::{CertificateError, CertificateFault};
 pub(super) struct RevocationChecker {
     pub(super) hierarchy: Hierarchy,
     pub(super) crls: Vec<Crl>,
-    /// The status of each certificate of the hierarchy, by index. A path to a root has the worst status of
-    /// its certificates, and a certificate with several paths takes the best path.
+    /// The revocation status of each certificate, in the order of the hierarchy. The status of a path to a
+    /// root is the worst status along it. A certificate with several paths gets the status of its best path.
     statuses: Vec<Status>,
 }
 
@@ -77,8 +77,9 @@ impl RevocationChecker {
         }
     }
 
-    /// Checks that a known CA signed the CRL. Also accepts an unknown issuer if it could be an intermediate
-    /// CA whose certificate is not configured here, but presented by peers.
+    /// Checks that a known CA signed the CRL. A CRL from an unknown issuer also passes if the issuer could be
+    /// an intermediate CA. Peers may present the certificate of such a CA, although this node has not
+    /// configured it.
     pub(super) fn check_issuer(&self, crl: &Crl) -> Result<(), CertificateError> {
         let (cas, name) = (|| self.hierarchy.cas(), &crl.signed.issuer);
         if crl.signer.is_some() {
@@ -96,8 +97,8 @@ impl RevocationChecker {
         self.hierarchy.cas().all(|ca| !self.crls_of(ca).is_empty())
     }
 
-    /// Returns each configured certificate that is outside the scope of all its issuer's CRLs, paired with
-    /// one of those CRLs.
+    /// Returns the configured certificates that no CRL of their issuer covers, although the issuer has CRLs.
+    /// Each is paired with one of those CRLs.
     pub(super) fn out_of_scope(&self) -> impl Iterator<Item = (&Certificate, &Crl)> {
         let statuses = self.hierarchy.certificates.iter().zip(&self.statuses);
         statuses.filter_map(|(certificate, status)| match status {

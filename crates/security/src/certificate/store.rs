@@ -46,8 +46,8 @@ impl TrustStore {
         self.configured = configured;
     }
 
-    /// Sets this node's own certificate chain. The store uses the chain's CAs to verify CRLs, and requires
-    /// their CRLs to cover the chain.
+    /// Sets this node's own certificate chain. The store uses the CAs in the chain to verify CRLs. It also
+    /// reports an error if the CRLs of those CAs do not cover the chain.
     pub fn set_holder(&mut self, holder: &CertificateHolder) {
         self.own_chain.clone_from(&holder.certificates);
     }

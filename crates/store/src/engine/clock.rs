@@ -1,27 +1,31 @@
-//! The steady clock, which determines message age: the wall clock with its steps removed. No I/O.
+//! The steady clock, which determines message age. It follows the wall clock, but ignores steps (sudden
+//! adjustments). No I/O.
 //!
-//! While the store is open, a monotonic clock reveals every step. Across a restart, a step cannot be told
-//! from downtime. A long apparent downtime therefore counts toward expiry only after the wall clock has been
+//! While the store is open, a monotonic clock reveals every step. Across a restart, a step looks the same as
+//! downtime. A long apparent downtime therefore counts toward expiry only after the wall clock has been
 //! stable for [`PROBATION_MS`]. Any inaccuracy retains messages longer, never shorter.
 
 use prost::Message;
 
 use crate::changes::ClockReading;
 
-/// Smallest difference between the two clocks that counts as a step. Smaller ones are drift or scheduling
-/// delay.
+/// Smallest jump of the wall clock, relative to the monotonic clock, that counts as a step. Smaller
+/// differences are drift or scheduling delay.
 const STEP_MIN_MS: i64 = 1000;
 
-/// How long after a restart a long apparent downtime starts to count toward expiry. It gives NTP time to
-/// correct the clock after a boot (a guess). Shorter downtimes count immediately.
+/// Time that the store waits after a restart before it trusts the wall clock (a guess). The wait lets NTP
+/// correct the clock after a boot.
+///
+/// If the store seems to have been down for longer than this, the downtime expires no messages until the wait
+/// ends. A shorter downtime counts immediately.
 const PROBATION_MS: u64 = 10 * 60 * 1000;
 
-/// Maximum lag of the persisted time behind the current time. After a restart, this lag looks like additional
-/// downtime.
+/// Maximum age of the clock state on disk before the store writes it again. After a restart, the time since
+/// the last write looks like additional downtime.
 const STALE_MAX_MS: u64 = 60 * 1000;
 
-/// Maximum time that a newly published batch may wait for its commit. Its wall time of storage can precede
-/// its steady time by this much.
+/// Maximum expected delay between the arrival of a live batch and its commit. The store records the arrival
+/// by the wall clock and the commit by the steady clock, so the two timestamps can differ by this much.
 pub(crate) const LIVE_DELAY_MAX_MS: u64 = 2000;
 
 /// The persisted state of the steady clock.
@@ -33,14 +37,14 @@ pub(crate) struct ClockState {
     /// The last steady time; zero in a new store.
     #[prost(uint64, tag = "2")]
     steady_ms: u64,
-    /// Apparent downtime that may really be a clock step. It is included in the steady time, but expires no
-    /// message before `probation_end_ms`.
+    /// Apparent downtime that may really be a step of the wall clock. The steady time includes this downtime,
+    /// but expiry ignores it until `probation_end_ms`.
     #[prost(uint64, tag = "3")]
     unconfirmed_ms: u64,
     #[prost(uint64, tag = "4")]
     probation_end_ms: u64,
-    /// Sum of the wall clock's backward steps that no forward step has undone. Apparent downtime at a later
-    /// restart may just be the correction of these steps.
+    /// Total time by which the wall clock was set back and has not been set forward again. If the clock seems
+    /// to jump ahead at a later restart, up to this much counts as a correction and not as downtime.
     #[prost(uint64, tag = "5")]
     setback_ms: u64,
 }
@@ -91,7 +95,8 @@ pub(crate) struct SteadyClock {
     state: ClockState,
     /// The wall clock minus the monotonic one, at the last reading.
     offset_ms: Option<i64>,
-    /// The sum of the wall clock's recent steps, and the steady time from which the stepped clock is trusted.
+    /// The sum of the wall clock's recent steps, and the steady time at which those steps stop counting as
+    /// recent.
     stepped: (i64, u64),
 }
 

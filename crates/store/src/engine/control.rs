@@ -22,11 +22,13 @@ const FILE: &str = "control";
 pub(super) const LOCK_FILE: &str = "control.lock";
 const SLOT_BYTES: usize = 2048;
 
-/// Maximum number of possibly damaged segments in a request. More would not fit into the control file's slot.
+/// Maximum number of segments that one request can report as possibly damaged. A longer list would not fit
+/// into the control file.
 pub(super) const SUSPECTS_MAX: usize = 128;
 const ERROR_BYTES_MAX: usize = 1024;
 
-/// Maximum number of purge commits between two regular commits. Together they take well under a second.
+/// Maximum number of commits that a purge makes before it yields to regular commits. Together they take well
+/// under a second.
 const PURGE_STEPS_MAX: usize = 4;
 
 #[derive(Clone, Message)]

@@ -105,8 +105,8 @@ impl Salvage {
     }
 }
 
-/// Returns a placeholder record, without a body, for each index row whose frame is lost. This scans the whole
-/// index, which is acceptable because damage is rare.
+/// Returns a placeholder record for each indexed record whose frame is lost. Placeholders have no body. This
+/// scans the whole index, which is acceptable because damage is rare.
 fn placeholders(view: View<'_>, is_lost: impl Fn(Location) -> bool) -> Result<Vec<Record>, Fault> {
     let mut records = Vec::new();
     for row in view.range(BATCHES, ..) {

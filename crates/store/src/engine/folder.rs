@@ -1,7 +1,8 @@
 //! The store's folder: its lock, its format version, and the steps that make a new log visible.
 //!
-//! `format` holds one line and is locked while the store is open. The file `incomplete` marks a log that a migration
-//! or a backup is still filling. Writing `format` completes either.
+//! The file `format` holds one line and is locked while the store is open. The file `incomplete` marks a log
+//! that a migration or a backup is still filling. The migration or backup is complete once it has written
+//! `format`.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -17,8 +18,10 @@ const FORMAT_FILE: &str = "format";
 const FORMAT_PREFIX: &str = "peerchannel message store ";
 const FORMAT: u32 = 2;
 
-/// Terminator of the format file. Only format 2 ends with an empty line. This keeps a flipped bit in the
-/// version number from being mistaken for a newer format. Earlier releases accept only white space after the
+/// The end of the `format` file: an empty line, which only format 2 has.
+///
+/// If a file has this suffix and a higher version number, the number has a flipped bit, and the store is not
+/// of a newer format. The suffix is white space because earlier releases accept nothing else after the
 /// number.
 const FORMAT_SUFFIX: &str = "\n\n";
 

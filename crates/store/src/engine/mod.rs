@@ -73,8 +73,8 @@ impl Storage {
         Ok(frame.map(|(_, body)| body))
     }
 
-    /// Returns the ids of the other stores that are known to lack a damaged batch. The batch's placeholder
-    /// holds this list, so the list is lost if the placeholder is damaged too.
+    /// Returns the ids of the other stores that are known to lack a damaged batch. The ids come from the
+    /// batch's placeholder record, and are lost if that record is damaged too.
     fn lacking_stores(&self, row: &BatchRow) -> Result<BTreeSet<NonZeroU64>, Fault> {
         let body = if row.is_damaged { self.body(row.location)? } else { None };
         let LackingStores { ids } = record::decode(&body.unwrap_or_default())?;

@@ -1,7 +1,8 @@
-//! The record headers of format 2, which are all that the index is built from. Payloads are in the frames' bodies.
+//! The record headers of format 2. The index is built from these headers alone. Payloads are in the frames'
+//! bodies.
 //!
-//! A record replaces an earlier one with the same key, so compaction can move it by appending it again. Headers are
-//! protobuf messages, to which a later release can add fields. Times are in ms since 1970.
+//! A record replaces an earlier one with the same key, so compaction can move it by appending it again.
+//! Headers are protobuf messages, to which a later release can add fields. Times are in ms since 1970.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -83,8 +84,8 @@ pub(crate) struct BatchRecord {
     pub(crate) withheld: Vec<u64>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) arrivals: Vec<Arrival>,
-    /// Bytes of the publisher's record that count against the limits as part of this batch. Nonzero only if
-    /// this batch added that record.
+    /// Size of the publisher's member record, if this batch caused that record to be stored, and otherwise
+    /// zero. The retention limits count these bytes as part of the batch.
     #[prost(uint64, tag = "9")]
     pub(crate) publisher_bytes: u64,
     /// Whether this record is a placeholder for a damaged batch. Its body is then a [`LackingStores`].
@@ -144,8 +145,8 @@ pub(crate) struct Arrival {
     pub(crate) arrived_ms: u64,
 }
 
-/// A record that removes a prefix of a stream. The store retains it to report the missed messages to readers
-/// with a cursor, and to reject expired batches that are offered again.
+/// A record that expires the oldest messages of a stream. The store retains the record for two purposes: to
+/// report the missed messages to readers with a cursor, and to reject expired batches that are offered again.
 #[derive(Clone, Message)]
 pub(crate) struct ExpiryRecord {
     #[prost(bytes = "vec", tag = "1")]
@@ -251,7 +252,7 @@ pub(crate) struct PropertyRecord {
 pub(crate) enum Property {
     /// Maps a [`run_key`] to its [`PublisherEntry`].
     Publisher = 1,
-    /// Maps the id of an earlier run of the store (era) to that run's last offset in the arrival log.
+    /// Maps the id of an earlier era (one run of the store) to the era's last offset in the arrival log.
     Era = 2,
     /// Maps a grant id to the ticket's expiry.
     Revocation = 3,
@@ -299,14 +300,15 @@ pub(crate) struct Summary {
     /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "4")]
     pub(crate) number: u64,
-    /// A random id for the store's current run (era). Each run gets a new one, so that arrival log offsets
-    /// stay unambiguous after a restore from a backup.
+    /// The random id of the current era, which is one run of the store. A restore from a backup can reuse
+    /// arrival log offsets, and the era distinguishes them.
     #[prost(fixed64, tag = "5")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "6")]
     pub(crate) offset: u64,
-    /// For each channel hash bucket, the highest arrival log offset of any fully removed stream.
+    /// The highest arrival log offset among the streams that were removed entirely. Keyed by a hash bucket of
+    /// the channel name.
     #[prost(btree_map = "uint32, uint64", tag = "7")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
     /// Channels whose values were evicted. An empty name stands for all.
@@ -320,8 +322,8 @@ pub(crate) struct Summary {
     /// Number of times that damage was found.
     #[prost(uint64, tag = "11")]
     pub(crate) damage_count: u64,
-    /// Set if damage destroyed records whose contents are unknown. Holds an arrival log offset and a time
-    /// that are later than all of those records.
+    /// Set if damage destroyed records that the store cannot identify. Holds upper bounds for the arrival log
+    /// offsets and the times of the lost records.
     #[prost(message, optional, tag = "12")]
     pub(crate) unidentified_loss: Option<LossBound>,
 }

@@ -13,8 +13,8 @@ use super::{Storage, guard, lock};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// The bound of a newly found loss, until a commit assigns it an offset and a time. It is the maximum, so the
-/// loss is reported to every reader.
+/// The provisional bound (offset and time) of a loss that recovery has just found. A later commit replaces it
+/// with the real bound. Both values are the maximum, so until then every reader is notified of the loss.
 pub(super) const NEW_LOSS: LossBound = LossBound { offset: u64::MAX, time_ms: u64::MAX };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,8 +108,9 @@ impl Replay {
         self.finish(0)
     }
 
-    /// Returns the segments to replay. If a crash interrupted the deletion of a segment, that segment is
-    /// excluded, because the tombstones for its records may already be gone.
+    /// Returns the segments to replay, according to the newest catalog record. This excludes a segment whose
+    /// deletion a crash interrupted. Replaying it could revive removed records, because their tombstones may
+    /// already be gone.
     fn cataloged(&self) -> Result<Vec<u64>, Fault> {
         let mut numbers = self.storage.segments.numbers();
         for segment in numbers.clone().into_iter().skip(1).rev() {
@@ -161,8 +162,8 @@ impl Replay {
         Ok(scan)
     }
 
-    /// Checks the segments from `first` on against the lengths recorded in the head file and the catalog
-    /// records. Records any loss.
+    /// Detects missing or truncated segments from `first` on, and records any loss. The expected lengths come
+    /// from the head file and the catalog records.
     fn finish(mut self, first: u64) -> Result<Recovered, Fault> {
         let is_end_unknown = self.head.is_none() && self.parsed.values().any(|bytes| *bytes > 0);
         let (head, parsed) = (self.head.take().unwrap_or_default(), std::mem::take(&mut self.parsed));

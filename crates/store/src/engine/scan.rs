@@ -24,11 +24,12 @@ use crate::error::Fault;
 /// Maximum number of index entries that a scan reads for one page. Reading them takes about a second.
 const STEPS_MAX: usize = 1 << 20;
 
-/// Maximum number of streams in the requested history range that are listed in one page. They take about 8
-/// MiB.
+/// Maximum number of streams that a scan lists at once for a requested history range. They take about 8 MiB.
+/// If the range has more streams, the scan pages through the arrival log instead.
 const WINDOW_STREAMS_MAX: usize = 1 << 16;
 
-/// Maximum number of a stream's arrival log entries to search for its first message that arrived live.
+/// Maximum number of arrival log entries that a scan reads per stream to find the first message that arrived
+/// as a live broadcast.
 const LIVE_SEARCH_MAX: usize = 4096;
 
 /// A set of stream keys.
@@ -241,8 +242,8 @@ impl<'a> Scanner<'a> {
         found.map(sequence).transpose()
     }
 
-    /// Returns a message's age by the steady clock, if the wall clock has stepped forward since it was
-    /// stored.
+    /// Returns a message's age by the steady clock, which ignores steps of the wall clock. Returns `None`
+    /// unless the wall clock has stepped forward since the message was stored.
     fn age_before_step(&self, stream: &StreamRow, message: u64) -> Result<Option<u64>, Fault> {
         let Some((_, batch)) = self.view.batch_from(stream, message)? else { return Ok(None) };
         let steady_now_ms = self.view.meta.summary.clock.steady_of(self.end.now_ms);

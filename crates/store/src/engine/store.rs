@@ -42,8 +42,8 @@ pub struct Store {
 struct Open {
     // Dropped before the folder is unlocked. An error if rebuilding the index failed.
     engine: Result<Engine, StoreError>,
-    /// Number of index rebuilds so far. Callers that hit the same damage compare it, so that only one of them
-    /// rebuilds the index.
+    /// Number of index rebuilds so far. If several callers hit the same damage, the first one rebuilds the
+    /// index. The others see that this number has changed, and skip the rebuild.
     generation: u64,
     medium: Medium,
 }

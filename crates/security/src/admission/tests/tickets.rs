@@ -111,8 +111,8 @@ fn grant_is_not_issued_for_invalid_terms_or_credential() {
     fails(&password("m", WORDS), &terms(ANN, 1001), GrantError::Uses);
 }
 
-/// A password change is meant to exclude some node. That node still knows the previous password, so it can
-/// issue tickets derived from it.
+/// A password change is meant to exclude a node. The excluded node still knows the old password and can issue
+/// tickets with it. Those tickets must not reveal the new password.
 #[test]
 fn ticket_for_old_password_does_not_leak_new_password() {
     let member = password("m", WORDS);

@@ -31,7 +31,8 @@ use crate::rules::Rules;
 /// after a crash takes well under a second.
 const CHANGED_MAX: usize = 1 << 16;
 
-/// Bytes by which the on-disk tree may exceed the space reserved for it before it is rewritten.
+/// Tolerance for the size of the on-disk tree, in bytes. The index rewrites the tree only if it exceeds its
+/// disk budget by more than this.
 const SLACK_BYTES: u64 = 512 << 10;
 
 /// The index of the log. It allows concurrent readers, but only one writer at a time.
@@ -48,7 +49,7 @@ struct State {
     changed: Layer,
     /// The log position at which a replay would start.
     checkpoint: LogPosition,
-    /// Bytes by which the on-disk tree still exceeded its reserved space after its last rewrite.
+    /// Bytes by which the on-disk tree was over its disk budget right after its last rewrite.
     excess_bytes: u64,
 }
 
@@ -102,8 +103,8 @@ impl Index {
         }
     }
 
-    /// Makes the index durable. `salt` is the checksum key of the log's last segment, which ties the
-    /// checkpoint to this log.
+    /// Writes a checkpoint, which makes the index durable. `salt` is the checksum key of the log's last
+    /// segment. The checkpoint stores it, so that recovery can reject a checkpoint of another log.
     pub(crate) fn checkpoint(&self, salt: u64) -> Result<(), Fault> {
         let meta = Meta { version: VERSION, salt, ..self.state().meta.clone() };
         self.state_mut().changed.insert(META.key(&[]), Some(meta.encode_to_vec().into()));

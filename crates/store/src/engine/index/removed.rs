@@ -1,12 +1,14 @@
-//! A bounded summary of the streams that were removed from the arrival log, which lists stream growth in
-//! commit order. The store uses the summary to notify readers that may have missed a stream.
+//! A bounded summary of the streams that the store has removed. The store uses it to warn a scanning reader
+//! that the reader may have missed a stream.
+//!
+//! Offsets refer to the arrival log, which records in commit order which streams got new messages.
 
 use peerchannel_wire::{ChannelName, Channels};
 
 use crate::engine::record::Summary;
 
-/// Number of hash buckets for the channel names of removed streams. The first level of each name is hashed
-/// into a second set of as many buckets.
+/// Number of hash buckets for the channel names of removed streams. A second set of 64 buckets serves channel
+/// patterns. It hashes only the part of each name before the first `/`.
 const BUCKETS: u8 = 64;
 
 /// Records that a stream, or the placeholder of a damaged batch, was removed. `offset` is its last entry in
@@ -18,8 +20,8 @@ pub(crate) fn note(summary: &mut Summary, channel: &ChannelName, offset: u64) {
     }
 }
 
-/// Returns whether the store may have removed a stream in `channels` that got new messages after the arrival
-/// log offset `offset`.
+/// Returns whether a reader that is at `offset` in the arrival log may have missed a removed stream in
+/// `channels`. This is the case if the stream got new messages after `offset`.
 pub(crate) fn any_after(summary: &Summary, channels: &Channels, offset: u64) -> bool {
     let bucket = match channels {
         Channels::One(channel) => Some(name_bucket(channel.as_str())),

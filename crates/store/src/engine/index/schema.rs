@@ -27,8 +27,8 @@ pub(crate) const STREAMS: &Table<StreamRow> = &Table::new(2);
 pub(crate) const STREAM_KEYS: &Table<Vec<u8>> = &Table::new(3);
 /// Batches by stream number and last sequence.
 pub(crate) const BATCHES: &Table<BatchRow> = &Table::new(4);
-/// The eviction queue, keyed by (pool, steady time, stream or value number, last sequence). The row of a
-/// latest value holds that value's key.
+/// The eviction queue, keyed by (eviction pool, time by the steady clock, stream or value number, last
+/// sequence). For a latest value, the row holds the value's key.
 pub(crate) const EVICTION: &Table<Vec<u8>> = &Table::new(5);
 /// The message count of each batch, keyed by (storage time, stream number, last sequence). A stream whose
 /// batches have all expired has one entry with sequence zero.
@@ -46,7 +46,8 @@ pub(crate) const DAMAGED_VALUES: &Table<()> = &Table::new(10);
 pub(crate) const OUTBOX: &Table<OutboxRow> = &Table::new(11);
 /// Properties by [`Property::key`].
 pub(crate) const PROPERTIES: &Table<PropertyRow> = &Table::new(12);
-/// The number of streams and values that need each publisher record, keyed by [`record::run_key`].
+/// Reference counts of publisher records: how many streams and values need each one. Keyed by
+/// [`record::run_key`].
 pub(crate) const PUBLISHER_USES: &Table<u64> = &Table::new(13);
 
 /// The index's totals, and the position up to which it reflects the log.
@@ -61,8 +62,8 @@ pub(crate) struct Meta {
     /// The checksum key of the last segment, which ties a checkpoint to its log.
     #[prost(fixed64, tag = "4")]
     pub(crate) salt: u64,
-    /// Fingerprint of the retention rules that were used to assign entries to eviction pools. Empty if the
-    /// entries were assigned under different rules.
+    /// Hash of the retention rules under which the entries were assigned to eviction pools. Empty if not all
+    /// entries were assigned under the same rules.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) fingerprint: Vec<u8>,
     #[prost(btree_map = "uint64, message", tag = "6")]
@@ -110,8 +111,8 @@ impl Meta {
 pub(crate) struct PoolRow {
     #[prost(message, required, tag = "1")]
     pub(crate) cost: Cost,
-    /// Lower bound of the pool's keys in [`EVICTION`]. Searches start here to skip the tombstones of evicted
-    /// entries.
+    /// Lower bound of this pool's keys in [`EVICTION`]. A search starts at this key to skip the tombstones of
+    /// evicted entries.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) floor: Vec<u8>,
 }
@@ -212,8 +213,8 @@ pub(crate) struct StreamRow {
     /// Offset of the stream's last entry in the arrival log.
     #[prost(uint64, tag = "14")]
     pub(super) last_offset: u64,
-    /// The last message that is known to exist. Any later ones are known only from other archives' unsigned
-    /// damage reports.
+    /// The last sequence that is known to exist in the stream. Later sequences appear only in other archives'
+    /// damage reports, which are unsigned and may be false.
     #[prost(uint64, tag = "15")]
     pub(crate) verified_end: u64,
 }
@@ -228,8 +229,8 @@ impl StreamRow {
         Ok(Listed { stream, expired, held, doubtful, last_ms: self.times.published_ms, start: None })
     }
 
-    /// Returns two sets of sequence ranges: those that the store lists as held, and those among them that may
-    /// be incomplete or damaged (doubtful).
+    /// Returns the stream's held sequences and its doubtful sequences. The doubtful ones are the subset that
+    /// may be incomplete or damaged.
     pub(crate) fn ranges(&self) -> Result<(SequenceSet, SequenceSet), Fault> {
         let set = |bounds| SequenceSet::from_bounds(bounds).ok_or_else(|| Fault::invalid("ranges"));
         Ok((set(&self.held)?, set(&self.doubtful)?))
@@ -269,8 +270,9 @@ pub(crate) struct BatchRow {
     /// See [`BatchRecord::is_unverified`](record::BatchRecord::is_unverified).
     #[prost(bool, tag = "10")]
     pub(crate) is_unverified: bool,
-    /// Offset of a second entry in the arrival log, or zero. An unverified placeholder gets one when another
-    /// store is added to its list of stores that lack the batch.
+    /// Offset of the batch's second entry in the arrival log, or zero if it has none. Only an unverified
+    /// placeholder has a second entry. The entry is added when one more store reports that it lacks the
+    /// batch.
     #[prost(uint64, tag = "11")]
     pub(super) later_offset: u64,
 }

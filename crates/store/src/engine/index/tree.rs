@@ -60,8 +60,8 @@ impl Tree {
         Ok(Self(tree))
     }
 
-    /// Creates a private view of a tree that another process may be writing. This is safe because tables are
-    /// immutable.
+    /// Mirrors the tree in `from` into the private folder `to`, by linking or copying its files. Another
+    /// process may write the tree meanwhile, because table files are immutable.
     pub(crate) fn mirror(from: &Path, to: &Path) -> io::Result<()> {
         let from = from.canonicalize()?;
         unless_missing(fs::remove_dir_all(to))?;
@@ -134,10 +134,10 @@ impl From<lsm_tree::Error> for Fault {
     }
 }
 
-/// Verifies the manifest and each table's directory before the tree is opened.
+/// Verifies the tree's manifest and the directory section of each table file, before the tree is opened.
 ///
-/// lsm-tree 3.1 verifies its blocks but not its manifest, and it allocates by a length in a table's directory
-/// before verifying that length. A flipped bit could thus reorder tables or abort the process.
+/// lsm-tree 3.1 verifies its blocks but not its manifest. It also reads a length from a table's directory and
+/// allocates that much before verifying it. A flipped bit could thus reorder tables or abort the process.
 fn check_metadata(folder: &Path) -> io::Result<()> {
     let current = Tree::version(folder)?;
     let manifest = fs::read(folder.join(manifest_name(&current)?))?;

@@ -38,8 +38,8 @@ pub(crate) struct Update<'a> {
 #[derive(Default)]
 pub(crate) struct Dead {
     pub(crate) frames: Vec<Location>,
-    /// The segments to erase soon, because a message or a value in them was removed and not merely
-    /// superseded.
+    /// The segments whose dead frames must be erased soon, because they hold a message or value that was
+    /// removed. Frames that were merely superseded can wait.
     pub(crate) urgent: BTreeSet<u64>,
 }
 
@@ -99,8 +99,8 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Updates the space accounting and counters for an erased record, without indexing it. This keeps the
-    /// record's numbers from being reused.
+    /// Accounts for a record whose body was erased, without indexing it. Extends the segment's length and
+    /// raises the counters, so that the record's stream or value number, revision and offsets are not reused.
     pub(crate) fn skip(&mut self, record: &Record, location: Location) -> Result<(), Fault> {
         let (number, revision, arrivals) = match record {
             Record::Batch(batch) => (batch.number, batch.revision, &batch.arrivals[..]),
@@ -292,8 +292,9 @@ impl<'a> Update<'a> {
         self.replace_stream(name, Some(&old), stream)
     }
 
-    /// Removes a batch. For an unverified placeholder, also removes its entries in the arrival log. Otherwise
-    /// a reader's watermark would cover messages that may not have existed yet.
+    /// Removes a batch. If it is an unverified placeholder, also removes its entries in the arrival log. The
+    /// placeholder's messages may not have been published yet, and a reader's watermark must not count them
+    /// as read.
     fn remove_batch(&mut self, stream: &mut StreamRow, (last, row): (u64, BatchRow)) -> Result<(), Fault> {
         for offset in row.offsets().filter(|_| row.is_unverified) {
             self.set(Change::Remove, STREAM_ARRIVALS, &key([stream.number, offset]), &Arrival::default());
@@ -494,9 +495,9 @@ fn remove_ranges(stream: &mut StreamRow, first: u64, last: u64) -> Result<(), Fa
     Ok(())
 }
 
-/// Trims a stream's sequence ranges to the span from its first to its last batch. A placeholder that was
-/// removed from the middle stays listed as doubtful, like a coalesced hole. This keeps the number of ranges
-/// from growing.
+/// Trims a stream's sequence ranges to the span from its first to its last batch. If a placeholder was
+/// removed from the middle of the span, its sequences stay listed as doubtful. This keeps the number of
+/// ranges from growing.
 fn trim_ranges(view: View<'_>, stream: &mut StreamRow) -> Result<(), Fault> {
     let (first, last, end) =
         (view.batch_from(stream, 0)?, view.batch_before(stream, stream.end() + 1)?, stream.end());

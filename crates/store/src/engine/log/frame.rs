@@ -20,7 +20,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// Offset of the first byte that the header checksum covers.
 const CHECKED_FROM: usize = 12;
 
-/// The flag for the first frame of a commit. Finding such a frame proves that all earlier commits were
+/// The flag that marks the first frame of a commit. If recovery finds such a frame, all earlier commits were
 /// synced.
 pub(super) const BEGINS_COMMIT: u8 = 1;
 pub(super) const ENDS_COMMIT: u8 = 2;

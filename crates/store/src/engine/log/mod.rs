@@ -175,8 +175,8 @@ impl Segments {
         Ok(SegmentScan { frames, unparsed_end: (!frame::is_zero(&bytes[parsed as usize..])).then_some(end) })
     }
 
-    /// Reads a range, skipping bad sectors. Fails if no page is readable and a test write cannot be synced
-    /// either. In that case the whole device has failed, and the data may still be intact.
+    /// Reads a range, skipping bad sectors. Fails only if the whole device has failed: no page is readable,
+    /// and a test write fails too. The data may then still be intact, so it must not count as damaged.
     fn salvage(&self, name: FileName, range: Range<u64>) -> io::Result<Bytes> {
         let mut buffer = zeros(range.end - range.start)?;
         let mut result = self.volume.read(name, range.start, &mut buffer);

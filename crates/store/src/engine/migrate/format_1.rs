@@ -26,15 +26,15 @@ pub(crate) const EXPIRY: TableDefinition<'_, ExpiryKey, (u64, &[u8])> = TableDef
 pub(crate) const REVOCATIONS: TableDefinition<'_, [u8; 16], u64> = TableDefinition::new("revocations");
 /// Maps an outbox id to its [`OutboxRow`].
 pub(crate) const OUTBOX: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox");
-/// Maps a channel to the [`MessageId`] of the last message that left the outbox. Release 0.2.0 has neither
-/// this table nor `SEALS`, `ENDS` and `ERAS`.
+/// Maps a channel to the [`MessageId`] of the last message that left the outbox. Stores of release 0.2.0 lack
+/// this table, and also `SEALS`, `ENDS` and `ERAS`.
 pub(crate) const TAILS: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("outbox tails");
 /// Maps the lowest outbox id of a sent batch to the batch's seal (its header and signature).
 pub(crate) const SEALS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("outbox seals");
-/// The arrival log. Maps (stream number, offset) to (the stream's last sequence, its first message that
-/// arrived live, the commit time).
+/// The arrival log, which records when each stream got new messages. The key is (stream number, log offset).
+/// The value is (last sequence, first sequence that arrived live, commit time).
 pub(crate) const ENDS: TableDefinition<'_, (u64, u64), (u64, u64, u64)> = TableDefinition::new("ends");
-/// Maps the id of each earlier run of the store (era) to that run's last offset in the arrival log.
+/// The last arrival log offset of each earlier era, by era id. An era is one run of the store.
 pub(crate) const ERAS: TableDefinition<'_, u64, u64> = TableDefinition::new("eras");
 
 /// First sequence, publish time and storage time.
@@ -57,7 +57,7 @@ pub(crate) struct Meta {
     /// The last number assigned to a stream or a value.
     #[prost(uint64, tag = "5")]
     pub(crate) number: u64,
-    /// Fingerprint of the retention rules that were used to assign entries to eviction pools.
+    /// Hash of the retention rules under which the entries were assigned to eviction pools.
     #[prost(bytes = "vec", tag = "6")]
     pub(crate) fingerprint: Vec<u8>,
     /// Stored bytes by eviction pool number.
@@ -74,14 +74,15 @@ pub(crate) struct Meta {
     /// The highest epoch in which the outbox has sent a message.
     #[prost(uint64, tag = "11")]
     pub(crate) outbox_epoch: u64,
-    /// The id of the store's current run (era) in the arrival log. Releases without an arrival log drop this
-    /// field, which causes the arrival log to be rebuilt.
+    /// The id of the current era, which is one run of the store. A release without an arrival log drops this
+    /// field when it writes the store. The arrival log must then be rebuilt.
     #[prost(fixed64, tag = "20")]
     pub(crate) era: u64,
     /// The last offset of the arrival log.
     #[prost(uint64, tag = "21")]
     pub(crate) offset: u64,
-    /// For each channel hash bucket, the highest arrival log offset of any fully removed stream.
+    /// The highest arrival log offset among the streams that were removed entirely. Keyed by a hash bucket of
+    /// the channel name.
     #[prost(btree_map = "uint32, uint64", tag = "22")]
     pub(crate) removed_offsets: BTreeMap<u32, u64>,
     /// Upper bound on the number of stored messages.

@@ -1,5 +1,6 @@
-//! A redb backend that keeps all writes in memory. redb repairs a database that was not closed, and the original must
-//! stay unchanged until its migration is complete.
+//! A redb backend that reads the original database but keeps all writes in memory. redb writes repairs to a
+//! database that was not closed cleanly, but the original must stay unchanged until its migration is
+//! complete.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

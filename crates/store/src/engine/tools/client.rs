@@ -94,8 +94,8 @@ fn execute_locally(
     result
 }
 
-/// Gives the files that root has created back to the folder's owner, so that the owner's archive process can
-/// write them.
+/// Changes the owner of root's files in `folder` to the folder's owner. Otherwise a tool that ran as root
+/// would leave files that the archive process cannot write.
 #[cfg(unix)]
 fn restore_owner(folder: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt as _, lchown};

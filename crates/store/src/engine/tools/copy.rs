@@ -14,9 +14,10 @@ use crate::engine::record::{self, Property, PropertyRecord, Record, Summary, Val
 use crate::engine::write::Import;
 use crate::error::Fault;
 
-/// The properties that a backup copies. Outbox state is excluded, because a backup that ran beside its
-/// original would send the messages twice. The ids of earlier runs (eras) are excluded, because a backup gets
-/// a new store id.
+/// The kinds of properties that a backup copies.
+///
+/// Outbox state is excluded: if the backup ran beside the original, both would send the same messages. Eras
+/// (earlier runs of the store) are excluded because a backup gets a new store id.
 const BACKED_UP: [Property; 4] =
     [Property::Publisher, Property::Revocation, Property::Rules, Property::Purge];
 

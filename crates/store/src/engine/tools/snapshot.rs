@@ -22,8 +22,8 @@ use crate::engine::{Storage, damage, guard};
 use crate::error::Fault;
 use crate::rules::Rules;
 
-/// Number of times that an operation must fail, each time in a fresh view, before the failure counts as
-/// damage. Fewer failures may be a race with the running store.
+/// Number of failed attempts after which a tool treats a read failure as damage. Each attempt uses a fresh
+/// view, because a single failure may be a race with the running store.
 pub(super) const ATTEMPTS: usize = 3;
 
 /// Maximum number of attempts to load a view. An attempt can fail because the running store deletes a

@@ -13,8 +13,8 @@ use crate::engine::log::{Frame, HOLE_BYTES_MIN, Location, LogHead, LogPosition};
 use crate::engine::record::Record;
 use crate::error::Fault;
 
-/// The log's live bytes are divided by this number to get the segment size. Small segments waste less space,
-/// both in a partly obsolete segment and in the reserve for compaction.
+/// Target number of segments: the segment size is the log's live bytes divided by this number. Small segments
+/// waste less space, both in a partly obsolete segment and in the disk space reserved for compaction.
 const SEGMENT_SHARE: u64 = 128;
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
 
@@ -115,8 +115,8 @@ impl Appender {
         Ok(result)
     }
 
-    /// Frees space as a last resort on a full disk. It punches holes over the frames that a transaction would
-    /// make obsolete, before that transaction is committed.
+    /// Frees space on a full disk, as a last resort. Builds a transaction without committing it, and punches
+    /// file holes over the frames that it would make obsolete.
     ///
     /// Returns the affected segments, which the caller must compact afterwards. If the process crashes before
     /// that, they count as damaged.
@@ -185,16 +185,16 @@ impl Appender {
         self.erase_in(|_| true)
     }
 
-    /// Erases obsolete frames in the segments from which a message or value was removed. Segments whose
-    /// frames were merely superseded are skipped, because such frames are scattered and each would cost a
-    /// page write.
+    /// Erases obsolete frames, but only in segments from which a message or value was removed. Other segments
+    /// are skipped: their obsolete frames were merely superseded and are scattered, so each would cost a page
+    /// write.
     pub(super) fn erase_urgent(&mut self) -> Result<(), Fault> {
         let urgent = self.urgent.clone();
         self.erase_in(|segment| urgent.contains(segment))
     }
 
-    /// Makes the index durable. Obsolete frames are erased first: after a crash only the log replay could
-    /// find them again, and the replay starts at this checkpoint.
+    /// Erases obsolete frames, then writes a checkpoint of the index. The order matters: after a crash, only
+    /// the log replay can find unerased frames, and the replay skips everything before the checkpoint.
     pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
         self.erase()?;
         let salt = self.storage.segments.name(self.end().segment).map_or(0, |name| name.salt);
@@ -281,7 +281,8 @@ impl Appender {
     }
 }
 
-/// Returns the byte ranges that are covered by adjacent data frames to which `view` no longer refers.
+/// Returns the byte ranges of consecutive obsolete data frames. A frame is obsolete if `view` no longer
+/// refers to it.
 fn dead_runs(view: View<'_>, frames: Vec<Frame>) -> Result<Vec<Range<u64>>, Fault> {
     let mut runs = Vec::<Range<u64>>::new();
     for Frame { location, header, .. } in frames {

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::engine::index::schema::SegmentRow;
 
-/// The live bytes are divided by this number to get the garbage allowed before compaction. It keeps the
-/// garbage and the reserve file together within a tenth of the byte limits.
+/// Divisor for the allowed garbage: compaction starts when obsolete bytes exceed the live bytes divided by
+/// this number, plus a fixed allowance. The garbage and the reserve file together then stay within a tenth of
+/// the byte limits.
 const GARBAGE_SHARE: u64 = 25;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 
@@ -16,9 +17,10 @@ pub(super) const fn is_due(log: SegmentRow) -> bool {
     log.garbage() > garbage_max(log)
 }
 
-/// Returns the segments to compact and delete. These are the empty segments before `active` and, if too much
-/// garbage remains, the emptiest others. Their live bytes total at most `copy_max`, unless a single segment
-/// has more.
+/// Returns the segments to compact and delete. All empty segments before `active` are chosen. If too much
+/// garbage remains, the segments with the smallest share of live data are added.
+///
+/// The chosen segments have at most `copy_max` live bytes in total, unless a single segment has more.
 pub(super) fn choose(
     log: SegmentRow,
     segments: BTreeMap<u64, SegmentRow>,

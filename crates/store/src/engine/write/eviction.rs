@@ -13,7 +13,8 @@ use crate::engine::record::{self, ExpiryRecord, PlaceholderKey, Record, Times, V
 use crate::error::Fault;
 use crate::rules::{Budget, Pool, Rules};
 
-/// Maximum number of channels that the store lists by name as having had latest values evicted (a guess).
+/// Maximum number of channel names in the store's list of channels that lost latest values to eviction (a
+/// guess). Beyond this limit, the store reports the loss for all channels.
 const LOST_VALUES_MAX: usize = 16;
 
 /// The oldest entries of one pool, selected for eviction.
@@ -111,8 +112,9 @@ pub(super) fn evict_placeholder(
     remove_placeholder(transaction, name, last)
 }
 
-/// Removes an unverified placeholder without expiring the stream up to it. The damage report behind it may be
-/// false, and an expiry would remove earlier batches and reject the real ones.
+/// Removes an unverified placeholder, but does not mark its sequences as expired. The placeholder comes from
+/// a damage report that may be false. An expiry would remove the stream's earlier batches, and reject the
+/// real batches when they arrive.
 pub(super) fn remove_placeholder(
     transaction: &mut Transaction<'_>,
     name: &[u8],

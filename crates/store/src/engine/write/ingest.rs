@@ -21,8 +21,8 @@ use crate::engine::record::{
 use crate::error::Fault;
 use crate::log::ValueStamp;
 
-/// Maximum time by which the timestamp of a value in a damage report may lie in the future. It is the usual
-/// tolerance for clock skew.
+/// Maximum time by which a damage report may date a lost value into the future. The store ignores reports
+/// with later timestamps. The value is the usual tolerance for clock skew.
 const FUTURE_MAX_MS: u64 = 60_000;
 
 pub(super) struct Ingest<'a, 'b> {
@@ -309,15 +309,17 @@ impl<'a, 'b> Ingest<'a, 'b> {
         Ok(publisher_bytes(&entry))
     }
 
-    /// Returns how many bytes of the publisher's record to count against the limits as part of a value. A
-    /// stream's first message bears the full size, because it may be the publisher's only message.
+    /// Returns the bytes of the publisher's record that the retention limits count as part of a value. This
+    /// is the record's full size for a stream's first message, which may be the publisher's only one. It is
+    /// zero for later messages.
     fn publisher_share(&self, stream: &StreamId, sequence: u64) -> u64 {
         let publisher = self.changes.publishers.get(&stream.origin).filter(|_| sequence == 1);
         publisher.map_or(0, |publisher| publisher_bytes(&PublisherEntry::new(publisher)))
     }
 
-    /// Returns whether a copy from another archive falls under a recorded purge. This check is needed because
-    /// the store remembers purges longer than the positions of the purged streams.
+    /// Returns whether a batch or value copied from another archive matches an earlier purge. A stream's
+    /// expired position is not enough to reject such a copy, because the store may forget the position before
+    /// it forgets the purge.
     fn is_purged(
         &mut self,
         stream: &StreamId,

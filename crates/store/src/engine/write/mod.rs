@@ -41,26 +41,28 @@ use crate::error::Fault;
 use crate::health::Damage;
 use crate::rules::Rules;
 
-/// Maximum number of entries that a commit evicts from each pool, in addition to one per record that it adds.
-/// The cap keeps a lowered limit from stalling writers.
+/// Maximum number of entries that a commit evicts from each eviction pool. A commit may evict one more for
+/// each record that it adds. Without this cap, lowering a retention limit would stall writers.
 const EVICTIONS_MAX: usize = 4096;
 
-/// Maximum number of entries to evict when the disk is too full even to record the eviction. It is enough to
-/// empty a segment of the smallest messages.
+/// Maximum number of entries in a forced eviction. The writer forces an eviction when the disk is too full
+/// even to record it. The value is enough to empty a segment of the smallest messages.
 const FORCED_EVICTIONS_MAX: usize = 1 << 18;
 
-/// Interval between bulk erasures of obsolete frames. Waiting lets the writer delete many of their segments
-/// whole instead.
+/// Interval at which the writer erases obsolete frames. During the wait, many segments become entirely
+/// obsolete, and the writer can delete them instead of erasing each frame.
 const ERASE_INTERVAL_MS: u64 = 5000;
 
-/// Interval for erasing superseded frames, unless an age limit is shorter.
+/// Interval at which the writer also erases frames that a newer record has superseded. If a retention rule
+/// has a shorter age limit, the writer uses that limit as the interval.
 const SWEEP_INTERVAL_MS: u64 = 10 * 60 * 1000;
 
 /// Maximum rounds of compaction after one commit. Each copies about one segment.
 const COMPACTION_ROUNDS_MAX: usize = 16;
 
-/// Maximum size of the log after the last checkpoint for which an outbox skips the checkpoint on close. This
-/// keeps one-shot commands fast.
+/// Number of log bytes that an outbox may leave for the next start to replay. If no more than this was
+/// written since the last checkpoint, closing the store skips the checkpoint. This keeps one-shot commands
+/// fast.
 const SHORT_REPLAY_BYTES: u64 = 256 << 10;
 
 pub(super) struct Writer {
@@ -70,8 +72,8 @@ pub(super) struct Writer {
     clock: SteadyClock,
     now: Now,
     era: u64,
-    /// Steady time of the last erasure of obsolete frames. `swept_ms` is the time of the last erasure that
-    /// also covered superseded frames.
+    /// The time, by the steady clock, at which the writer last erased obsolete frames. `swept_ms` is the time
+    /// at which it last erased superseded frames too.
     erased_ms: u64,
     swept_ms: u64,
     /// Segments with deliberately punched holes, which are not reported as damage.
@@ -281,7 +283,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits a removal when the disk has no space even for the removal's own records.
+    /// Commits a removal on a disk that is too full to hold even the records that describe the removal.
     fn force<T>(&mut self, build: impl Fn(&mut Transaction<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
         self.punched.extend(self.appender.punch_before_commit(&build)?);
         let result = self.appender.transact(build)?;
@@ -408,8 +410,8 @@ impl Writer {
     }
 }
 
-/// Records or acknowledges a loss of records whose contents are unknown. A new loss gets its own offset in
-/// the arrival log, so that a reader's watermark shows whether that reader has been notified.
+/// Records a loss of unidentified records, or clears it if `changes` acknowledges it. A new loss gets its own
+/// offset in the arrival log. A reader whose watermark has passed that offset has already been notified.
 fn write_loss(
     transaction: &mut Transaction<'_>,
     changes: &Changes,

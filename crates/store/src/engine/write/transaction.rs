@@ -67,8 +67,8 @@ impl<'a> Transaction<'a> {
         self.view().get(PROPERTIES, &key)?.map_or(Ok(()), |_| self.add(Record::RemoveProperty(key)))
     }
 
-    /// Starts a new era (run of the store) in the arrival log. Watermarks from the previous era stay valid up
-    /// to the log's current end.
+    /// Starts a new era in the arrival log. An era is one run of the store. Watermarks from the previous era
+    /// stay valid up to the log's current end.
     pub(super) fn enter_era(&mut self, era: u64) -> Result<(), Fault> {
         let Summary { era: former, offset, .. } = self.view().meta.summary;
         if former != era {
