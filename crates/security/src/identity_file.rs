@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn ephemeral_epochs_follow_clock_without_repeats() {
+    fn ephemeral_epochs_follow_the_clock_and_never_repeat() {
         let mut source = EpochSource::ephemeral();
         assert_eq!(source.next_epoch(&MESH, 5).unwrap().get(), 5);
         assert_eq!(source.next_epoch(&MESH, 5).unwrap().get(), 6);

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn each_network_gets_half_of_remainder() {
+    fn each_network_gets_half_of_the_remaining_capacity() {
         let shares = NetworkShares::default();
         let mut held = Vec::new();
         let counts = ["192.0.2.1", "2001:db8::1", "198.51.100.1", "203.0.113.1"].map(|ip| {

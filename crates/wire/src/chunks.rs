@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_of_contains_all_lower_indexes() {
+    fn set_of_first_n_chunks_contains_every_index_below_n() {
         for count in [0, 1, 63, 64, 65, 4096] {
             let all = ChunkSet::first_of(count);
             assert_eq!((all.len(), all.iter().count()), (count, count));

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn decoding_rejects_invalid_timelines_but_not_unknown_kinds() {
+    fn decoder_rejects_invalid_message_ages_but_skips_unknown_extensions() {
         for invalid in [timelines(65, 1, SEQUENCE_MAX), timelines(1, 17, SEQUENCE_MAX), timelines(1, 1, 5)] {
             assert!(Extension::decode(payload(&invalid)).is_err());
         }

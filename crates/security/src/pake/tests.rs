@@ -182,7 +182,7 @@ fn equal_inputs_derive_equal_keys() {
 }
 
 #[test]
-fn any_binding_mismatch_derives_different_keys() {
+fn keys_differ_if_the_two_sides_disagree_on_any_input() {
     let side = Side::default;
     for (what, other) in [
         ("password", Side { password: [9; 32], ..side() }),

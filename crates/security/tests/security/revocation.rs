@@ -267,7 +267,7 @@ fn removing_a_root_does_not_reinstate_the_ca_it_revoked() {
 }
 
 #[test]
-fn crl_of_unconfigured_intermediate_ca_is_not_rolled_back() {
+fn older_crl_of_an_unconfigured_ca_does_not_undo_a_revocation() {
     let pki = Pki::new();
     pki.crl("no-cy", "mid", 2, "cy", "");
     let mut store = new_store(&pki, "root");

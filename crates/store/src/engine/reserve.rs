@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reserve_file_survives_restart_and_is_released_once() {
+    fn reserve_file_from_an_earlier_run_can_be_released_only_once() {
         let folder = tempfile::tempdir().unwrap();
         (0..2).for_each(|_| Reserve::new(folder.path()).fill(1));
         assert_eq!(length(&folder.path().join(FILE)), STEP_BYTES);

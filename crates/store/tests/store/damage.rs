@@ -151,7 +151,7 @@ fn check_random_damage(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn checkpointed_damage_is_found_on_read_not_on_open() {
+fn damage_before_the_last_checkpoint_is_found_only_when_read() {
     let [folder, _] = stores();
     flip(find(&folder, "<7>").unwrap());
     let store = open(&folder, everything());
@@ -214,7 +214,7 @@ fn false_damage_report_neither_replaces_nor_blocks_batch() {
 }
 
 #[test]
-fn expiry_of_false_damage_report_affects_no_batch() {
+fn real_batches_survive_the_expiry_of_a_false_damage_report() {
     let (folder, rules) =
         (tempfile::tempdir().unwrap(), || keep("a", Limits::default().age(Duration::from_secs(10))));
     let store = open(&folder, rules());
@@ -247,7 +247,7 @@ fn expired_damage_reports_leave_no_ranges_behind() {
 }
 
 #[test]
-fn expired_damage_report_marks_older_scans_as_truncated() {
+fn scan_is_truncated_if_it_missed_a_damage_report_that_expired() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     store.commit(&changes([batch(&stream(2, "a"), 1, 1, &["other"])]), 1).unwrap();
@@ -268,7 +268,7 @@ fn expired_damage_report_marks_older_scans_as_truncated() {
 }
 
 #[test]
-fn watermark_still_covers_updated_placeholder() {
+fn repeated_damage_report_does_not_count_as_new_messages() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, everything());
     let scan = |after| store.scan(&Scan::new(ReplayQuery::new(Channels::All), after), 0).unwrap().unwrap();
@@ -282,7 +282,7 @@ fn watermark_still_covers_updated_placeholder() {
 }
 
 #[test]
-fn damage_report_expired_on_arrival_truncates_no_scan() {
+fn already_expired_damage_report_does_not_mark_scans_as_truncated() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(&folder, keep("a", Limits::default().age(Duration::from_secs(10))));
     store.commit(&changes([batch(&stream(2, "a"), 1, 50_000, &["new"])]), 50_000).unwrap();
@@ -296,7 +296,7 @@ fn damage_report_expired_on_arrival_truncates_no_scan() {
 }
 
 #[test]
-fn false_sequence_in_damage_report_blocks_no_value() {
+fn damage_report_with_a_false_sequence_does_not_block_a_newer_value() {
     let (folder, mut reports) = (tempfile::tempdir().unwrap(), Changes::default());
     let store = open(&folder, everything());
     reports.append_damaged_value(DamagedValue::new(stream(1, "a"), seq(1 << 40), "k".into(), 5000));
@@ -307,7 +307,7 @@ fn false_sequence_in_damage_report_blocks_no_value() {
 }
 
 #[test]
-fn live_batch_removes_later_unverified_placeholders() {
+fn live_batch_removes_unverified_placeholders_with_higher_sequences() {
     let folder = tempfile::tempdir().unwrap();
     let (store, mut live) = (open(&folder, everything()), Changes::default());
     assert!(report(&store, &[(1, 1, 7), (5, 9, 7), (500, 900, 7)]));
@@ -341,7 +341,7 @@ fn damage_report_for_older_or_future_value_is_ignored() {
 }
 
 #[test]
-fn batch_replacing_placeholder_keeps_its_own_age() {
+fn batch_that_replaces_a_placeholder_keeps_its_own_age() {
     let copy = |number| LoggedBatch { stored_ms: 1000 * number, ..message(number) };
     let purge = |folder: &TempDir| {
         let before = Some(UNIX_EPOCH + Duration::from_millis(1500));

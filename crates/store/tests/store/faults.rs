@@ -115,7 +115,7 @@ fn power_failure_during_compaction_stays_consistent() {
 }
 
 #[test]
-fn checkpoint_recovery_matches_full_index_rebuild() {
+fn recovery_from_a_checkpoint_matches_a_full_index_rebuild() {
     let (mut rng, mut folder) = (ChaCha8Rng::seed_from_u64(3), tempfile::tempdir().unwrap());
     let rules =
         keep("0", Limits::default().bytes(400_000)).keep_all(Limits::default().age(Duration::from_secs(60)));

@@ -40,7 +40,7 @@ fn batches_of_any_size_come_back_verbatim() {
 }
 
 #[test]
-fn requested_history_range_sets_the_start_of_each_stream() {
+fn listing_starts_each_stream_at_the_requested_history_range() {
     let store = on(&SimulatedDisk::default(), everything());
     // Ann has a hole from 21 to 30. Message n is published at 10 n, rounded down to its batch.
     let ann = (0..25)

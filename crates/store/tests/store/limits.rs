@@ -179,7 +179,7 @@ fn clock_correction_during_restart_is_not_downtime() {
 }
 
 #[test]
-fn a_superseded_value_is_erased_with_its_message() {
+fn superseded_value_is_erased_from_disk_when_its_message_expires() {
     let (folder, ann) = (tempfile::tempdir().unwrap(), stream(1, "a"));
     let store = open(&folder, keep("#", Limits::default().age(Duration::from_secs(100))));
     for (first, text, now_ms) in [(1, "k=former", 1000), (2, "k=current", 95_000), (3, "other", 101_000)] {

@@ -69,7 +69,7 @@ fn watermark_survives_restart_but_not_restore_of_older_backup() {
 }
 
 #[test]
-fn scan_is_paged_unless_few_streams_are_in_requested_range() {
+fn scan_returns_several_pages_only_if_many_streams_match() {
     let store = on(&SimulatedDisk::default(), everything());
     let one = |number: u64| {
         let logged = batch(&stream(1, &format!("{number:04}")), 1, number, &["x"]);

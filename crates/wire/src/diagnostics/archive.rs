@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_values_are_tolerated_within_the_rule_limit() {
+    fn unknown_pattern_or_failure_kind_does_not_invalidate_the_report() {
         let rule = proto::DiagnosticsRule { pattern: "p".repeat(200), ..Default::default() };
         let decode = |count| {
             let rules = vec![rule.clone(); count];

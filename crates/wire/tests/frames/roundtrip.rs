@@ -399,7 +399,7 @@ fn a_full_dictionary_reuses_its_oldest_index() {
 }
 
 #[test]
-fn member_record_with_too_many_addresses_matches_its_encoding() {
+fn member_record_drops_excess_addresses_and_still_round_trips() {
     // With more addresses than a record allows, the facts and their encoding must still agree.
     let addresses = (1..40).map(|port| SocketAddr::from(([192, 0, 2, 1], port))).collect();
     let name = MemberName::default();

@@ -154,7 +154,7 @@ fn failures_expire_after_an_hour() {
 }
 
 #[test]
-fn neutral_and_successful_attempts_cause_no_backoff() {
+fn attempts_that_are_not_failures_cause_no_backoff() {
     let mut gate = Gate::new();
     for number in 0..100 {
         for ending in [AttemptOutcome::Neutral, AttemptOutcome::Proven(MESH)] {

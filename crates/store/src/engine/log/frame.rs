@@ -167,7 +167,7 @@ mod tests {
     const NAME: FileName = FileName { number: 1, salt: 0x1234_5678_9abc };
 
     #[test]
-    fn flipped_byte_loses_one_frame_and_forges_none() {
+    fn flipped_byte_loses_only_the_frame_that_contains_it() {
         let (mut inner, mut segment) = (Vec::new(), Vec::new());
         encode(&mut inner, (NAME, 0), 0, (b"forged", b""));
         for _ in 0..3 {
