@@ -100,15 +100,15 @@ fn fill(folder: &Path, streams: u64) -> Result {
     Ok(())
 }
 
-/// Reads the whole archive. Returns the final cursor, the text length of the largest cursor seen, and the
-/// messages read per second.
+/// Reads the whole archive. Returns the final cursor, the length of the largest cursor in text form, and the
+/// read rate in messages per second.
 async fn read_all(archive: &Mesh, streams: u64) -> Result<(Cursor, usize, f64)> {
     let (reader, began) = (reader(archive).await?, Instant::now());
     let mut all = reader.channel(CHANNEL).subscribe().history(History::Last(u32::MAX)).await?;
     let mut largest = 0;
     for number in 0..streams {
         expect(&mut all, number).await?;
-        // The last message of a page, and others.
+        // Measure the cursor after every 256th message, which includes the last message of each page.
         if number % 256 == 255 {
             largest = largest.max(all.cursor().ok_or("no cursor")?.to_string().len());
         }

@@ -1,7 +1,8 @@
-//! Fingerprints the code that determines a run, so that cached results are reused only for unchanged code.
+//! Computes a fingerprint of the code that determines a simulation run. Cached results are reused only if the
+//! fingerprint is unchanged.
 //!
-//! The fingerprint is a hash of the sources of the simulator, the core and the wire format, of the locked
-//! dependencies, and of the build profile. Code that only loads, evaluates or displays runs is excluded.
+//! The fingerprint hashes the build profile, the locked dependencies, and the sources of the simulator, the
+//! core and the wire format. Code that only loads, evaluates or displays runs is excluded.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,11 @@
-//! The compatibility baseline: a released protocol may be extended but not changed.
+//! Checks the protocol against its compatibility baseline: a released protocol may be extended but not
+//! changed.
 //!
-//! `proto/baseline.binpb` is the descriptor set of the released protocol. A field in it must keep its number,
-//! name, type and oneof, and an enum value its number. Additions pass.
-//! `cargo xtask codegen --accept-breaking` makes the current protocol the baseline: at a release, to include
-//! the additions, or for an intended break.
+//! `proto/baseline.binpb` is the descriptor set of the released protocol. Each of its fields must keep its
+//! number, name, type and oneof. Each enum value must keep its number. Additions pass.
+//!
+//! `cargo xtask codegen --accept-breaking` makes the current protocol the baseline. Run it at a release to
+//! include the additions, or after an intended breaking change.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -66,9 +66,10 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     process::run(&mut build)
 }
 
-/// Makes the build scripts of `command` run this program instead of the C compiler and archiver. `suffixes`
-/// are appended to the names of the tools' environment variables. Each selects one target, and an empty
-/// suffix selects all.
+/// Makes the build scripts of `command` run this program instead of the C compiler and archiver.
+///
+/// It does so by setting the tools' environment variables, once for each name suffix in `suffixes`. A suffix
+/// restricts a variable to one compilation target. An empty suffix applies to all targets.
 pub(crate) fn skip_c_code(command: &mut Command, suffixes: &[impl AsRef<str>]) -> Result<(), String> {
     let this = env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     for suffix in suffixes {

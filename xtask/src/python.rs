@@ -68,8 +68,8 @@ fn test(command: &Path, pytest_args: &[&str]) -> Result<(), String> {
     process::run(pytest.args(pytest_args))
 }
 
-/// Runs ruff on every Python file of the package and mypy on all but the tests, and checks that the blocking
-/// interface matches the asyncio one.
+/// Lints the Python package. Runs ruff on every file, and mypy on every file except the tests. Also checks
+/// that the blocking interface matches the asyncio one.
 pub(crate) fn lint() -> Result<(), String> {
     let tools = tools()?;
     process::run(tools.python().args(["tools/generate_blocking.py", "--check"]))?;
@@ -174,8 +174,8 @@ impl Environment {
         self.program("python")
     }
 
-    /// Builds a Python command that runs in the package's directory, where the tools find their
-    /// configuration, and writes no bytecode there.
+    /// Builds a Python command that runs in the package's directory, because the tools find their
+    /// configuration there. The command writes no bytecode into that directory.
     fn python(&self) -> Command {
         let mut command = Command::new(self.interpreter());
         command.current_dir(package()).env("PYTHONDONTWRITEBYTECODE", "1").env_remove("PYTHONPATH");

@@ -158,7 +158,8 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if outcome.is_ok() && full && filters.is_empty() { tidy::run_named_tests() } else { outcome }
 }
 
-/// Starts the suites that this machine can run. Also returns a line `name: reason` for each of the others.
+/// Starts the test suites that this machine can run. Returns the running suites, and a line `name: reason`
+/// for each skipped suite.
 fn start_other_suites(logs: &Path) -> Result<(Vec<RunningSuite>, String), String> {
     let this = std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?;
     let (mut started, mut unavailable) = (Vec::new(), String::new());

@@ -18,8 +18,8 @@ pub(crate) const CLIENTS: usize = 256;
 /// Number of UDP ports that the clients share, each with its own identity.
 const PORTS: usize = 4;
 
-/// Sampling interval for replies: clients decode only every nth reply, so that the directory is the
-/// bottleneck.
+/// Sampling interval for replies. Clients decode only one reply in this many, so that the directory is the
+/// bottleneck rather than the clients.
 const DECODE_EVERY: usize = 16;
 
 /// Number of nodes that a resolve request asks for.
@@ -96,8 +96,8 @@ impl Clients {
         Ok(Self { streams, _endpoints: endpoints })
     }
 
-    /// Runs a closed loop: each client sends its next request as soon as it has a reply. Returns the replies
-    /// per second and their total.
+    /// Runs a closed loop: each client sends its next request as soon as it has a reply. Returns the number
+    /// of replies per second and the total number of replies.
     pub(crate) async fn closed_loop(
         &mut self,
         time: Duration,

@@ -18,7 +18,7 @@ struct Phase {
     server_mib: f64,
 }
 
-/// Publishes, kills and restarts the server, and replays `replays` times.
+/// Publishes `count` messages, then kills and restarts the server, and replays the messages `replays` times.
 fn measure(system: &str, target: &Path, count: u64, replays: usize) -> Result<(Phase, Vec<Phase>)> {
     let folder = tempfile::tempdir_in(target)?;
     let phase = |name: &str| -> Result<Phase> {

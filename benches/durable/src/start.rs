@@ -9,8 +9,8 @@ use crate::{MEMORY_MAX_MIB, PAYLOAD, Result, median, ours};
 
 const SCALING_MAX: f64 = 2.0;
 
-/// Number of restarts measured. Startup replays the log since the last checkpoint, so each sample kills the
-/// archive at a different distance from a checkpoint.
+/// Number of restarts measured. Startup time depends on how much log was written since the store's last
+/// checkpoint, so each sample kills the archive at a different distance from a checkpoint.
 const SAMPLES: usize = 9;
 const MESSAGES_BETWEEN_SAMPLES: u64 = 22_000;
 

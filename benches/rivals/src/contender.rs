@@ -27,13 +27,15 @@ const SHORT_WARM_UP: Duration = Duration::from_millis(500);
 pub(crate) trait Contender: Send + Sync + 'static {
     type Node: Node;
 
-    /// How long the system's nodes carry light traffic before the measurement. A system that builds its
-    /// broadcast trees from traffic needs longer than one with fixed routes.
+    /// Duration of the warm-up, in which the nodes carry light traffic before the measurement. A system that
+    /// builds its broadcast trees from traffic needs a longer warm-up than one with fixed routes.
     const WARM_UP: Duration = Duration::from_secs(3);
 
-    /// Starts one node per `Ear`, concurrently, and returns the nodes in the same order. They need not be
-    /// linked yet. Addresses are configured statically. If the system discovers peers itself, each node is
-    /// given only its [`contacts`].
+    /// Starts one node for each delivery recorder in `ears`, concurrently, and returns the nodes in the same
+    /// order. The nodes need not be linked yet.
+    ///
+    /// Addresses are configured statically. If the system discovers peers itself, each node is given only its
+    /// [`contacts`].
     fn start(&self, ears: Vec<Ear>) -> impl Future<Output = Result<Vec<Self::Node>>> + Send;
 }
 

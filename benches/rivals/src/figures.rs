@@ -41,14 +41,15 @@ pub(crate) enum Metric {
     Lost,
     /// The slowest delivery, in ms.
     SlowestMs,
-    /// The p99 latency of the other members while one member reads slowly, divided by their p99 latency
-    /// without a slow reader.
+    /// The slowdown that one slow reader causes for the other members. It is their p99 latency with the slow
+    /// reader, divided by their p99 latency without one.
     BesideSlow,
     /// Number of messages that a slow member missed without getting a loss report.
     LostSilently,
     /// Payload queued for a slow member's application, in KiB.
     WaitedKib,
-    /// Resident memory of all nodes divided by the number of link ends, in an idle mesh, in KiB.
+    /// Memory per neighbor in an idle mesh, in KiB: the resident memory of all nodes, divided by the sum of
+    /// their neighbor counts.
     NeighborKib,
 }
 

@@ -40,8 +40,8 @@ fn cpu() -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Returns the bytes sent over loopback in this process's network namespace. They include 42 bytes of headers
-/// per datagram, or per batch of segments sent in one system call.
+/// Returns the number of bytes sent over loopback in this process's network namespace. The count includes 42
+/// bytes of headers per datagram. A batch of segments sent in one system call counts as one datagram.
 fn loopback_bytes() -> Option<u64> {
     let table = fs::read_to_string("/proc/self/net/dev").ok()?;
     sent_bytes(&table)

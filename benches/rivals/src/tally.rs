@@ -69,8 +69,8 @@ pub(crate) enum Note {
 pub(crate) struct Heard {
     /// Whether every listener received the expected number of messages.
     pub(crate) complete: bool,
-    /// Time at which the last listener had all its messages. If the wait timed out, the time of the last
-    /// delivery.
+    /// The time at which the last listener had received all its messages. If the wait timed out, this is the
+    /// time of the last delivery.
     pub(crate) at: Instant,
 }
 
@@ -156,8 +156,8 @@ impl Tally {
         lists.flat_map(|list| list.clone()).collect()
     }
 
-    /// Returns the last delivery of each message that reached all listeners. The phase must record
-    /// timestamps.
+    /// Returns the last delivery of each message that reached all listeners. Requires that the current phase
+    /// records timestamps.
     pub(crate) fn last_of_each(&self) -> Vec<Arrival> {
         let listeners = self.listeners().count();
         let mut messages: BTreeMap<(u32, u64), (usize, Arrival)> = BTreeMap::new();
@@ -179,7 +179,7 @@ impl Tally {
         self.slots[node].heard.load(SeqCst)
     }
 
-    /// Returns the number of messages that a node received or that were reported to it as lost.
+    /// Returns the number of messages that a node received, plus the number that were reported to it as lost.
     pub(crate) fn accounted(&self, node: usize) -> u64 {
         self.heard_by(node) + self.slots[node].told.load(SeqCst)
     }

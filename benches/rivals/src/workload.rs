@@ -61,8 +61,8 @@ pub(crate) struct Job {
     pub(crate) patience: Duration,
 }
 
-/// Initial interval between probe messages, which are sent until one reaches all nodes. The interval grows by
-/// a tenth after each probe.
+/// Initial interval between probe messages. The first node sends probes until one has reached all nodes, and
+/// the interval grows by a tenth after each probe.
 const PROBE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Interval between warm-up messages.
@@ -110,7 +110,8 @@ pub(crate) async fn run<C: Contender>(contender: C, job: Job) -> Result<Figures>
 }
 
 impl<N: Node> Stage<N> {
-    /// Publishes from the first node until one message has reached all others, and returns that time.
+    /// Publishes probes from the first node until one has reached all other nodes. Returns the time of that
+    /// probe's last delivery, measured from the creation of the tally.
     async fn reach_all(&self) -> Result<Duration> {
         self.tally.begin(Note::Times, |node| node != 0);
         let mut press = self.tally.press(0, PROBE_SIZE);
@@ -146,8 +147,8 @@ impl<N: Node> Stage<N> {
         publish(&*self.nodes[publisher], press.next(), self.job.patience).await
     }
 
-    /// Returns the fraction of the expected deliveries that occurred, given that the first node published
-    /// `published` messages to `listeners` nodes. Fails on duplicates.
+    /// Returns the delivered fraction of the expected deliveries. Each of the `published` messages is
+    /// expected at `listeners` nodes. Fails if a message was delivered twice.
     fn share(&self, published: u64, listeners: usize) -> Result<f64> {
         let (delivered, expected) = (self.tally.heard(), published * listeners as u64);
         let numbers = published * (published + 1) / 2 * listeners as u64;

@@ -18,7 +18,7 @@ use crate::printable::shell_word;
 use crate::signals::Stop;
 
 /// Maximum size of a password or ticket file, in bytes. It is well above the password limit of 1024 bytes, so
-/// that an overlong password gets a precise error.
+/// that an overlong password is reported as such and not as an oversized file.
 const FILE_BYTES_MAX: usize = 64 * 1024;
 
 /// The variable that holds the password if no credential option is given.

@@ -165,9 +165,11 @@ pub(crate) enum Line {
         #[serde(skip_serializing_if = "is_false")]
         damaged: bool,
     },
-    /// Own messages that no neighbor acknowledged before the mesh was left: they may be lost.
+    /// A range of this node's messages that may be lost, because no neighbor acknowledged them before the
+    /// node left.
     Uncommitted { channel: String, epoch: u64, first: u64, last: u64 },
-    /// This node left while it was custodian of these messages, and no other member took them over.
+    /// This node left while it was the custodian of a range of messages, and no other member took over
+    /// custody.
     HandoffFailed { channel: String, from: String, epoch: u64, first: u64, last: u64 },
     /// Messages may be missing, although no gap identifies them.
     Incomplete { channel: Option<String>, reason: &'static str, detail: String },

@@ -24,8 +24,8 @@ use crate::output::tell;
 /// Maximum size of a request head, in bytes. A scraper never sends more.
 const HEAD_MAX: usize = 8 * 1024;
 
-/// Timeout for a request and its response. It is short so that idle connections cannot starve a scraper,
-/// which gives up after 10 s.
+/// Timeout for a request and its response. It is short, so that idle connections cannot occupy all request
+/// slots for long. A scraper gives up after 10 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of concurrent requests. Further connections wait in the listen backlog.

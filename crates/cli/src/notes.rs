@@ -14,8 +14,8 @@ use crate::refusals::explained;
 /// Number of distinct notes remembered for deduplication. Older ones may be repeated.
 const REPORTED_MAX: usize = 64;
 
-/// Maximum number of members, and of former neighbors, that are tracked. Beyond the limit, a notice to the
-/// user may be missing or spurious.
+/// Maximum number of tracked members. The same limit applies separately to former neighbors. Beyond the
+/// limit, a notice to the user may be missing or spurious.
 const NODES_MAX: usize = 1024;
 
 /// Selects the events worth reporting, and suppresses repeats while the node retries.
@@ -234,7 +234,8 @@ impl Notes {
     }
 }
 
-/// Describes the credential mismatch if `reason` indicates another mesh with the same name.
+/// Returns a description of the mismatch if `reason` shows that the peer belongs to another mesh, with the
+/// same name but a different credential.
 const fn foreign(reason: &Refusal) -> Option<&'static str> {
     match reason {
         Refusal::BadCredential => Some("a different password"),

@@ -1,7 +1,7 @@
 //! Writes lines to stdout from a dedicated thread, through a bounded queue, flushing each line.
 //!
-//! A slow reader blocks the writing task, never the mesh: first this queue fills, then the subscription,
-//! which applies backpressure or reports how much it dropped.
+//! A slow reader of stdout blocks the writing task, but never the mesh. First this queue fills up, and then
+//! the subscription. A full subscription either applies backpressure or reports how many messages it dropped.
 
 use std::io::{self, Write as _};
 use std::sync::Arc;

@@ -15,15 +15,17 @@ use crate::failure::with_causes;
 /// Interval between checks of the file, the same as for certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Default time for which the previous password is still accepted: long enough to distribute the new file to
-/// all machines.
+/// Default overlap period, during which the previous password is still accepted. It leaves time to distribute
+/// the new password file to all machines.
 pub(crate) const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
 /// Number of consecutive checks that must find the file missing before a warning.
 const MISSING_CHECKS_MAX: u32 = 3;
 
-/// Period after a password change in which another write of the same password is ignored, since tools may
-/// write a file twice. A later write ends the period in which the old password is accepted.
+/// Debounce period after a password change.
+///
+/// Writing the new password a second time normally makes the node stop accepting the old one. Within this
+/// period a second write is ignored, because some tools write a file twice.
 const SETTLED: Duration = Duration::from_secs(10);
 
 /// A password file and its last seen metadata.
@@ -108,7 +110,8 @@ impl PasswordFile {
     }
 }
 
-/// Returns whether the content was written, as opposed to only a change of permissions.
+/// Returns whether the file's content was written between the two metadata snapshots. A change of permissions
+/// alone does not count.
 fn is_written(before: &Option<Stamp>, after: &Option<Stamp>) -> bool {
     let written = |stamp: &Option<Stamp>| stamp.map(|(at, ..)| at);
     written(before) != written(after)

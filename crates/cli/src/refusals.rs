@@ -6,12 +6,12 @@ use std::time::Duration;
 use peerchannel::{CertificateRefusal, MeshEvent, Refusal, TicketRefusal};
 use tokio::time::{Instant, sleep_until};
 
-/// How long a refused node waits for another peer to admit it. A node with the same mesh name but a different
-/// credential must not make this one give up.
+/// Grace period after a refusal, in which another peer may still admit this node. The refusal may have come
+/// from a node of another mesh that has the same name but a different credential.
 pub(crate) const REFUSED_GRACE: Duration = Duration::from_secs(1);
 
-/// How long a node waits for the inviter after other members have refused its ticket. The inviter may take as
-/// long as a dial timeout to answer.
+/// Grace period after other members have refused this node's ticket, in which the ticket's issuer may still
+/// admit the node. The issuer may take as long as a dial timeout to answer.
 const INVITER_GRACE: Duration = Duration::from_secs(6);
 
 /// The message for a refused password.

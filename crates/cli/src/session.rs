@@ -19,8 +19,8 @@ use crate::password_file::PasswordFile;
 use crate::signals::Stop;
 use crate::tuning;
 
-/// How long a join may take before a progress note is printed. Password key derivation is the usual cause:
-/// half a second, and many times that in a debug build.
+/// Delay before a slow join prints a progress note. The usual cause is password key derivation, which takes
+/// half a second in a release build and many times that in a debug build.
 const SLOW_JOIN_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Validates `--channel`. Call this before joining, so that a typo does not make a member join and leave.
@@ -243,8 +243,8 @@ pub(crate) fn checked_config(options: &MeshOptions) -> Result<Config, Failure> {
     }
 }
 
-/// Builds the usage error for invalid neighbor limits. It suggests the nearest valid limits, and prefers the
-/// user's `max` to `ideal`, and `ideal` to `min`.
+/// Builds the usage error for invalid neighbor limits, which suggests the nearest valid limits. To resolve a
+/// conflict, the suggestion keeps the user's `max`, lowers `ideal` to fit, and then lowers `min`.
 fn neighbors_failure(options: &MeshOptions, [min, ideal, max]: [usize; 3]) -> Failure {
     const MOST: usize = 64;
     let flags =
@@ -263,9 +263,11 @@ pub(crate) async fn leave(mesh: &Mesh) {
     leave_as_consumer(mesh, |_| false).await;
 }
 
-/// Like [`leave`], but omits the warning for channels that this process `consumed`, because the last
-/// subscriber of a mesh needs no successor. It still warns if a member is suspended or has failed, since that
-/// member may lack the messages.
+/// Like [`leave`], but does not warn about channels for which `consumed` returns true. This process has read
+/// those messages, and the last subscriber of a mesh has no reason to hand them off.
+///
+/// The warning is still printed if a member is suspended or has failed, because that member may lack the
+/// messages.
 pub(crate) async fn leave_as_consumer(mesh: &Mesh, consumed: impl Fn(&ChannelName) -> bool) {
     let members = mesh.members().await.unwrap_or_default();
     let absent = members

@@ -60,8 +60,8 @@ impl Signals {
     }
 }
 
-/// Returns whether SIGHUP appears to be ignored, as under `nohup`. Installing a handler would then make the
-/// signal stop the process.
+/// Returns whether SIGHUP appears to be ignored, as under `nohup`. In that case no handler must be installed,
+/// or the signal would stop the process after all.
 #[cfg(unix)]
 fn is_under_nohup() -> bool {
     use std::io::IsTerminal as _;

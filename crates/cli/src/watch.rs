@@ -40,7 +40,7 @@ pub(crate) async fn watch(mesh: &Mesh, mut events: Events, alone_timeout: Option
     }
 }
 
-/// Time without any member after which the command prints a notice. Multicast and directory lookups have
+/// Delay before a command prints a notice that it has found no member. Multicast and directory lookups have
 /// finished by then, and most meshes are found within a second.
 pub(crate) const ALONE_TIME: Duration = Duration::from_secs(10);
 

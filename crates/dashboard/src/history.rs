@@ -14,12 +14,12 @@ use crate::traffic::Preview;
 /// Maximum number of rows per page: a few hundred kB of previews.
 const ROWS_MAX: usize = 500;
 
-/// Maximum number of distinct warnings per page of history. There are fewer possible reasons for an
-/// incomplete history than this.
+/// Maximum number of distinct warnings per page of history. The limit exceeds the number of possible reasons
+/// for an incomplete history.
 const WARNINGS_MAX: usize = 16;
 
-/// Timeout for reading a page of history. A replay waits 3 s for an unresponsive source, and this leaves time
-/// for retries.
+/// Timeout for reading a page of history. A replay waits 3 s for an unresponsive source, so this timeout
+/// leaves time for several retries.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]

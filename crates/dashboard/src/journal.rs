@@ -18,14 +18,17 @@ use crate::topology::{Topology, label};
 /// Number of recent events retained for newly connected pages.
 const EVENTS_MAX: usize = 200;
 
-/// Time without further failures or recoveries that ends a burst of them. A burst is logged as one incident.
+/// Quiet period that ends a burst of member failures or recoveries. The journal logs each burst as one
+/// incident.
 const BURST_GAP: Duration = Duration::from_secs(4);
 
-/// Maximum number of message losses logged individually per second; the same limit applies to slow members.
-/// Both come in bursts, which must not push member failures out of the log.
+/// Maximum number of message losses that are logged individually per second. The same limit applies
+/// separately to slow members. Both kinds of event come in bursts, and without a limit they would push member
+/// failures out of the log.
 const DIGEST_MAX: usize = 3;
 
-/// Maximum number of member epochs remembered, to distinguish a partitioned member from a restarted one.
+/// Maximum number of members whose epoch is remembered. The epoch shows whether a returning member was
+/// partitioned away or has restarted.
 const EPOCHS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Serialize)]
@@ -250,7 +253,8 @@ impl Burst {
         self.0 = Some((self.0.map_or(1, |(count, _)| count + 1), now));
     }
 
-    /// Ends the burst if its quiet period has passed, and returns its size if it had several events.
+    /// Ends the burst if its quiet period has passed. Returns the number of events in the ended burst if
+    /// there was more than one.
     fn end(&mut self, now: Instant) -> Option<usize> {
         let (count, _) = self.0.take_if(|(_, last)| now.duration_since(*last) >= BURST_GAP)?;
         (count > 1).then_some(count)

@@ -34,7 +34,8 @@ const PAGES_MAX: usize = 32;
 /// parallel.
 const READS_MAX: usize = 4;
 
-/// Timeout for the mesh to accept a message from the page, and again for a member to acknowledge it.
+/// Timeout for each of the two steps of publishing from the web page. First the mesh must accept the message,
+/// and then a member must acknowledge it.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A web server on loopback that shows one mesh. Anyone with its [URL](Self::url) can read every message and
@@ -94,8 +95,8 @@ impl Dashboard {
     /// sockets.
     ///
     /// The dashboard subscribes to all channels. Join as [`Role::Transient`](peerchannel::Role::Transient),
-    /// so that its acknowledgements do not commit messages, and with [echo](peerchannel::Join::echo), so that
-    /// messages published from the page appear on it.
+    /// so that the dashboard's acknowledgements do not commit messages. Also enable
+    /// [echo](peerchannel::Join::echo), so that the page shows the messages published from it.
     pub async fn serve(self, mesh: Mesh) {
         let (sender, updates) = watch::channel(None);
         let pages = Arc::new(Semaphore::new(PAGES_MAX));

@@ -19,7 +19,7 @@ const MEMBERS_MAX: usize = 512;
 /// CPU.
 const STAGGER: Duration = Duration::from_millis(10);
 
-/// How long the dashboard keeps showing a departed member, or keeps marking a member as slow.
+/// How long a departed member stays on the dashboard. A slow member also stays marked as slow for this long.
 const LINGER: Duration = Duration::from_secs(5);
 
 impl Topology {

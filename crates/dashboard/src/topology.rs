@@ -28,8 +28,8 @@ pub struct Topology {
     pub partitions: usize,
     /// The members, sorted by node id.
     pub members: Vec<Member>,
-    /// The links, sorted by the node ids of their ends. A link is omitted if one end reports it but the other
-    /// end's report lacks it.
+    /// The links, sorted by the node ids of their ends. If both ends have sent a report, a link is included
+    /// only if both reports list it.
     pub links: Vec<Link>,
     /// The archives, including absent ones that the observer knows of.
     pub archives: Vec<Archive>,
@@ -171,10 +171,10 @@ pub(crate) fn label(name: &MemberName, node: NodeId) -> String {
 }
 
 impl Topology {
-    /// Assigns each member a partition index, given every link that any member reports.
+    /// Assigns each member a partition index. `links` has every link that any member reports.
     ///
-    /// Links between non-reporting members are unknown, so this assumes that those members are all connected
-    /// to each other. A partition is thus shown only when it is certain.
+    /// The links between members that send no reports are unknown, so this assumes that those members are all
+    /// connected to each other. A partition is thus shown only when it is certain.
     pub(crate) fn find_partitions(&mut self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
         let reports = |member: &Member| member.data == ReportState::Ok && member.status == MemberState::Alive;
         // `None` stands for all members that do not report.

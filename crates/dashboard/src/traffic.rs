@@ -1,7 +1,8 @@
-//! Per-channel traffic as the dashboard's own subscription sees it: rates, gaps and the tail, a list of
-//! recent messages.
+//! Tracks the traffic of each channel as the dashboard's own subscription sees it: rates, gaps and recent
+//! messages.
 //!
-//! The tail is a sample in which each channel gets a fair share, so a busy channel cannot hide a quiet one.
+//! The list of recent messages (the *tail*) is a sample in which each channel gets a fair share, so a busy
+//! channel cannot hide a quiet one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};

@@ -1,7 +1,8 @@
-//! Admission with a man in the middle that forwards, modifies and forges frames.
+//! Fuzzes admission with a man in the middle that forwards, modifies and forges frames.
 //!
-//! The first byte selects the credential mode, and whether the ends share one TLS connection or use two. With
-//! two, as in a real interception, password admission must never succeed.
+//! The first input byte selects the credential mode. It also selects whether the two ends share one TLS
+//! connection or each have their own, as in a real interception. With separate connections, password
+//! admission must never succeed.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;

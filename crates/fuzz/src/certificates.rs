@@ -1,7 +1,7 @@
-//! Certificates: the files that an operator supplies, and the certificates that members present.
+//! Fuzzes the certificate files that an operator supplies, and the certificates that members present.
 //!
-//! The first byte selects the parser. A member presents its real certificate with arbitrary bytes modified,
-//! which may be accepted only if nothing significant changed.
+//! The first input byte selects the parser. To fuzz a member's certificate, the input modifies arbitrary
+//! bytes of a genuine one. Verification may accept the result only if nothing significant changed.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -39,7 +39,8 @@ const KINDS: u8 = 13;
 
 const ME: u8 = 0x55;
 
-/// Maximum number of pending dials tracked, fewer than the driver allows. Further dials are never answered.
+/// Maximum number of pending dials that the target tracks. It is lower than the driver's limit. The target
+/// never answers further dials.
 const DIALS_MAX: usize = 64;
 
 /// Maximum number of timeouts in one step. A node that needs more is livelocked.

@@ -1,9 +1,9 @@
-//! Fuzzes a real node from an unauthenticated peer, which sends unidirectional and bidirectional streams,
+//! Fuzzes a real node from an unauthenticated peer. The peer sends unidirectional and bidirectional streams,
 //! datagrams and raw UDP garbage.
 //!
-//! The node is in an open mesh, so a step can also complete admission first, after which its bytes are parsed
-//! as link frames. Node and peer share one thread. The node must answer or close every stream that the peer
-//! ends.
+//! The node is in an open mesh, so the peer can also complete admission first. The node then parses the
+//! peer's bytes as link frames. Node and peer share one thread. The node must answer or close every stream
+//! that the peer ends.
 
 use std::net::SocketAddr;
 use std::sync::Once;

@@ -1,12 +1,14 @@
 //! Fuzz targets for input from unauthenticated peers, resolvers and members, run by `cargo xtask fuzz`.
 //!
-//! A [`Target`] takes arbitrary bytes and panics if the parser fails or an invariant is violated (an accepted
-//! frame survives a round trip, an honest node never sends a frame that is a protocol violation). Targets
-//! avoid randomness and the real clock where possible, so that failures are reproducible.
+//! A [`Target`] takes arbitrary bytes and panics if the parser fails or an invariant is violated. For
+//! example, an accepted frame must survive a round trip, and an honest node must never send a frame that
+//! violates the protocol. Targets avoid randomness and the real clock where possible, so that failures are
+//! reproducible.
 //!
 //! There are two runners. libFuzzer (`crates/fuzz/engine`, a separate workspace) searches for new inputs,
-//! guided by coverage. `tests/corpora.rs` replays the known inputs in every `cargo xtask test`: the seeds,
-//! which are built from the golden frames, and the saved corpus (`corpora/`, one input per line).
+//! guided by coverage. `tests/corpora.rs` replays the known inputs in every `cargo xtask test`. The known
+//! inputs are the seeds, which are built from the golden frames, and the saved corpus (`corpora/`, one input
+//! per line).
 
 #![allow(clippy::panic, reason = "it is how a target says that something is wrong")]
 

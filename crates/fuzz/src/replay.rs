@@ -1,7 +1,7 @@
-//! Replay sessions: frames of both directions, and the store's handling of the valid ones.
+//! Fuzzes replay sessions: the frames of both directions, and how the store handles the valid ones.
 //!
-//! The input is a series of frames. Batches go into a store with a small budget, and every request is
-//! answered from it.
+//! The input is a series of frames. The target writes each batch to a store with a small size limit, and
+//! answers each request from that store.
 
 use std::sync::Arc;
 

@@ -148,8 +148,9 @@ fn start_dht(host: &Host) -> Result<(String, Vec<Dht>)> {
     })
 }
 
-/// Has two hosts on one LAN discover each other by multicast, and returns the time that this takes. Both have
-/// the same 16 container bridges and no default route. The second also advertises a foreign address.
+/// Has two hosts on one LAN discover each other by multicast, and returns the time that this takes. Both
+/// hosts have the same 16 container bridges and no default route. The second host also advertises an address
+/// that is not its own.
 pub fn lan_with_container_bridges() -> Result<Duration> {
     let mut lab = Lab::new()?;
     let first = lab.host(Access::Home)?;

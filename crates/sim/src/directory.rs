@@ -13,8 +13,8 @@ pub(crate) struct Directory {
     registered: Vec<u32>,
     // Each node's index in `registered` plus one, or zero if it is not registered.
     places: Vec<u32>,
-    /// Stale registrations of crashed processes whose hosts now run another identity. They stay until their
-    /// lease expires.
+    /// Stale registrations, left by crashed processes whose hosts now run another identity. Each stays until
+    /// its lease expires.
     stale: Vec<StaleEntry>,
     pub(crate) mood: Mood,
 }

@@ -12,7 +12,8 @@ use crate::world::Event;
 /// A simulated machine, which runs one node at a time.
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// The node's state machine. `None` while the process is down or the node is taken out for a call.
+    /// The node's state machine. `None` while the process is down, and while the simulator has moved the node
+    /// out to call it.
     pub(crate) core: Option<Box<Node>>,
     /// Whether a process runs.
     pub(crate) up: bool,

@@ -19,8 +19,8 @@ pub(crate) struct Message {
     pub(crate) at: u64,
     /// Number of other nodes that were running at the publish time.
     pub(crate) others: u32,
-    /// Number of the nodes counted in `others` that have received the message. Nodes that restarted since the
-    /// publication are excluded.
+    /// Number of nodes that have received the message, among those that were running at the publish time.
+    /// Nodes that have restarted since then are excluded.
     pub(crate) reached: u32,
     /// Direct one-way delay to the farthest of the other nodes, in ns.
     pub(crate) farthest: u64,
@@ -78,8 +78,8 @@ impl Ledger {
         payload.freeze()
     }
 
-    /// Records that the publisher accepted the message with the latest payload, and returns the message's
-    /// index.
+    /// Records that the publisher accepted the message whose payload was generated last. Returns the
+    /// message's index.
     pub(crate) fn published(
         &mut self,
         stream: &StreamId,

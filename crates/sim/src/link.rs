@@ -33,8 +33,8 @@ const KEEP_ALIVE_OF_DIALER_NS: u64 = KEEP_ALIVE_OF_DIALER.as_nanos() as u64;
 const ACK_DELAY_NS: u64 = ACK_DELAY.as_nanos() as u64;
 pub(crate) const IDLE_NS: u64 = IDLE_TIMEOUT.as_nanos() as u64;
 
-/// A reference to one end of a connection. Its serial number lets a queued event detect that the connection
-/// no longer exists.
+/// A reference to one end of a connection. It includes a serial number, so that a queued event can detect
+/// that the connection no longer exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EndRef {
     pub(crate) slot: u32,
@@ -90,7 +90,8 @@ pub(crate) struct End {
     pub(crate) silent: bool,
     /// Time of the last received packet.
     pub(crate) last_received: u64,
-    /// Time of the first ack-eliciting packet sent since the last received packet; zero if there was none.
+    /// The time at which this end sent its first ack-eliciting packet after it last received a packet. Zero
+    /// if it has sent none.
     pub(crate) asked: u64,
     /// Time of the last sent packet.
     pub(crate) last_sent: u64,
@@ -291,8 +292,9 @@ impl End {
         self.last_received = self.last_received.max(now);
     }
 
-    /// Marks the peer as silent from `now` on. Keep-alives are not simulated, so this computes when the last
-    /// packet arrived: at the connection's last use, or at the last keep-alive exchange since then.
+    /// Records that this end receives nothing from `now` on, and computes when its last packet arrived. That
+    /// time must be computed because keep-alives are not simulated. It is the connection's last use, or the
+    /// last keep-alive exchange after that.
     pub(crate) fn fall_silent(&mut self, now: u64, delay: u64) {
         self.silent = true;
         let answered = self.last_sent + 2 * delay;
@@ -309,7 +311,8 @@ impl End {
         self.first_ack_eliciting() + IDLE_NS
     }
 
-    /// Returns when the first ack-eliciting packet since the last received one was or will be sent.
+    /// Returns when this end sends its first ack-eliciting packet after it last received a packet. The time
+    /// may be in the past or in the future.
     pub(crate) fn first_ack_eliciting(&self) -> u64 {
         let ping = self.last_received + self.keep_alive;
         if self.asked > self.last_received { self.asked.min(ping) } else { ping }
@@ -329,8 +332,8 @@ impl Link {
         if side == 0 { (dialer, dialed) } else { (dialed, dialer) }
     }
 
-    /// Returns the number of keep-alive exchanges (the dialer's PING and its acknowledgement) since the last
-    /// call: one per idle interval.
+    /// Returns the number of keep-alive exchanges since the last call. An exchange is the dialer's PING and
+    /// its acknowledgement. An idle connection has one per keep-alive interval.
     pub(crate) fn keep_alives(&mut self, now: u64) -> u64 {
         let used = self.ends[0].last_sent.max(self.ends[1].last_sent);
         let period = keep_alive_period(self.delay);

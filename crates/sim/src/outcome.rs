@@ -35,8 +35,8 @@ pub struct Outcome {
     pub latency_ms: Distribution,
     /// Latency from publication to the last delivery, for messages that reached all members, in ms.
     pub last_arrival_ms: Distribution,
-    /// The latency of a message's last delivery, divided by the direct delay to the farthest member. Covers
-    /// only messages that reached all members.
+    /// Latency stretch: the latency of a message's last delivery, divided by the direct network delay to the
+    /// farthest member. Covers only messages that reached all members.
     pub stretch: Distribution,
     /// Hop count per delivery.
     pub hops: Distribution,
@@ -57,21 +57,22 @@ pub struct Outcome {
     pub frames_by_kind: BTreeMap<String, u64>,
     /// Time from a crash until each of the node's neighbors detected it, in s.
     pub crash_seen_by_neighbor_s: Distribution,
-    /// Time from a crash until a node emitted the member-failed event, in s, with one value per reporting
-    /// node.
+    /// Time from a crash until a node reported the member as failed, in s. Each reporting node contributes
+    /// one value.
     pub crash_seen_s: Distribution,
     /// Time from a crash until the last node reported it, in s. A crash is included only if every node that
     /// kept running reported it.
     pub crash_seen_by_all_s: Distribution,
-    /// Number of crashes and leaves that at least one continuously running node never reported. Ignores those
-    /// in the last 30 s. `None` if there were no departures, or if member tables are only samples.
+    /// Number of departures (crashes and leaves) that some node never reported, although that node kept
+    /// running. Departures in the last 30 s are ignored. `None` if there were no departures, or if member
+    /// tables hold only a sample of the members.
     pub departures_unseen: Option<u64>,
-    /// Number of wrong member table entries at the end: running nodes that were missing or not marked alive,
-    /// and stopped nodes that were marked alive. Ignores nodes that started or stopped in the last 30 s.
-    /// `None` if member tables are only samples.
+    /// Number of wrong member table entries at the end of the run. An entry is wrong if a running node is
+    /// missing or not marked alive, or if a stopped node is marked alive. Nodes that started or stopped in
+    /// the last 30 s are ignored. `None` if member tables hold only a sample of the members.
     pub members_wrong_end: Option<u64>,
-    /// Time from a graceful leave until a node emitted the member-left event, in s, with one value per
-    /// reporting node.
+    /// Time from a graceful leave until a node reported that the member had left, in s. Each reporting node
+    /// contributes one value.
     pub leave_seen_s: Distribution,
     /// False positives of the failure detector.
     pub false_failures: FalseFailures,
@@ -134,14 +135,17 @@ pub struct Sample {
     pub latency_p99_ms: f64,
     /// Highest delivery latency, in ms.
     pub latency_max_ms: f64,
-    /// Number of messages that reached their last recipient since the previous sample. The recipients are the
-    /// nodes that were running at the publication, and all must have been reachable from the origin over
-    /// links. The three means below cover these messages, and are 0 if there are none.
+    /// Number of messages that reached their last recipient since the previous sample.
+    ///
+    /// A message's recipients are the nodes that were running when it was published. The message counts only
+    /// if mesh links connected all recipients to its origin. The next three fields are means over these
+    /// messages, and are 0 if there are none.
     pub complete: u64,
     /// Mean latency from publication to the last delivery, in ms.
     pub last_arrival_mean_ms: f64,
-    /// Mean ratio of a message's last delivery latency to the best possible one, which is the shortest-path
-    /// delay over mesh links to the farthest member. It measures the overhead of the broadcast algorithm.
+    /// Mean latency overhead of the broadcast algorithm, as a ratio. For each message, the latency of its
+    /// last delivery is divided by the best possible latency. The best possible latency is the delay of the
+    /// shortest path over mesh links to the farthest member.
     pub detour_mean: f64,
     /// Mean of each message's highest hop count.
     pub farthest_hops_mean: f64,
@@ -180,8 +184,8 @@ pub struct Mark {
     /// The time at which the last link to a crashed node timed out. From then on, all its neighbors knew of
     /// the crash.
     pub detected_at: Option<f64>,
-    /// The time at which the mesh had recovered from the event. From this sample until the next event or the
-    /// end of the run, all running nodes formed one connected component.
+    /// The time at which the mesh had recovered from the event. Recovery means that all running nodes formed
+    /// one connected component, and remained so until the next event or the end of the run.
     pub one_component_at: Option<f64>,
 }
 
@@ -237,13 +241,14 @@ pub struct Counts {
     pub copies: u64,
     /// Messages reported as gaps, once per member and message.
     pub gaps: u64,
-    /// Number of expected deliveries. A message is expected at each member that was fully joined at its
-    /// publication and kept running for another [`SOON_S`] seconds.
+    /// Number of expected deliveries. A member is expected to receive a message if it was fully joined when
+    /// the message was published, and kept running for another [`SOON_S`] seconds.
     pub due: u64,
     /// Expected deliveries that occurred within [`SOON_S`] seconds.
     pub soon: u64,
-    /// Number of deliveries that never occurred although another member has the message, whether or not a gap
-    /// was reported. Covers the members and messages that [`crate::Checks::delta`] applies to.
+    /// Number of missed deliveries of messages that some other member has. A missed delivery counts even if
+    /// it was reported as a gap. Only members and messages subject to the [`crate::Checks::delta`] deadline
+    /// are counted.
     pub lost: u64,
     /// Lost messages for which no gap was reported.
     pub lost_silently: u64,

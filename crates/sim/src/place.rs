@@ -8,8 +8,8 @@ use peerchannel_wire::NodeId;
 use crate::plan::Map;
 use crate::rng::{SeededRng, mix};
 
-/// First octet of the node addresses in the first region. Other regions add their index to it. Each /24 holds
-/// one node in 2^16.
+/// First octet of the node addresses in the first region. Each other region adds its index to this value.
+/// Only one node in 2^16 falls into any given /24.
 const FIRST_OCTET: u8 = 20;
 
 /// First octet of unreachable addresses.
@@ -64,8 +64,8 @@ impl Place {
 /// The destination of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// A node's index and its number of address changes. The address becomes invalid at the node's next
-    /// address change.
+    /// A node, given as its index and its number of address changes so far. The address becomes invalid at
+    /// the node's next address change.
     ToNode(u32, u16),
     /// A node of another mesh.
     ForeignMesh,

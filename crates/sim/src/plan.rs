@@ -30,8 +30,8 @@ pub struct Plan {
     pub duration: Duration,
     /// The configuration of every node.
     pub config: Config,
-    /// Whether each frame really goes through the codec, which is several times slower and suits only small
-    /// runs. Default off: frames are passed as values, and their sizes are computed.
+    /// Whether every frame is encoded and decoded with the real codec. This is several times slower, and
+    /// suits only small runs. Default off: frames are passed as values, and their sizes are computed.
     pub codec: bool,
     /// The share of nodes that emulate the first release, which has no optional features. Default 0.
     /// [`Happening::RollingRestart`] can upgrade them.
@@ -252,8 +252,8 @@ impl Default for Resolver {
     }
 }
 
-/// Members controlled by one attacker. They take part in the protocol, but never send a message, and refer
-/// peers only to other sybils. Their deliveries are not counted.
+/// Members controlled by one attacker. They take part in the protocol, but never send a message. They
+/// recommend only other sybils to their peers. Their deliveries are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Sybils {
     /// The share of all nodes. Default 0.
@@ -297,8 +297,8 @@ pub struct Churn {
     pub until: Option<Duration>,
     /// The share of nodes that depart per minute. Default 0.1.
     pub per_minute: f64,
-    /// Shape of the Weibull distribution of session lengths. Below 1, long-lived nodes tend to stay longer; 1
-    /// is exponential. Default 0.5.
+    /// Shape parameter of the Weibull distribution of session lengths. With 1 the distribution is
+    /// exponential. Below 1, the longer a node has been running, the longer it tends to stay. Default 0.5.
     pub shape: f64,
     /// Delay until a departed node is replaced. Default 5 s, which keeps the mesh size stable.
     pub absence: Duration,
@@ -461,28 +461,31 @@ pub enum Who {
 /// - memory stays within its limits.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Checks {
-    /// Deadline for a continuously running member to have a message, counted from its publication or from the
-    /// end of the last fault, whichever is later. Default 60 s. `None`: not checked.
+    /// Delivery deadline: every member that keeps running must receive a message within this time. The time
+    /// counts from the publication or from the end of the last fault, whichever is later. Default 60 s.
+    /// `None`: not checked.
     pub delta: Option<Duration>,
     /// How long a node must have had a neighbor before it is expected to receive every message. Default 10 s.
     pub settled: Duration,
     /// Maximum number of neighbors per node. Default: the configured limit.
     pub neighbors_max: Option<usize>,
-    /// How long two nodes that can reach each other may disagree about whether they are linked. Default 12 s,
-    /// because QUIC detects a dead peer within 9.5 s. `None`: not checked.
+    /// Time limit for two nodes to agree on whether they are linked. It applies only while they can reach
+    /// each other. Default 12 s, because QUIC detects a dead peer within 9.5 s. `None`: not checked.
     pub agree_within: Option<Duration>,
     /// Maximum number of times per minute that the same two nodes become neighbors. Default 6.
     pub links_per_pair_minute: Option<u32>,
-    /// How long after the last join, fault or departure the mesh counts as settled. The limits for a settled
-    /// mesh apply to the averages over the rest of the run, if at least a minute remains. Default 3 min.
+    /// Settling time: the mesh counts as settled this long after the last join, fault or departure. If at
+    /// least a minute of the run remains, the averages over that remainder must meet the limits for a settled
+    /// mesh. Default 3 min.
     pub settles_in: Duration,
-    /// Maximum overhead of a settled mesh in bytes per second and node, excluding messages and the traffic
-    /// that they cause. Default 2000, four times the target at 1000 members. `None`: not checked.
+    /// Maximum overhead of a settled mesh, in bytes per second and node. Messages and the traffic that they
+    /// cause do not count. Default 2000, which is four times the overhead target for a mesh of 1000 members.
+    /// `None`: not checked.
     pub quiet_bytes: Option<f64>,
     /// Maximum number of new links per node and minute in a settled mesh. Default 2. `None`: not checked.
     pub links_per_node_minute: Option<f64>,
-    /// Maximum number of tree parent changes and pruned tree links per node and minute in a settled mesh.
-    /// Default 20. `None`: not checked.
+    /// Maximum number of broadcast tree changes per node and minute in a settled mesh. A change is a new
+    /// parent or a pruned link. Default 20. `None`: not checked.
     pub tree_changes_per_node_minute: Option<f64>,
     /// Maximum number of timer expirations that a node may handle per second. More indicates a busy loop.
     /// Default 2000.

@@ -73,8 +73,10 @@ impl SeededRng {
     }
 
     /// Samples the remaining length of a Weibull-distributed session that is observed at a random moment.
-    /// Longer sessions are more likely to be observed, so the observed length raised to the power `shape` is
-    /// distributed as Gamma(1 + 1/shape). The remainder is a uniform fraction of that length.
+    ///
+    /// Longer sessions are more likely to be observed. If L is the length of the observed session, then L to
+    /// the power `shape` is distributed as Gamma(1 + 1/shape). The remaining length is a uniform fraction of
+    /// L.
     pub(crate) fn weibull_rest(&mut self, shape: f64) -> f64 {
         self.gamma(1.0 + shape.recip()).powf(shape.recip()) * self.unit()
     }

@@ -8,12 +8,12 @@ use std::time::Duration;
 /// Idle time after which a connection sends a PING: the transport's `keep_alive`.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
-/// Keep-alive interval of the dialer. It is shorter than the acceptor's, so that the dialer sends the PINGs
-/// and the acceptor only acknowledges them.
+/// Keep-alive interval of the dialer. It is shorter than the acceptor's interval, so the dialer sends the
+/// PINGs and the acceptor only acknowledges them.
 pub const KEEP_ALIVE_OF_DIALER: Duration = Duration::from_millis(2700);
 
-/// Idle timeout, counted from the last received packet or from the first ack-eliciting packet sent after it:
-/// the transport's `idle_timeout`.
+/// Idle timeout, equal to the transport's `idle_timeout`. The timer restarts when a packet is received, and
+/// again when the next ack-eliciting packet is sent.
 pub const IDLE_TIMEOUT: Duration = Duration::from_millis(6300);
 
 /// How long a dial waits for the QUIC handshake: the transport's `handshake_timeout`.
@@ -38,14 +38,15 @@ pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a candidate's next address is tried in parallel (RFC 8305 section 5).
 pub const STAGGER: Duration = Duration::from_millis(250);
 
-/// Queue capacity in bytes of the control, interactive and bulk lanes. Links of several 100 Mbit/s may have a
-/// larger interactive queue, which is not modelled.
+/// Queue capacities of the control, interactive and bulk lanes, in bytes. The real transport may use a larger
+/// interactive queue on links of several 100 Mbit/s. The simulator does not model that.
 pub const QUEUE_BYTES: [u64; 3] = [256 * 1024, 1024 * 1024, 4 * 1024 * 1024];
 
 /// Accounting overhead per queued frame, in bytes (the transport's value).
 pub const FRAME_COST: u64 = 64;
 
-/// Bytes per lane that QUIC accepts before the lane's queue begins to fill: the peer's stream window.
+/// Number of bytes per lane that QUIC accepts before the lane's queue begins to fill. This is the peer's
+/// stream window.
 pub const STREAM_WINDOW: u64 = 1024 * 1024;
 
 /// Maximum acknowledgement delay (RFC 9000 section 18.2, the default).
@@ -65,28 +66,33 @@ pub const ACK_PACKET: u64 = 57;
 /// Bytes of a packet that keeps a connection alive: a PING frame, padded (measured over quinn: 60 to 61).
 pub const PING_PACKET: u64 = 60;
 
-/// Bytes that the dialer sends for a connection and its admission: two padded datagrams of the `ClientHello`
-/// (post-quantum key share), a third with its `Finished`, an MTU probe, connection ids and acknowledgements
-/// (together measured over quinn: 5650), plus its admission frames.
+/// Bytes that the dialer sends to connect and complete admission.
+///
+/// The QUIC handshake takes 5650 bytes (measured over quinn). It consists of two padded datagrams for the
+/// `ClientHello` with its post-quantum key share, a third with `Finished`, an MTU probe, connection ids and
+/// acknowledgements. The admission frames make up the rest.
 pub const DIAL_BYTES: u64 = 5650 + 150 + ACK_PACKET;
 
-/// Bytes that the acceptor sends for a connection and its admission: `ServerHello` with key share,
-/// certificate, `Finished`, an MTU probe, connection ids and acknowledgements (measured over quinn: 4350),
-/// plus its admission frames.
+/// Bytes that the acceptor sends to accept a connection and complete admission.
+///
+/// The QUIC handshake takes 4350 bytes (measured over quinn). It consists of the `ServerHello` with its key
+/// share, the certificate, `Finished`, an MTU probe, connection ids and acknowledgements. The admission
+/// frames make up the rest.
 pub const ANSWER_BYTES: u64 = 4350 + 150 + ACK_PACKET;
 
 /// Bytes sent for an unanswered dial: the first flight and its retransmissions after 1 and 3 s.
 pub const VAIN_DIAL_BYTES: u64 = 3 * 2 * 1228;
 
-/// Minimum length of a process pause that the driver reports to the core (the core's `STOPPED`).
+/// Threshold for process pauses, equal to the core's `STOPPED`. The driver reports a pause to the core only
+/// if it lasted at least this long.
 pub const RESUME_NOTICED: Duration = Duration::from_secs(2);
 
 /// Maximum retry delay after a failed registration (the resolver crate's value).
 pub const REGISTER_PAUSE: Duration = Duration::from_secs(60);
 
-/// Uptime after which the driver first saves a node's anchors, the neighbors to dial after a restart. The
-/// driver saves them again every ten minutes. The simulator instead saves the current anchors when a process
-/// ends.
+/// Minimum uptime before a node's anchors are saved. Anchors are the neighbors to dial after a restart. The
+/// real driver first saves them after this uptime, and then every ten minutes. The simulator instead saves
+/// the current anchors when a process ends.
 pub const ANCHORS_KEPT_AFTER: Duration = Duration::from_secs(30);
 
 /// Returns QUIC's probe timeout in ns for a round-trip time and its variation (RFC 9002 section 6.2.1).

@@ -27,8 +27,8 @@ const SLOTS: usize = 1 << SLOT_BITS;
 /// Log2 of a coarse slot's width in nanoseconds: 537 ms.
 const COARSE_BITS: u32 = FINE_BITS + SLOT_BITS;
 
-/// Maximum capacity, in events, that a slot of the fine wheel keeps allocated after it is drained. This
-/// totals 3 MB over all slots.
+/// Maximum capacity, in events, that a drained slot of the fine wheel keeps allocated. Over all slots, the
+/// retained capacity totals 3 MB.
 const SLOT_KEPT: usize = 16;
 
 /// The null link in alarm lists.

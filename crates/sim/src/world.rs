@@ -42,8 +42,8 @@ use self::script::Partition;
 /// The pseudo node index for global events. At equal times, these sort after the events of all real nodes.
 const NO_NODE: u32 = u32::MAX - 1;
 
-/// Minimum delay in ns before a node's already expired deadline is handled. A real driver has such a delay
-/// too, and it ensures that virtual time advances.
+/// Minimum delay in ns before the simulator handles a node's deadline that has already expired. The delay
+/// ensures that virtual time advances. A real driver has such a delay too.
 const ALARM_DELAY_MIN: u64 = 100_000;
 
 /// The channel everything is published in.
@@ -83,11 +83,11 @@ pub(crate) enum Event {
     Release(EndRef),
     /// A process starts, with a new identity if the flag is set.
     Start { new_identity: bool },
-    /// Churn ends the host's process, if it is still the one with this process number.
+    /// Churn ends the process with this number. The event is ignored if the host now runs another process.
     Depart(u32),
     /// A registration's lease expires.
     Lease(u32),
-    /// The host's process with this process number registers, if it can reach the directory.
+    /// The process with this number registers with the directory, if it can reach the directory.
     Register(u32),
     /// A process is paused by the script entry with this index.
     Pause(u32),

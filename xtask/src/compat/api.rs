@@ -2,8 +2,10 @@
 //!
 //! On its own, that tool rebuilds the dependencies for each crate and each of the two versions. To avoid
 //! that, this module builds rustdoc JSON once per version, in a shared target directory, and passes it to the
-//! tool. The tool then sees neither cargo features nor items re-exported from other crates, so this module
-//! compares their names itself.
+//! tool.
+//!
+//! Given only the JSON, the tool cannot see cargo features or items re-exported from other crates. This
+//! module therefore compares the names of features and re-exports itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

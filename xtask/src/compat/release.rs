@@ -21,8 +21,8 @@ pub(super) const PINS: &[Pin] = &[
     },
 ];
 
-/// Packages to build without optimization. The releases optimize them in debug builds to speed up
-/// simulations, which the old binaries do not need.
+/// Packages to build without optimization. The releases optimize these packages even in debug builds, to
+/// speed up simulations. The compatibility tests do not need that speed.
 const UNOPTIMIZED: [&str; 8] = [
     "peerchannel-mesh",
     "peerchannel-transport",
@@ -62,7 +62,8 @@ impl Release {
         self.pin.tests_not_applicable
     }
 
-    /// Returns the cache entry `name`. On first use, `fill` writes it into the empty folder that it is given.
+    /// Returns the path of the cache entry `name`. If the entry is missing, calls `fill` with an empty folder
+    /// in which to create it.
     pub(super) fn cached(
         &self,
         name: &str,

@@ -87,9 +87,9 @@ fn patches(packages: &[Packed<'_>], lock: &str) -> String {
     table
 }
 
-/// Returns the workspace's `profile.dev` tables, which `cargo package` omits. Without them the package
-/// install and the git install would share no build output, and the demo would be slowed by unoptimized
-/// cryptography.
+/// Returns the workspace's `profile.dev` tables, which `cargo package` omits. The tables let the install from
+/// packages share build output with the install from git. They also optimize the cryptography, which would
+/// otherwise slow the demo.
 fn dev_profile(manifest: &str) -> String {
     let mut tables = String::new();
     let mut inside = false;

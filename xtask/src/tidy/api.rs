@@ -177,8 +177,9 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that each public numeric field states a unit, either in its own doc or in `whole`, the doc of
-    /// its parent. If `all` is set, every field counts as public, as in an enum variant.
+    /// Checks that each public numeric field states a unit. The unit may be in the field's own doc or in
+    /// `whole`, the doc of the enclosing item. If `all` is set, every field counts as public, as in an enum
+    /// variant.
     fn fields(&mut self, fields: &Fields, whole: &str, all: bool) {
         for field in fields {
             let name = field.ident.as_ref().map(ToString::to_string).unwrap_or_default();

@@ -12,8 +12,8 @@ use crate::process::{cargo, shown};
 const ALIASES: &str = ".cargo/config.toml";
 const PYTHON: &str = "crates/python/Cargo.toml";
 
-/// Line prefix of the packages that are exempt from the check, because only the wheel's build compiles them
-/// or enables their feature.
+/// Line prefix of the package that is exempt from the check. Only the wheel's build compiles this package
+/// with these features.
 const WHEEL_ONLY: &str = "peerchannel-python ";
 
 pub(super) fn check(files: &[Source]) -> Result<Vec<Finding>, String> {

@@ -20,7 +20,8 @@ struct Layout {
     root: &'static [&'static str],
     /// Every child of the root, lowest first.
     layers: &'static [&'static str],
-    /// Pairs of `(type, module)`. Only that child module and the root's own file may mention the type.
+    /// Restricted types, as pairs of `(type, module)`. Only the named child module and the root's own file
+    /// may mention the type.
     confined: &'static [(&'static str, &'static str)],
     /// Maximum number of `.rs` files directly in the root's folder, including the root's own file.
     loose_files_max: usize,
@@ -225,8 +226,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Checks a path or `use` tree that appears in the module `own` and starts `depth` modules below the
-    /// crate root. Paths that lead outside the layout's root are ignored.
+    /// Checks a path or `use` tree. `own` is the module that contains it, and `depth` is how many modules
+    /// below the crate root the path starts. Paths that lead outside the layout's root are ignored.
     fn path(&mut self, tokens: &[TokenTree], depth: usize, own: &str) {
         let Some((first, rest)) = tokens.split_first() else { return };
         let root = self.layout.root;

@@ -4,8 +4,8 @@ use syn::{Item, ItemMod, Meta};
 
 use super::{Finding, Source};
 
-/// Maximum number of lines before a file's trailing test module. Files in `tests/` and generated code are
-/// exempt. The limit is a guess that has held up: a longer file usually covers two concepts.
+/// Maximum number of lines in a file, not counting its trailing test module. Files in `tests/` and generated
+/// code are exempt. The limit is a guess that has held up: a longer file usually covers two concepts.
 const LINES_MAX: usize = 600;
 
 /// A rule that forbids some words in one kind of file. Some words are split with `concat!`, so that this file

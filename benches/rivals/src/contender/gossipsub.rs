@@ -21,8 +21,8 @@ const TOPIC: &str = "rivals";
 /// Maximum message size: the largest message of any row, plus headroom.
 const MESSAGE_MAX: usize = 70_000;
 
-/// Delay before the first heartbeat. By default a topic's mesh is first maintained after 5 s, which exceeds
-/// the warm-up of the shortest rows.
+/// Delay before gossipsub's first heartbeat, which maintains a topic's mesh. The default of 5 s is longer
+/// than the warm-up of the shortest benchmark runs.
 const FIRST_HEARTBEAT: Duration = Duration::from_millis(500);
 
 /// Idle connection timeout. By default, connections without an active stream close after 10 s.

@@ -48,8 +48,8 @@ const CHUNKS: usize = 32;
 /// Raw QUIC over a static topology.
 #[derive(Debug)]
 pub(crate) struct Raw {
-    /// Number of children per node. `None` builds a full mesh, which is usable only while idle because a
-    /// message would loop forever.
+    /// Number of children per node. `None` builds a full mesh instead of a tree. A full mesh suits only idle
+    /// workloads, because a forwarded message would circulate forever.
     pub(crate) fan_out: Option<usize>,
 }
 
@@ -184,8 +184,8 @@ struct Outbox {
     emptied: Notify,
 }
 
-/// Queued data. Small messages are coalesced, because QUIC scans its list of chunks repeatedly until they are
-/// acknowledged.
+/// Data queued for sending. Small messages are coalesced into larger chunks, because QUIC repeatedly scans
+/// its list of unacknowledged chunks.
 #[derive(Debug, Default)]
 struct Waiting {
     pieces: Vec<Bytes>,

@@ -81,7 +81,8 @@ fn free_ports(count: usize) -> Result<Vec<u16>> {
     Ok(sockets.iter().map(|socket| Ok(socket.local_addr()?.port())).collect::<std::io::Result<_>>()?)
 }
 
-/// Returns the configuration of a peer that dials the earlier peers without waiting for them.
+/// Returns the configuration of a peer that dials the addresses in `connect`. Startup does not wait for those
+/// connections.
 fn config(listen: &str, connect: &[String], certificate: &str, key: &str) -> Result<Config> {
     let config = serde_json::json!({
         "mode": "peer",

@@ -1,7 +1,8 @@
-//! One node publishes as fast as the system accepts, with nothing else to slow it down.
+//! Overload workload: one node publishes as fast as the system accepts messages, without any other rate
+//! limit.
 //!
-//! A system that accepts what it cannot deliver loses messages here, and one that breaks under
-//! load shows it afterwards.
+//! This shows whether a system accepts messages that it cannot deliver, and whether it still works after the
+//! overload.
 
 use std::time::Instant;
 

@@ -47,8 +47,8 @@ pub(crate) struct SendFileArgs {
 }
 
 impl SendFileArgs {
-    /// Splits the operands into the mesh and the files. With `--ticket-file` the mesh is optional, so
-    /// `is_mesh` decides whether the first of several operands is the mesh.
+    /// Splits the operands into the mesh and the files. With `--ticket-file` the mesh is optional. If there
+    /// are several operands in that case, `is_mesh` decides whether the first one is the mesh.
     ///
     /// This is done by hand, because clap's `allow_missing_positional` would reject options between the
     /// operands.

@@ -175,8 +175,8 @@ impl From<Congestion> for CongestionControl {
     }
 }
 
-/// Parses the explicit value of a boolean flag. The value lets a source turn off a flag that a
-/// lower-precedence source turned on.
+/// Parses the explicit value of a boolean flag. Flags take a value so that, for example, the command line can
+/// turn off a flag that the configuration file turned on.
 fn parse_switch(text: &str) -> Result<bool, String> {
     parse_bool(text).ok_or_else(|| "expected true or false".to_owned())
 }

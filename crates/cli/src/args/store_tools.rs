@@ -85,8 +85,8 @@ pub(crate) struct ChannelFilter {
     pub(crate) pattern: Option<ChannelPattern>,
 }
 
-/// Parses an age that must have a unit. Other options read a bare number as seconds, but here a missing `d`
-/// would erase nearly everything.
+/// Parses the age for `store purge`, which must have a unit. Other options read a bare number as seconds. For
+/// a purge that is dangerous: `30` instead of `30d` would erase nearly everything.
 fn parse_purge_age(text: &str) -> Result<Duration, String> {
     if text.trim().parse::<f64>().is_ok() {
         return Err("the age needs a unit, as in 90s, 12h or 30d".to_owned());

@@ -15,7 +15,8 @@ use crate::watch::watch;
 /// The default member name of the dashboard's node.
 pub(super) const NAME: &str = "dashboard";
 
-/// How long the dashboard waits, when it leaves, for a member to acknowledge its pending messages.
+/// Timeout for leaving the mesh. The dashboard waits this long for a member to acknowledge its pending
+/// messages.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until a signal, or until the mesh refuses the credential.

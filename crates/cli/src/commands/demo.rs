@@ -33,8 +33,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Additional timeout per node. Password stretching alone takes up to half a second.
 const TIME_PER_NODE: Duration = Duration::from_secs(1);
 
-/// Target number of message transmissions in the load phase, summed over all links. Two cores flood this many
-/// in about a second. `--messages` overrides the target.
+/// Target number of message transmissions in the load phase, summed over all links. A machine with two cores
+/// needs about a second for this load. `--messages` overrides the target.
 const LOAD_COPIES: usize = 112_000;
 
 /// Upper bound on the default number of messages per member in the load phase.

@@ -36,8 +36,8 @@ use crate::signals::Stop;
 use crate::unsent::unsent;
 use crate::watch::{ALONE_TIME, no_member_text, still_alone};
 
-/// Maximum length of a command line, in bytes: the largest message with every byte as a six-character escape,
-/// plus the other fields.
+/// Maximum length of a JSON command, in bytes. It fits the largest message even if every payload byte is
+/// written as a six-character escape, and leaves room for the other fields.
 const COMMAND_BYTES_MAX: usize = 6 * 1024 * 1024 + 64 * 1024;
 
 /// Maximum number of unacknowledged direct messages (a guess).

@@ -266,7 +266,7 @@ struct Ledger {
     refused_count: u64,
     /// Whether `--delivered` was given, which counts the members that have the last message.
     delivered: bool,
-    /// With `--stored`, the number of archives that must store a message for it to count as acknowledged.
+    /// The value of `--stored`. A message counts as acknowledged once this many archives have stored it.
     stored: Option<usize>,
     last: Option<Published>,
     reached: Option<Reached>,
@@ -280,8 +280,8 @@ impl Ledger {
         }
     }
 
-    /// Waits up to `time_limit` for `published` to be acknowledged. The timer starts once this node has had a
-    /// neighbor. `watch` enforces the separate timeout for finding one.
+    /// Waits up to `time_limit` for `published` to be acknowledged. If this node has never had a neighbor, it
+    /// first waits for one. The timeout for finding a neighbor is enforced separately, by `watch`.
     async fn await_ack(
         &mut self,
         mesh: &Mesh,
@@ -371,7 +371,8 @@ impl Ledger {
     }
 }
 
-/// Returns whether a message is already committed or, with `stored`, stored by that many archives.
+/// Returns whether a message is already acknowledged. If `stored` is set, that many archives must have stored
+/// the message. Otherwise the message must be committed.
 fn is_acknowledged(published: &Published, stored: Option<usize>) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     // Unconstrained, because tokio's cooperative budget would make the 129th poll return `Pending`.

@@ -18,7 +18,7 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// How long shutdown waits for running requests to report their cancellation to the requesters. The whole
+/// Grace period at shutdown, in which running requests report their cancellation to the requesters. The whole
 /// shutdown, including leaving the mesh, takes under two seconds.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 

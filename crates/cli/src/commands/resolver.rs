@@ -144,7 +144,7 @@ fn shaper(shape: Shape) -> Arc<dyn MeshShaper> {
 }
 
 /// Returns the addresses at which clients can dial a directory bound to `listening`. A wildcard address
-/// expands to the machine's addresses, with loopback only as a last resort.
+/// expands to the machine's addresses. Loopback is used only if there is no other address.
 fn dialable_addresses(listening: SocketAddr, of_machine: impl Iterator<Item = IpAddr>) -> Vec<String> {
     let is_advertised = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_link_local(),
@@ -163,8 +163,8 @@ fn dialable_addresses(listening: SocketAddr, of_machine: impl Iterator<Item = Ip
     ips.into_iter().take(ADDRESSES_MAX).map(place).collect()
 }
 
-/// Loads or creates the directory's identity. Clients authenticate the directory by this key, so it is
-/// persisted whenever the registrations are.
+/// Loads or creates the directory's identity. Clients authenticate the directory by this key, so a directory
+/// with a persistent store also saves the key.
 fn identity(args: &ServeArgs) -> Result<Identity, Failure> {
     let path = match &args.identity {
         Some(path) => path.clone(),

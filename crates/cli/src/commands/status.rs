@@ -16,7 +16,8 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Time without mesh events after which the command assumes that its initial links are established (a guess).
+/// Quiet period after joining (a guess). When no mesh event has arrived for this long, the command assumes
+/// that its initial links are established.
 const QUIET: Duration = Duration::from_millis(400);
 
 /// Maximum time to wait for a `QUIET` period without events.

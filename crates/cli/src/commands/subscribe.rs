@@ -20,10 +20,10 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::{no_member_text, watch};
 
-/// Larger subscription limits for reading history.
+/// Tuning values that enlarge the subscription's limits, so that it can hold a long history.
 ///
-/// The byte limit is four times the default retention. Half of it is available to the history, where a
-/// 256-byte message counts as twice its size. The item limit is the byte limit divided by 256.
+/// The byte limit is four times the default retention. History may use only half of the limit, and a 256-byte
+/// message counts as twice its size. The item limit is the byte limit divided by 256.
 const WITH_HISTORY: [&str; 2] = ["subscription_bytes=268435456", "subscription_items=1048576"];
 
 /// Prints messages until `--count` is reached, `--timeout` expires or a signal arrives.

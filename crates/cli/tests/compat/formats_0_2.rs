@@ -105,7 +105,8 @@ fn ticket_keeps_its_relays_directory_and_grant() {
     assert_eq!(password_admission().make_grant(&terms, WRITTEN_MS).unwrap().secret, secret);
 }
 
-/// Unix only: the hash covers modification times, and only Unix can set a folder's through `File`.
+/// Runs only on Unix. The folder's hash covers modification times, and only Unix can set a folder's
+/// modification time through `File`.
 #[cfg(unix)]
 #[test]
 fn partial_folder_download_resumes_without_refetching() {

@@ -56,8 +56,8 @@ fn unwritable_stderr_does_not_change_exit_status() {
     assert_eq!(doctor.status().unwrap().code(), Some(1));
 }
 
-/// If validation came after the join, a mistyped option would cause a join and a leave that every member
-/// sees.
+/// Validation must precede the join. Otherwise a mistyped option would make the node join and leave, which
+/// every member would see.
 #[test]
 fn channel_name_is_validated_before_join() {
     let place = Place::new();

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use crate::common::{ONLINE, Place, Proc, peerchannel, run, run_to_timeout, timing};
 
-/// Test file size: large enough that buffering it would show in memory use, and that a process can be killed
-/// midway.
+/// Size of the test file, in MiB. It is large enough that buffering the file would show in memory use, and
+/// that a test can kill a process during the transfer.
 const FILE_MIB: usize = 96;
 
 /// Maximum heap and stack memory of a process that sends or receives a file of any size.

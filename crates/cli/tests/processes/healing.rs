@@ -20,7 +20,8 @@ const KNOWN_FAILED: Duration = Duration::from_secs(15);
 #[cfg(unix)]
 const REJOIN_LIMIT: Duration = Duration::from_secs(5);
 
-/// Time limit for reporting gaps for messages that were evicted or will never be retransmitted.
+/// Time limit for a node to report a gap. The gap covers messages that were evicted or will never be
+/// retransmitted.
 const RECOVERED: Duration = Duration::from_secs(35);
 
 const HALF: usize = 6;
@@ -79,7 +80,8 @@ fn streams(node: &Proc) -> BTreeMap<(String, u64), u64> {
     next
 }
 
-/// Waits until `node` has reported a message or a gap from `origin` that reaches sequence number `last`.
+/// Waits until `node` has accounted for the messages of `origin` up to sequence number `last`, by delivering
+/// them or reporting a gap.
 fn wait_through(node: &Proc, origin: &str, last: u64, promised: Duration) -> Instant {
     node.wait_until(&format!("{origin} through {last}"), promised, |events| {
         events.iter().find_map(|seen| {

@@ -22,8 +22,8 @@ const KILLED: usize = 3;
 /// it.
 const MESSAGES: u64 = 1_000;
 
-/// Time limit per thousand messages that each node publishes. Debug builds on two cores were measured to need
-/// a third of this.
+/// Time limit for the run, per thousand messages that each node publishes. Debug builds on two cores were
+/// measured to need a third of this time.
 const PER_THOUSAND: Duration = Duration::from_secs(30);
 
 /// Subscription limits large enough for all messages of a full-size run. `subscribe --history` uses similar
@@ -216,7 +216,8 @@ fn write(stdin: &mut ChildStdin, numbers: RangeInclusive<u64>) {
     }
 }
 
-/// Publishes `count` messages in `KILLED + 1` parts. Part N starts once the counter in `turns` has reached N.
+/// Publishes `count` messages in `KILLED + 1` parts. Before part N, it waits until the counter in `turns` has
+/// reached N.
 fn write_in_turns(stdin: &mut ChildStdin, count: u64, turns: &(Mutex<u64>, Condvar)) {
     let part = count / (KILLED as u64 + 1);
     for turn in 0..=KILLED as u64 {

@@ -14,8 +14,8 @@ const NOTICED: Duration = Duration::from_secs(2);
 /// Time limit for messages to flow both ways again after an address change.
 const MOVED: Duration = Duration::from_secs(5);
 
-/// Link age after which a second connection from the same peer no longer counts as a simultaneous dial
-/// (docs/protocol.md section 3.2).
+/// Minimum age of an established link. Until a link is this old, a second connection from the same peer
+/// counts as a simultaneous dial (docs/protocol.md section 3.2).
 const SETTLED: Duration = Duration::from_secs(5);
 
 /// Time limit for replacing a link that cannot migrate to the new address. It is well below the time that the

@@ -16,7 +16,7 @@ const STOPPED: Duration = Duration::from_secs(5);
 /// That point determines how much time is left on both idle timers.
 const PAIRS: usize = 12;
 
-/// Time for new links to become idle. Only an idle link gets close to its idle timeout.
+/// Delay after linking that lets the links become idle. Only an idle link gets close to its idle timeout.
 const QUIET: Duration = Duration::from_millis(7500);
 
 /// How long the test waits for reports of lost links. By then the peer's idle timer has expired as well.

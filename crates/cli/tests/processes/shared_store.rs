@@ -33,8 +33,8 @@ const HANG_FACTOR: u32 = 5;
 
 const CLIENTS: u8 = 16;
 
-/// Number of meshes that each client cycles through when registering. With a single mesh, the next write
-/// would hide a registration that was lost when a directory was killed.
+/// Number of meshes in which each client registers in turn. With a single mesh, the test could miss a
+/// registration lost in a directory crash, because the client's next write would replace it.
 const MESHES: u16 = 40;
 
 const fn mesh_of(port: u16) -> MeshKey {
@@ -64,7 +64,7 @@ struct Acknowledged {
     port: Option<u16>,
     /// When the request was sent.
     asked: Instant,
-    /// The port of the latest write that followed the acknowledged one and got no acknowledgement.
+    /// The port of the latest unacknowledged write, if the client sent one after the acknowledged write.
     tried: Option<u16>,
 }
 

@@ -1,8 +1,9 @@
 //! Compares two reports: what changed, by how much, and whether the change is significant.
 //!
 //! Runs of different code are independent samples even with equal seeds, because one early difference changes
-//! everything after it. A change is therefore significant only if it exceeds twice the standard error of the
-//! difference of the means (Welch). With a single seed on either side, no verdict is given.
+//! everything after it. The comparison therefore uses Welch's test. The difference of the means is
+//! significant only if it exceeds twice its standard error. If either report has only one seed, there is no
+//! verdict.
 
 use std::cmp::Ordering;
 

@@ -113,7 +113,7 @@ impl Part {
     }
 
     /// Returns the highest `value` over the selected injected events. Returns `None` if no event is selected,
-    /// or if one of them has no value.
+    /// or if `value` returns `None` for a selected event.
     fn worst_mark(
         &self,
         outcome: &Outcome,
@@ -175,9 +175,10 @@ macro_rules! metrics {
     };
 }
 
-/// All metrics. A description that begins with *part* means that the metric evaluates the samples between a
-/// target's `from` and `until`. One that begins with *mark* means that it evaluates the injected events
-/// selected by the target's `mark`. All other metrics cover the whole run.
+/// All metrics. The first word of each description gives the metric's scope.
+///
+/// A *part* metric evaluates the samples between a target's `from` and `until`. A *mark* metric evaluates the
+/// injected events that the target's `mark` selects. All other metrics cover the whole run.
 pub const METRICS: &[Metric] = metrics! {
     "giant_share_min" Share More "part: smallest share of running nodes in the largest component"
         |o, p| least(p.samples(o).map(|s| s.giant_share));

@@ -7,7 +7,8 @@ use crate::plot::{Curve, Mark, Panel, Plot, Scale};
 const KINDS_DRAWN: usize = 3;
 /// Window size, in samples, for the redundancy curve.
 const COPIES_SAMPLES: usize = 10;
-/// Longest time without deliveries that the latency curve bridges, as a fraction of the run's duration.
+/// Longest gap in the deliveries across which the latency curve is still drawn, as a fraction of the run's
+/// duration.
 const PAUSE_SHARE: f64 = 0.1;
 
 /// Plots latency, neighbors, redundancy, components and traffic over virtual time. `neighbors` holds the

@@ -34,8 +34,8 @@ const PAUSED_RETRY: Duration = Duration::from_millis(500);
 /// One-way delay to nodes of other meshes, which are not on the map.
 const FOREIGN_DELAY: Duration = Duration::from_millis(60);
 
-/// A reference to a pending dial. Its serial number lets a queued event detect that the dial no longer
-/// exists.
+/// A reference to a pending dial. It includes a serial number, so that a queued event can detect that the
+/// dial no longer exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DialRef {
     slot: u32,
@@ -157,7 +157,8 @@ impl World {
         }
     }
 
-    /// Schedules the dialer's timeout when a step of its dial is deferred by a paused or busy process.
+    /// Schedules the dialer's timeout. Called when a step of the dial has to wait because the process that
+    /// handles it is paused or busy.
     pub(super) fn dial_waits(&mut self, event: Event) {
         let (dial, after) = match event {
             Event::DialArrives(dial) => (dial, HANDSHAKE_TIMEOUT),

@@ -332,9 +332,10 @@ impl World {
         }
     }
 
-    /// Resumes a paused process. As in the transport (docs/protocol.md section 1), its connections process
-    /// the queued packets before they check their idle timers, so only peers that really went silent time
-    /// out.
+    /// Resumes a paused process.
+    ///
+    /// Its connections process the queued packets before they check their idle timers, as the real transport
+    /// does (docs/protocol.md section 1). So a connection times out only if its peer really went silent.
     pub(super) fn resume_process(&mut self, index: u32) {
         let now = self.now;
         let host = &mut self.hosts[index as usize];

@@ -14,8 +14,8 @@ use crate::watch::seconds;
 /// Default length of the period without publishing at the end of a run.
 const QUIET_END: Duration = Duration::from_secs(10);
 
-/// The delivery state of a message at its expected recipients. These are the members, other than the origin,
-/// that were fully joined at its publication and have run ever since.
+/// The delivery state of a message at its expected recipients. A member other than the origin is an expected
+/// recipient if it was fully joined when the message was published and has been running ever since.
 #[derive(Debug, Default)]
 struct Readers {
     with: u32,
@@ -116,8 +116,8 @@ impl World {
         }
     }
 
-    /// Counts how many deliveries of a message were expected and how many occurred, `SOON_S` seconds after
-    /// its publication.
+    /// Adds a message's expected and actual deliveries to the counters. Runs `SOON_S` seconds after the
+    /// message's publication.
     pub(super) fn soon(&mut self, number: u32) {
         let Readers { with, without, gapped, gone } = self.readers(number);
         if !gone {
@@ -126,7 +126,7 @@ impl World {
         }
     }
 
-    /// Checks that a message has reached every member that ran throughout, or was reported as a gap.
+    /// Checks that every member that kept running has either received a message or reported it as a gap.
     pub(super) fn due(&mut self, number: u32) {
         let Readers { with, without, gapped, gone } = self.readers(number);
         let message = &self.ledger.messages[number as usize];

@@ -21,8 +21,8 @@ use crate::watch::seconds;
 /// Period within which all false failure reports about one member count as one incident.
 const INCIDENT_WINDOW: Duration = Duration::from_secs(60);
 
-/// Grace period after a member starts. During it, a failure report may refer to the member's previous
-/// process, so it does not count as false.
+/// Grace period after a member starts. A failure report during this period does not count as false, because
+/// it may refer to the member's previous process.
 const JUST_STARTED: Duration = Duration::from_secs(60);
 
 impl World {

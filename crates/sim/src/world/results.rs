@@ -10,7 +10,8 @@ use crate::watch::seconds;
 
 const DAY_NS: f64 = 86_400e9;
 
-/// Grace period at the end of a run, in which departures need not have been reported by every member.
+/// Grace period at the end of a run. A departure in this period does not count as unreported, because some
+/// members may not know of it yet.
 const SEEN_WITHIN: Duration = Duration::from_secs(30);
 
 fn per(count: u64, whole: f64) -> f64 {
@@ -71,9 +72,11 @@ impl World {
         }
     }
 
-    /// Returns the distribution of the time until all continuously running nodes had reported a crash. If
-    /// member tables are complete, also returns the number of departures that one of those nodes never
-    /// reported.
+    /// Measures how departures were reported by the nodes that kept running. Returns two values:
+    ///
+    /// - the distribution of the time until all those nodes had reported a crash;
+    /// - the number of departures that at least one of those nodes never reported, if member tables hold
+    ///   every node.
     fn seen_by_all(&self) -> (Meter, Option<u64>) {
         let (mut meter, mut unseen) = (Meter::default(), 0);
         let running = |node: &u32| self.hosts.get(*node as usize).is_some_and(|host| host.up);

@@ -20,7 +20,8 @@ const MINUTE: u64 = 60_000_000_000;
 /// Maximum number of extra neighbors allowed for healing a partition (docs/protocol.md section 3.11).
 const HEALING_NEIGHBORS_MAX: usize = 4;
 
-/// Grace period at the end of a run, in which membership changes need not have reached every member.
+/// Grace period at the end of a run. Membership changes in this period are not checked, because they may not
+/// have reached every member yet.
 const SETTLED: Duration = Duration::from_secs(30);
 
 /// A union-find structure over nodes.
@@ -191,9 +192,11 @@ impl World {
         sample
     }
 
-    /// Returns the number of neighbors that a node may have now. This is the limit that the node itself
-    /// computes, which allows for partition healing and small meshes. It is capped by the configured limit
-    /// for dialable or undialable hosts, whichever the host really is.
+    /// Returns the maximum number of neighbors that a node may have now.
+    ///
+    /// The node computes its own limit, which allows for partition healing and small meshes. This function
+    /// caps that value by the configured limit plus the allowance for healing. Dialable and undialable hosts
+    /// have different configured limits.
     fn neighbors_max(&self, host: &Host) -> usize {
         let config = &self.plan.config;
         let own = host.core.as_deref().map_or(config.neighbors_high, Node::neighbors_at_most);

@@ -91,8 +91,8 @@ impl World {
         }
     }
 
-    /// Starts a scripted event. Returns the number of affected nodes. If the simulator must undo the event
-    /// later, also returns its duration.
+    /// Starts a scripted event. Returns the number of affected nodes, and the event's duration if the
+    /// simulator must undo the event later.
     fn begin(&mut self, script: u32, what: &Happening, mark: usize) -> (usize, Option<Duration>) {
         match what {
             Happening::Crash { who } => {

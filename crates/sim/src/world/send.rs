@@ -1,8 +1,8 @@
-//! Carries frames from a node's output to their arrival.
+//! Simulates the transmission of frames, from the sender's output to their arrival.
 //!
-//! A frame waits for the uplink, which all links of a node share and on which lower-numbered lanes have
-//! priority, and for the stream's window. It then travels for the path delay plus jitter. QUIC retransmits a
-//! lost packet, which delays its frame and the later frames of the same lane.
+//! A frame first waits for the stream's window and for the uplink. All links of a node share the uplink, and
+//! lower-numbered lanes have priority on it. The frame then travels for the path delay plus jitter. QUIC
+//! retransmits a lost packet, which delays its frame and the later frames of the same lane.
 
 use peerchannel_mesh::{Farewell, Input, Lane as CoreLane, LinkLoss};
 use peerchannel_wire::{
@@ -374,7 +374,7 @@ impl World {
         self.watch.recent.copies += copies;
     }
 
-    /// Records the tracked code paths that a control frame shows to have run.
+    /// Records which of the tracked code paths the sender must have run to produce this control frame.
     fn note_frame(&mut self, frame: &ControlFrame) {
         let branch = match frame {
             ControlFrame::Pull(_) => "a node asked for what it missed",

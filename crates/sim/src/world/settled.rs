@@ -87,8 +87,8 @@ impl World {
     }
 }
 
-/// Returns the overhead in bytes per second and node, excluding message traffic and dials for partition
-/// healing.
+/// Returns the overhead in bytes per second and node. Message traffic does not count, nor do dials that try
+/// to heal a partition.
 fn overhead(sample: &Sample, split: bool) -> f64 {
     let excused = |name: &str| {
         let of_messages = MESSAGE_KINDS.iter().any(|kind| NAMES[*kind as usize] == name);

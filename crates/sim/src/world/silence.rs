@@ -69,10 +69,11 @@ impl World {
         self.expect_reset(end);
     }
 
-    /// Returns when a link end that has been receiving nothing gets its next packet. A paused process handles
-    /// packets when it resumes. Packets lost to a partition are retransmitted at QUIC's next probe timeout.
-    /// The next packet is the peer's acknowledgement, or the peer's own probe if the peer has been receiving
-    /// nothing either.
+    /// Returns when a silent link end, which has been receiving nothing, gets its next packet.
+    ///
+    /// A paused process handles packets when it resumes. Packets lost to a partition are retransmitted at
+    /// QUIC's next probe timeout. The next packet is normally the peer's acknowledgement. If the peer has
+    /// been receiving nothing either, it is the peer's own probe.
     fn next_packet_at(&self, end: EndRef) -> u64 {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return now };
@@ -96,7 +97,8 @@ impl World {
     }
 
     /// Schedules a stateless reset if the peer's process is running but does not know the connection. The
-    /// reset answers this end's next packet, which is a keep-alive if nothing else is sent.
+    /// peer sends the reset in response to this end's next packet. On an idle link, that packet is a
+    /// keep-alive.
     fn expect_reset(&mut self, end: EndRef) {
         let now = self.now;
         let Some(link) = self.links.get(end) else { return };

@@ -193,8 +193,8 @@ fn flash_crowd(size: Size) -> Outcome {
     run(size, Plan { join: Join::AtOnce, ..plan("flash_crowd", 200, 60) })
 }
 
-/// Has all nodes join at once, with no higher neighbor limit for dialable nodes. Slots are then scarce, so
-/// each node must reserve its last ones for its own outbound links.
+/// Has all nodes join at once, with the same neighbor limit for dialable and undialable nodes. Free neighbor
+/// slots are then scarce, so each node must reserve its last slots for its own outbound links.
 fn few_slots(size: Size) -> Outcome {
     let mut plan = Plan { join: Join::AtOnce, ..plan("few_places", 200, 60) };
     plan.config.dialable_high = plan.config.neighbors_high;

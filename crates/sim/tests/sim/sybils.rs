@@ -57,8 +57,8 @@ mod full {
         assert!(soon >= 0.999, "{soon}");
     }
 
-    /// The first messages expose the withholding nodes. After half a minute, hardly any member depends on
-    /// them.
+    /// Members identify the withholding sybils from the first messages. After half a minute, hardly any
+    /// member depends on a sybil for delivery.
     #[test]
     fn sybils_sharing_a_certificate_at_most_double_p99_at_4_to_1() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
@@ -77,7 +77,7 @@ mod full {
         assert!(besieged.all <= usual.all * 2.0 && besieged.all_soon, "{besieged:?}, usually {usual:?}");
     }
 
-    /// Without certificates, sybils can be recognized only by their withholding.
+    /// Without certificates, members can recognize sybils only by the messages that they withhold.
     #[test]
     fn sybils_in_password_mesh_delay_messages_only_for_30_s() {
         let sybils = |share| Sybils { share, surround: true, ..Sybils::default() };
@@ -110,14 +110,14 @@ impl Workload {
 struct P99Latencies {
     /// The p99 over all deliveries.
     all: f64,
-    /// The p99 of the worst half minute, excluding the first.
+    /// The highest p99 of any half-minute period, excluding the first half minute.
     later: f64,
     /// Whether every delivery occurred within 10 s.
     all_soon: bool,
 }
 
-/// The invariants about link stability that long runs with sybils ignore. They cannot hold while sybils keep
-/// redialing and members keep replacing neighbors.
+/// The names of the link stability invariants, which long runs with sybils ignore. These invariants cannot
+/// hold while sybils keep redialing and members keep replacing neighbors.
 const STABILITY_RULES: [&str; 4] = [
     "no flapping links",
     "an idle mesh is quiet",

@@ -1,4 +1,4 @@
-//! Reading files that `--key-password-file` may have to decrypt.
+//! Reads certificate and key files, decrypting them with the passphrase from `--key-password-file`.
 
 use std::fs::File;
 use std::io::Read as _;

@@ -34,8 +34,8 @@ impl Editor {
         }
     }
 
-    /// Inserts pasted text at the cursor. Returns the lines that its newlines complete, escaped so that they
-    /// are sent as messages and never run as commands.
+    /// Inserts pasted text at the cursor. Each newline in the text completes a line. Returns the completed
+    /// lines, escaped so that they are sent as messages and never run as commands.
     ///
     /// If the user has already typed a command, the text instead becomes its argument, with newlines replaced
     /// by spaces.

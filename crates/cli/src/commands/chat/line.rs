@@ -32,8 +32,8 @@ pub(super) const COMMIT_TIME: Duration = Duration::from_secs(30);
 pub(super) const LOST: &str =
     "left before any member received the last messages: they are lost (is another member running?)";
 
-/// How long to wait for admission if the input ends without any message. This gives the known nodes time to
-/// reject a wrong password.
+/// Timeout for admission to the mesh when the input ends without any message. The chat waits this long before
+/// it exits, so that the known nodes have time to reject a wrong password.
 const ADMISSION_TIME: Duration = Duration::from_secs(3);
 
 /// Runs the line-mode chat.
@@ -64,8 +64,8 @@ struct Last {
     committed: bool,
 }
 
-/// Runs the chat loop until the input ends. Returns a failure if the node published nothing and was refused
-/// admission.
+/// Runs the chat loop until the input ends. Returns a failure if the mesh refused this node and the node
+/// published nothing.
 async fn talk(
     mesh: &Mesh,
     channel: &Channel,

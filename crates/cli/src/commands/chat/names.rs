@@ -7,7 +7,8 @@ use peerchannel::{Incoming, IncomingDirect, MemberInfo, MemberName, MemberStatus
 
 use crate::printable::printable;
 
-/// Minimum length of a node id prefix that selects a member: long enough not to match a name by accident.
+/// Minimum number of digits in a node id prefix that selects a member. A shorter prefix could match a name by
+/// accident.
 const ID_DIGITS_MIN: usize = 6;
 
 /// The node ids of the current members, by name.

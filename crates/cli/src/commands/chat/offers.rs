@@ -178,7 +178,8 @@ impl Offered {
         new.then(|| self.news())
     }
 
-    /// Stops counting a departed member as a recipient, unless it had the complete file.
+    /// Stops counting a departed member as a downloader. Returns a status update if the member's download was
+    /// unfinished.
     fn on_member_down(&mut self, member: NodeId) -> Option<FileUpdate> {
         (self.fetching.remove(&member) && !self.has.contains(&member)).then(|| self.news())
     }

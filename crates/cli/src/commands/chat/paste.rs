@@ -72,8 +72,8 @@ pub(super) struct PastedLines {
 impl PastedLines {
     /// Strips the paste markers from a line, and escapes the line if it was pasted.
     ///
-    /// Returns `None`, to discard the line, if it is part of a multi-line paste into a command. Such lines
-    /// may be private, and a pasted newline must not run the command.
+    /// Returns `None` if the line must be discarded. That is the case when the user pastes several lines
+    /// after typing a command: the lines may be private, and a pasted newline must not run the command.
     pub(super) fn clean(&mut self, line: &str) -> Option<String> {
         // If a paste ends with a newline, its end marker precedes the next typed line.
         let rest = line.strip_prefix(END);
@@ -92,10 +92,11 @@ impl PastedLines {
         }
     }
 
-    /// Resolves after `PAUSE` if a paste has begun but not ended. The pause then ends the paste, since the
-    /// user may have erased the end marker before pressing Enter.
+    /// Times out a paste whose end marker has not arrived. The user may have erased the marker before
+    /// pressing Enter.
     ///
-    /// Poll this only while no line is queued. Cancel safe.
+    /// If a paste is in progress, this waits for `PAUSE` and then treats the paste as ended. Otherwise it
+    /// never resolves. Poll it only while no line is queued. Cancel safe.
     pub(super) async fn pause(&mut self) {
         if self.open.is_none() || self.paused {
             std::future::pending::<()>().await;

@@ -43,7 +43,8 @@ const REFRESH: Duration = Duration::from_millis(500);
 /// Maximum number of messages handled between redraws, so that a burst is not drawn one by one.
 const BURST_MAX: usize = 256;
 
-/// How long to wait on exit for the last message to be committed before printing a notice.
+/// Delay before the chat prints a notice that it is waiting to exit. On exit, the chat waits for its last
+/// message to be committed.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The usage hint shown at startup. It fits in one row beside the member list.
@@ -71,7 +72,8 @@ pub(super) async fn run(mesh: &Mesh, channel: &Channel, mut stop: Stop) -> Resul
     if lost { Err(Failure::runtime(LOST)) } else { Ok(()) }
 }
 
-/// Waits for the last message to be committed, with a notice if that is slow. Returns whether it was.
+/// Waits for the last message to be committed, and prints a notice if that takes long. Returns whether the
+/// message was committed.
 async fn wait_for_commit(published: &Published, stop: &mut Stop) -> bool {
     let committed = async { published.committed().await.is_ok() };
     let told = async {

@@ -20,8 +20,8 @@ use crate::commands::key::random_passphrase;
 use crate::failure::Failure;
 use crate::signals::Stop;
 
-/// Maximum number of publishing nodes. Every node tracks every publisher's streams, and all nodes share this
-/// process: two cores cannot run 200 nodes that all publish.
+/// Maximum number of publishing nodes. Every node tracks the streams of every publisher, and all nodes run in
+/// this process. Two cores cannot run 200 nodes that all publish.
 const PUBLISHERS_MAX: usize = 8;
 
 /// Interval between a publisher's messages in a small mesh.

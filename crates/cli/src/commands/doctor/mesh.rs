@@ -92,8 +92,8 @@ async fn check_join(mesh: &Mesh, time_limit: Duration) -> Vec<Finding> {
     findings
 }
 
-/// Returns a warning if resolvers list nodes that this node, although online, does not see as members. This
-/// suggests a partition.
+/// Returns a warning if a partition is likely: this node is online, but resolvers list nodes that it does not
+/// see as members.
 async fn unreachable_nodes(mesh: &Mesh, time_limit: Duration) -> Option<Finding> {
     let deadline = Instant::now() + time_limit.min(DIALED_WITHIN);
     while mesh.is_online() {
@@ -120,8 +120,8 @@ async fn unreachable_nodes(mesh: &Mesh, time_limit: Duration) -> Option<Finding>
     None
 }
 
-/// Explains why no member was found. `named` is the largest candidate count from any resolver, or `None` if
-/// none answered.
+/// Explains why no member was found. `named` is the largest number of nodes that any resolver returned, or
+/// `None` if no resolver answered.
 const fn why_alone(named: Option<usize>) -> &'static str {
     match named {
         None => {

@@ -11,20 +11,22 @@ use tokio::time::Instant;
 /// so a bound is needed.
 const MEMBERS_MAX: usize = 10_000;
 
-/// Size of the offer window: the maximum number of recent offers that no member has stored yet. A receiver
-/// queues only 256 offers, and misses further ones until the sender repeats them.
+/// Maximum number of outstanding file offers, which are recent offers that no member has stored yet. The
+/// limit protects receivers: each queues only 256 offers, and misses further ones until the sender repeats
+/// them.
 const WINDOW: usize = 64;
 
-/// Time after which an offer stops counting toward `WINDOW` even if no member has stored it. The file may be
-/// large, or all members may have declined it.
+/// Time after which an unanswered offer stops counting toward the `WINDOW` limit. Without this timeout, large
+/// or declined files would block further offers.
 const WINDOW_TIME: Duration = Duration::from_secs(2);
 
-/// How long a member that has only some of the files may be idle. After that, the sender assumes that it
-/// declined the rest. This exceeds the 5 s after which the sender repeats its offers.
+/// Idle timeout for a member that has only some of the files. When it expires, the sender assumes that the
+/// member declined the rest. It is longer than the 5 s after which the sender repeats its offers.
 const IDLE: Duration = Duration::from_secs(8);
 
-/// How long the sender waits for a member's unfinished download while it uploads nothing. By then the member
-/// either no longer needs this node, or has given up silently, as version 0.1.0 does.
+/// Timeout for a member's unfinished download. It runs only while the member shows no activity and the sender
+/// uploads nothing. When it expires, the member either no longer needs the sender or has given up without
+/// notice, as version 0.1.0 does.
 const SILENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -48,8 +50,8 @@ struct Offer {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// The member's unfinished downloads by content id: the number started, minus the number stored or
-    /// declined. Zero counts are removed.
+    /// The number of this member's unfinished downloads for each content id. It is the number started, minus
+    /// the number stored or declined. Entries that reach zero are removed.
     downloads: HashMap<ObjectId, i64>,
     stored: BTreeSet<usize>,
     // Invariant: disjoint from `stored`.
@@ -80,7 +82,7 @@ impl Deliveries {
         true
     }
 
-    /// Applies a content event. Returns a member's id if the event shows that member's first download.
+    /// Applies a content event. If the event is the first download by a member, returns that member's id.
     pub(super) fn note(&mut self, event: &ContentEvent, now: Instant) -> Option<NodeId> {
         match event {
             ContentEvent::Fetches { id, member } => {

@@ -29,8 +29,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// 16,384 offers.
 const OPERANDS_MAX: usize = 10_000;
 
-/// The sender keeps its files open only if it was given at most this many paths. An open file survives a
-/// rename, but macOS allows only 256 descriptors by default.
+/// Maximum number of paths for which the sender keeps its files open. An open file can still be served after
+/// a rename, but macOS allows only 256 descriptors by default. With more paths, no file is kept open.
 const OPEN_MAX: usize = 32;
 
 /// Maximum number of skipped folder entries listed by name. The rest are only counted.

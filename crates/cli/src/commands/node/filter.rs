@@ -17,14 +17,15 @@ pub(super) struct Rule {
     pub(super) verdict: Verdict,
 }
 
-/// The active rules. The first match wins; rules with a substring come first, then rules for a single
-/// channel. A message that matches no rule is delivered and forwarded.
+/// The active filter rules, in order of precedence. The first match wins. Rules with a substring come before
+/// rules without one, and within each group, rules for a single channel come first. A message that matches no
+/// rule is delivered and forwarded.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Rules(Vec<Rule>);
 
 impl Rules {
-    /// Adds or replaces the rule for a channel and substring. Trailing rules with the default verdict (local
-    /// and remote) are redundant and are removed.
+    /// Adds or replaces the rule for a channel and substring. Then removes rules at the end of the list that
+    /// only repeat the default verdict, which is to deliver and forward.
     pub(super) fn set(&mut self, mut rule: Rule) -> Result<(), String> {
         rule.channel = normalized(&rule.channel);
         self.0.retain(|other| other.channel != rule.channel || other.contains != rule.contains);

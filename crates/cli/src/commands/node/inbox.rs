@@ -1,8 +1,9 @@
-//! Selects the channels that `node --json` reports: initially all, then those that commands choose.
+//! Selects the channels whose messages `node --json` reports. All channels are selected until a command
+//! changes that.
 //!
-//! A single subscription to all channels lasts as long as the node, and is filtered here, so changing the
-//! selection neither misses nor repeats a message. A channel that starts with history gets its own
-//! subscription, and is filtered out of the main one.
+//! The node keeps one subscription to all channels for its whole lifetime, and this module filters its
+//! messages. Changing the selection therefore neither misses nor repeats a message. A channel that starts
+//! with history gets its own subscription, and is filtered out of the main one.
 
 use std::collections::BTreeSet;
 

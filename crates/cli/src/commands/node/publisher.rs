@@ -54,7 +54,7 @@ pub(super) fn start(mesh: Mesh, lines: Lines) -> (mpsc::Sender<PublishRequest>, 
     (sender, task)
 }
 
-/// Reports how many members have a message, once all do or the wait times out.
+/// Waits until all members have a message or the wait times out, then reports how many members have it.
 async fn report_reached(reference: Option<Value>, channel: String, published: Published, lines: Lines) {
     let (epoch, seq) = (published.epoch.get(), published.sequence.get());
     let line = match published.delivered().await {

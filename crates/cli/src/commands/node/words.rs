@@ -19,7 +19,8 @@ pub(crate) fn fault(line: &str) -> Option<String> {
     Request::parse(line.as_bytes()).err().map(|malformed| malformed.detail)
 }
 
-/// Returns the names that the parse error lists as expected. They follow the unknown name, each in backticks.
+/// Returns the valid names that the parse error for `line` lists. The error gives the unknown name first and
+/// then the valid ones, each in backticks.
 fn expected(line: &str) -> BTreeSet<String> {
     let fault = fault(line).unwrap();
     assert!(fault.contains("no such"), "{fault}");

@@ -13,11 +13,12 @@ use crate::session;
 use crate::signals::Stop;
 use crate::watch::watch;
 
-/// Grace period after a signal, in which a write to the outbox can finish. That message is stored anyway, so
-/// the command must count it as accepted.
+/// Grace period after a shutdown signal, in which a pending write to the outbox can finish. The write stores
+/// its message even if the command stops waiting, so the command must count that message as accepted.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
-/// Publishes the input, then sends the outbox for as long as that makes progress.
+/// Publishes the input to the outbox, then sends the stored messages until the outbox is empty or stops
+/// shrinking.
 pub(super) async fn run(
     mesh: &Mesh,
     channel: &Channel,

@@ -17,8 +17,8 @@ const OPEN_MAX: usize = 32;
 /// Delay before retrying a member (a guess). It also gives a departing member's leave notice time to arrive.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// The request's timeout divided by this value is the hedging delay. If a member has not replied within that
-/// delay, another member is asked as well, as in `request_any`.
+/// Divisor that turns a request's timeout into its hedging delay. If a member has not replied within that
+/// delay, the command asks another member as well, as `request_any` does.
 const HEDGE_DIVISOR: u32 = 4;
 
 /// Whose replies are wanted.
@@ -106,8 +106,8 @@ impl Attempts {
         }
     }
 
-    /// Returns the members that have not replied, each with its error, or `None` if the attempt is still
-    /// open.
+    /// Returns the members to report as failed, each with its error. The error is `None` if the attempt is
+    /// still waiting for a reply.
     pub(super) fn failures(&self, has_left: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Option<&RequestError>)> {
         let is_all = matches!(self.goal, Goal::All { .. });
         if !is_all && self.replies() > 0 {

@@ -1,5 +1,7 @@
-//! `--cert` and `--key`: the certificate by which members identify the directory without knowing its key. The
-//! files are polled like a member's, so that a renewed certificate needs no restart.
+//! Loads the directory's certificate from `--cert` and `--key`.
+//!
+//! The certificate lets members identify the directory without knowing its key. The directory polls the files
+//! for changes, as members do, so a renewed certificate needs no restart.
 
 use std::future::pending;
 use std::path::PathBuf;

@@ -9,7 +9,8 @@ use crate::credential;
 use crate::failure::{Failure, with_causes};
 use crate::output::tell;
 
-/// The default key file with a database, which has no store file to place the key beside.
+/// The default key file of a directory that uses a database. A file store keeps the key beside its file,
+/// which is not possible with a database.
 ///
 /// Instances on several machines need copies of the same key, because clients identify the directory by it.
 const KEY: &str = "peerchannel-directory.key";
@@ -19,8 +20,10 @@ pub(super) fn key(store: &str) -> Option<PathBuf> {
     is_database(store).then(|| KEY.into())
 }
 
-/// Returns whether `store` names a database. A URL is never treated as a path, so a password in it is not
-/// echoed. An existing file remains the store even if its name looks like `host=…`.
+/// Returns whether `store` names a database rather than a file.
+///
+/// A URL always counts as a database, so that an error about a path cannot reveal a password in the URL. An
+/// existing file counts as a file even if its name looks like `host=…`.
 fn is_database(store: &str) -> bool {
     store.contains("://") || (PostgresStore::is_connection_string(store) && !Path::new(store).is_file())
 }

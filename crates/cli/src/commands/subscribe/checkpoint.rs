@@ -130,10 +130,10 @@ fn entry((of, cursor): (&String, &Option<Cursor>)) -> String {
     }
 }
 
-/// Parses the cursor file into cursors keyed by the description of their `--channel` or `--match`.
+/// Parses the cursor file. Returns a map from the description of each `--channel` or `--match` to its cursor.
 ///
-/// `of` describes this run's selections. It may add new ones, but omitting a saved one is an error, since
-/// that position would be lost.
+/// `of` has the descriptions for this run. They may include new ones. Omitting a saved one is an error,
+/// because its position would be lost.
 fn parse(text: &str, of: &[String]) -> Result<BTreeMap<String, Option<Cursor>>, String> {
     let lines: Vec<&str> = text.trim_end().split('\n').collect();
     let cursor = |line: &&str| match *line {

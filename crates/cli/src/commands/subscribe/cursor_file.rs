@@ -12,7 +12,8 @@ pub(super) struct CursorFile {
 }
 
 impl CursorFile {
-    /// Locks the cursor file at `path`. The error message refers to the file as "it".
+    /// Locks the cursor file at `path`. The error message does not include the path, so the caller must name
+    /// the file.
     pub(super) fn lock(path: &Path) -> Result<Self, String> {
         let lock = File::options().create(true).read(true).append(true).open(with_suffix(path, ".lock"));
         let lock = lock.map_err(|error| format!("cannot write it: {error}"))?;

@@ -1,8 +1,8 @@
-//! The channel selections of `--channel` and `--match`, and their merged subscriptions.
+//! Merges the subscriptions of several selections. A selection is one `--channel` or `--match` option.
 //!
-//! Each selection has its own subscription, history and cursor. A channel that several selections match
-//! belongs to the first, and the others drop its messages. This prints each message once without
-//! deduplication state, also across runs with a cursor.
+//! Each selection has its own subscription, history and cursor. If several selections match a channel, only
+//! the first prints its messages, and the others drop them. Each message is thus printed once without any
+//! deduplication state, even across runs with a cursor.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,8 +29,9 @@ pub(super) enum Selection {
 impl Selection {
     /// Returns the distinct selections, in an order that does not depend on the command line.
     ///
-    /// A selection comes before any broader selection that covers it. The narrower one then handles the
-    /// shared channels, and its last N messages reach further back.
+    /// A narrow selection comes before any broader one that covers it, and so handles the channels that both
+    /// match. This gives those channels more history, because the last N messages of fewer channels reach
+    /// further back.
     pub(super) fn list(channels: &[String], patterns: &[ChannelPattern]) -> Result<Vec<Self>, Failure> {
         let mut selections: Vec<Self> = patterns.iter().cloned().map(Self::Pattern).collect();
         for name in channels.iter().filter(|name| *name != "*") {

@@ -37,8 +37,8 @@ impl Cable {
         Ok(cable)
     }
 
-    /// Creates three hosts in a line with only IPv6 link-local addresses, so the first and last can
-    /// communicate only through the middle one.
+    /// Creates three hosts in a line that have only IPv6 link-local addresses. The first and the last host
+    /// can communicate only through the middle one.
     pub(crate) fn line_without_addresses() -> Result<Self, String> {
         let line = Self::hosts(3)?;
         line.join("left", 0, 1)?;

@@ -1,8 +1,8 @@
-//! Harness that starts `peerchannel` processes, reads their output and always kills them.
+//! Test harness that starts `peerchannel` processes, reads their output and always kills them.
 //!
-//! Each wait takes a `promised` time, within which the operation should finish, and times out after five
-//! times that. `cargo xtask test --timings` checks the measured times. A panic or a logged error on a
-//! process's stderr always fails its test.
+//! Each wait takes a `promised` argument, the time within which the operation should finish. The wait times
+//! out after five times that duration. `cargo xtask test --timings` checks the measured times. A panic or a
+//! logged error on a process's stderr always fails its test.
 
 #[cfg(target_os = "linux")]
 pub(crate) mod cable;
@@ -162,8 +162,8 @@ pub(crate) fn run(mut command: Command, stdin: &str, promised: Duration) -> Ran 
     ran
 }
 
-/// Runs a command that can only end at its `--timeout`, and asserts that its stderr contains all `reasons`.
-/// `TIMEOUT` in a reason stands for the timeout's value.
+/// Runs a command that is expected to fail at its `--timeout`, and asserts that its stderr contains all
+/// `reasons`. `TIMEOUT` in a reason stands for the timeout's value.
 ///
 /// The timeout also covers startup and joining, whose duration depends on the machine. This function
 /// therefore starts with a short timeout, and doubles it until the command reports the reasons.

@@ -18,7 +18,8 @@ fn with_few_descriptors(command: &Command) -> Command {
     limited
 }
 
-/// Runs a sender and a receiver of `count` items, whose folder `new/inbox` need not exist.
+/// Runs a sender and a receiver that waits for `count` files or folders. The receiver stores them in
+/// `new/inbox`, which need not exist.
 fn transfer(place: &Place, send: &[impl AsRef<OsStr>], count: usize) -> (Ran, Ran) {
     let first = open_seed();
     let args = ["receive-files", "m", "--name", "Zo\u{eb}", "--count", &count.to_string()];

@@ -22,7 +22,8 @@ const ACCESS: &str = "host all directory 127.0.0.1/32 trust\n\
 
 const EC: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256";
 
-/// A TLS server, and a folder with `root.crt` and an unrelated `other.crt` that has the same subject.
+/// A TLS server and a folder of CA certificates. The folder holds `root.crt`, and an unrelated `other.crt`
+/// with the same subject.
 struct Setup {
     place: Place,
     postgres: Postgres,

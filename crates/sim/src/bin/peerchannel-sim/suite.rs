@@ -113,8 +113,8 @@ fn by_hand(suite: &Suite) -> Result<Vec<ByHand>, Failure> {
     told.collect()
 }
 
-/// Orders the jobs by seed, so that every row has a result if the time budget runs out. Within a seed the
-/// longest jobs start first, so that none is left running alone at the end.
+/// Returns the jobs ordered by seed, so that every scenario has a result even if the time budget runs out.
+/// Within a seed the longest jobs come first, so that no long job is left running alone at the end.
 fn jobs(rows: &[Row]) -> Result<Vec<Job>, Failure> {
     let mut jobs = Vec::new();
     for (section, row) in rows.iter().enumerate() {
