@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sent_bytes_parses_loopback_row() {
+    fn sent_bytes_are_parsed_from_the_loopback_row() {
         let table = "Inter-|   Receive |  Transmit\n    lo:  11 2 0 0 0 0 0 0  77 2 0 0 0 0 0 0\n  eth0: 1 1 0 0 0 0 0 0 9 1 0 0 0 0 0 0\n";
         assert_eq!(sent_bytes(table), Some(77));
         assert_eq!(sent_bytes("eth0: 1"), None);

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn one_lossy_run_of_this_library_is_reported() {
+    fn report_lists_a_single_lossy_run_as_a_fault() {
         let mut report = Report::default();
         add(&mut report, "blast-10", System::Iroh, Metric::DeliveredShare, &[0.5]);
         add(&mut report, "blast-10", System::Ours, Metric::DeliveredShare, &[1.0, 0.99, 1.0]);

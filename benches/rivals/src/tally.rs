@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tally_ignores_own_and_stale_messages() {
+    async fn tally_ignores_own_messages_and_those_of_earlier_phases() {
         let tally = Tally::new(3);
         let ears = tally.ears();
         tally.begin(Note::Count, |_| true);

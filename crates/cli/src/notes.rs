@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn all_members_leaving_is_reported_once() {
+    fn departure_of_all_members_is_reported_only_once() {
         let mut notes = Notes::default();
         let reported = (0..3).map(|_| {
             notes.of(&MeshEvent::Online);

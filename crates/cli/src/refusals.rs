@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_with_earliest_deadline_is_reported_until_admission() {
+    fn tracker_reports_the_most_urgent_refusal_until_node_is_admitted() {
         let mut refusals = RefusalTracker::default();
         assert!(!refusals.note(&refused(Refusal::UnknownMesh)));
         assert!(refusals.why().is_some_and(|why| why.contains("certificates, both")), "{refusals:?}");

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_use_member_uptime_and_reset_on_restart() {
+    fn rates_are_based_on_member_uptime_and_reset_when_it_restarts() {
         let (mut readings, now) = (Readings::default(), Instant::now());
         let mut rate_after = |report| {
             readings.record(now, Ok(report));

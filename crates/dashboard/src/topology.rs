@@ -278,7 +278,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn groups_linked_to_non_reporting_members_are_not_partitions() {
+    fn groups_count_as_connected_if_both_link_to_silent_members() {
         let bridged = topology(4, &[1, 2], &[(0, 1), (2, 3)]);
         assert_eq!(partitions(&bridged), (1, vec![Some(0), None, None, Some(0)]));
         assert_eq!(topology(3, &[1], &[(0, 1)]).partitions, 2);

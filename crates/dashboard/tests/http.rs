@@ -106,7 +106,7 @@ async fn publish_endpoint_returns_confirmation_or_explains_error() {
 }
 
 #[tokio::test]
-async fn updates_stream_to_a_bounded_number_of_pages() {
+async fn server_limits_the_number_of_pages_that_receive_updates() {
     let server = Server::start(Dashboard::bind(0).await.unwrap()).await;
     let mut pages = Vec::new();
     for _ in 0..32 {

@@ -48,57 +48,57 @@ fn replay(name: &str, mutants: usize) {
 }
 
 #[test]
-fn frames() {
+fn frame_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("frames", 50_000);
 }
 
 #[test]
-fn admission() {
+fn admission_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("admission", 2000);
 }
 
 #[test]
-fn tickets() {
+fn ticket_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("tickets", 20_000);
 }
 
 #[test]
-fn certificates() {
+fn certificate_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("certificates", 1000);
 }
 
 #[test]
-fn core() {
+fn core_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("core", 2000);
 }
 
 #[test]
-fn directory() {
+fn directory_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("directory", 5000);
 }
 
 #[test]
-fn relay() {
+fn relay_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("relay", 5000);
 }
 
 #[test]
-fn replay_sessions() {
+fn replay_session_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("replay", 1000);
 }
 
 #[test]
-fn diagnostics() {
+fn diagnostics_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("diagnostics", 5000);
 }
 
 #[test]
-fn dns() {
+fn dns_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("dns", 100);
 }
 
 #[test]
-fn endpoint() {
+fn endpoint_fuzz_target_passes_on_known_and_mutated_inputs() {
     replay("endpoint", 100);
 }
 

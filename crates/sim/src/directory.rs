@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unregister_keeps_indices_consistent() {
+    fn unregistering_a_node_keeps_the_indices_consistent() {
         let mut directory = Directory::default();
         for node in [3, 1, 2, 1] {
             directory.register(node);

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn gap_marks_messages_missed_and_advances_position() {
+    fn gap_marks_its_messages_as_missed_and_advances_the_position() {
         let (ledger, bodies) = ledger(5);
         let (mut received, at) = (Received::default(), |n| Sequence::new(n).unwrap());
         assert_eq!(ledger.delivered(&mut received, &delivery(1, &bodies[0])), Ok(0));

@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_peer_times_out_within_idle_plus_keep_alive() {
+    fn dead_peer_is_detected_within_idle_timeout_plus_keep_alive() {
         for now in 0..50 {
             let died = now * SECOND / 7;
             let end = silent_at(0, 0, died);
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_signals_high_and_drained_once_each() {
+    fn queue_signals_once_when_it_fills_and_once_when_it_drains() {
         let mut lane = Lane::default();
         let frame = 100_000;
         let (mut highs, mut pushed) = (0, 0);

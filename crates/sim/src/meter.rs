@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_handles_empty_meter_and_zero_value() {
+    fn histogram_summary_handles_no_values_and_a_zero_value() {
         let mut meter = Meter::default();
         assert_eq!(meter.summary(), Distribution::default());
         meter.add(0.0);

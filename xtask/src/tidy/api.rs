@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn docs_must_give_unit_source_default_and_cancellation() {
+    fn docs_must_state_units_limit_sources_defaults_and_cancel_safety() {
         let cases: [(&str, &[&str]); 12] = [
             ("/// Most.\npub const MAX: usize = 3;", &["unit", "source"]),
             ("/// Most links: a guess.\npub const MAX: usize = 3;", &[]),

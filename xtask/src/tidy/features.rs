@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn features_are_read_from_the_alias() {
+    fn features_are_parsed_from_the_cargo_alias() {
         assert_eq!(alias_features("peerchannel = \"run --features a/b,c --\"\n"), Some("a/b,c"));
         assert_eq!(alias_features("xtask = \"run --features a --\"\n"), None);
     }

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn reference_to_later_module_is_found_in_every_form() {
+    fn every_form_of_reference_to_a_later_module_is_reported() {
         for code in [
             "use crate::overlay::View;",
             "pub(crate) use crate::overlay as other;",

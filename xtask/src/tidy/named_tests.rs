@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn cited_test_must_pass_in_a_current_report() {
+    fn cited_test_must_have_passed_unless_the_report_is_outdated() {
         let report = Some("ok it_works\nFAILED other");
         let tests = of("tests/a.rs", FILE, report);
         assert_eq!(tests.fault("it_works"), None);

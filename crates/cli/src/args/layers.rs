@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn config_file_errors_name_key_and_suggest_fix() {
+    fn config_file_error_names_the_key_and_suggests_a_fix() {
         for (text, part) in [
             ("nmae = \"x\"", "unknown key \"nmae\": did you mean name?"),
             ("passwordfile = \"x\"", "did you mean password-file?"),

@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credential_from_higher_precedence_source_wins() {
+    fn credential_overrides_one_from_a_lower_precedence_source() {
         let upper = MeshOptions { open: true, ..MeshOptions::default() };
         let lower =
             MeshOptions { password_env: Some("V".into()), echo: Some(true), ..MeshOptions::default() };
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn features_parse_by_name_and_reject_unknown() {
+    fn features_option_accepts_only_known_feature_names() {
         assert_eq!(parse_features("all"), Ok(Features::SUPPORTED));
         assert_eq!(parse_features("none"), Ok(Features::NONE));
         let listed = "trees, membership, neighborhood,byte-streams,history,receipts,large-messages,interest,\

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_keep_rule_error_shows_expected_syntax() {
+    fn error_for_invalid_keep_rule_shows_the_expected_syntax() {
         for (text, advice) in [
             ("a,size=1GB", "use bytes=SIZE or age=TIME"),
             ("a,age=soon", "expected an age"),

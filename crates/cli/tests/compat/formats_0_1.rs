@@ -38,7 +38,7 @@ fn next_epoch_follows_the_stored_epoch_of_each_mesh() {
 }
 
 #[test]
-fn anchors_reconnect_every_former_neighbor() {
+fn saved_anchors_reconnect_a_node_to_every_former_neighbor() {
     let fixtures = Fixtures::copy("0.1.0");
     let node = |name: &str| {
         fixtures.start(&format!("node m --password-file password --identity {name}.key"), "none")
@@ -85,7 +85,7 @@ fn tickets_keep_their_content_signatures_and_grants() {
 }
 
 #[test]
-fn cursor_keeps_its_positions() {
+fn old_cursor_keeps_its_positions() {
     let text = Fixtures::copy("0.1.0").read("orders.cursor");
     let cursor: Cursor = text.lines().next().unwrap().parse().unwrap();
     assert_eq!((cursor.channel.as_str(), cursor.since_ms), ("orders", 1_735_732_805_086));
@@ -215,7 +215,7 @@ fn old_ca_folder_still_supports_every_operation() {
 }
 
 #[test]
-fn config_keeps_every_value() {
+fn old_config_file_keeps_every_value() {
     // Later releases may add keys.
     fn assert_contains(effective: &toml::Table, stored: &toml::Table) {
         for (key, value) in stored {

@@ -132,7 +132,7 @@ fn world_readable_identity_is_refused() {
 }
 
 #[test]
-fn invalid_identity_file_error_names_the_file() {
+fn error_for_invalid_identity_file_names_the_file() {
     let place = Place::new();
     let other = place.secret("notes.txt", "milk\neggs\n");
     check(

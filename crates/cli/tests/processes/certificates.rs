@@ -59,7 +59,7 @@ fn reason(process: &mut Proc) -> (Value, String) {
 }
 
 #[test]
-fn cert_mesh_admits_valid_and_expels_revoked_members() {
+fn mesh_admits_members_until_their_certificate_is_revoked() {
     let place = Place::new();
     let (ca, foreign) = (path(&place, "ca"), path(&place, "foreign"));
     cert(&["ca", &ca]);
@@ -251,7 +251,7 @@ fn concurrently_issued_certificates_are_revocable() {
 }
 
 #[test]
-fn revoke_preserves_crl_entries_and_needs_ca_key() {
+fn revoke_keeps_earlier_revocations_after_the_register_is_restored() {
     let place = Place::new();
     let ca = path(&place, "ca");
     cert(&["ca", &ca]);

@@ -22,7 +22,7 @@ fn at(place: &Place, address: &str, args: &[&str]) -> Command {
 }
 
 #[test]
-fn chat_send_command_offers_file_and_reports_progress() {
+fn send_command_in_chat_offers_a_file_and_reports_progress() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     let address = ann.addr();

@@ -125,7 +125,7 @@ fn subscribe_prints_until_count_or_timeout() {
 /// Unlike a closed pipe, a full disk is an error.
 #[cfg(target_os = "linux")]
 #[test]
-fn unwritable_stdout_or_cursor_fails_subscribe() {
+fn subscribe_fails_if_stdout_or_the_cursor_file_is_unwritable() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     for payload in ["one", "two"] {
@@ -151,7 +151,7 @@ fn unwritable_stdout_or_cursor_fails_subscribe() {
 /// `receive-files --count 1 && use-the-file` must not continue without the file.
 #[cfg(unix)]
 #[test]
-fn sigterm_before_count_is_reached_exits_1() {
+fn command_exits_with_1_if_terminated_before_count_is_reached() {
     let place = Place::open();
     let ann = place.node("ann", &[]);
     for (args, left) in [

@@ -24,7 +24,7 @@ fn line_of(shown: &str, key: &str) -> String {
 }
 
 #[test]
-fn flag_overrides_env_overrides_file_for_every_key_type() {
+fn precedence_is_flag_then_env_then_file_for_every_key_type() {
     const FILE: &str = "name = 'file'\nresolver = ['dht']\n[tuning]\nmax_message = 1000\nslow_after = '5s'";
     const VARIABLES: &[(&str, &str)] = &[
         ("PEERCHANNEL_NAME", "variable"),
@@ -91,7 +91,7 @@ fn env_var_disables_flag_enabled_in_file() {
 }
 
 #[test]
-fn show_output_round_trips_as_config_file() {
+fn output_of_config_show_is_an_equivalent_config_file() {
     let options =
         ["--open", "--name=ann", "--max-neighbors=20", "--features=trees", "--tuning=retention_bytes=1MB"];
     let first = shown("", &[], &options);

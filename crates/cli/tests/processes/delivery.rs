@@ -40,7 +40,7 @@ fn stalled_reader_gets_every_line() {
 
 #[cfg(unix)]
 #[test]
-fn sigterm_with_unwritten_output_exits_1() {
+fn subscribe_exits_with_1_if_terminated_with_unwritten_output() {
     let mut subscriber = stalled_subscriber(5000, &[]);
     subscriber.terminate();
     assert_eq!(subscriber.wait_end(ONLINE).0.code(), Some(1));

@@ -91,7 +91,7 @@ fn directory_prints_uri_and_exits_on_sigterm() {
 }
 
 #[test]
-fn directory_reports_locked_store_or_missing_path() {
+fn directory_reports_a_locked_store_or_a_missing_path() {
     let place = Place::open();
     let _service = {
         let service = directory(&place, "127.0.0.1:0");

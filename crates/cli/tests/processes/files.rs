@@ -149,7 +149,7 @@ fn download_resumes_after_receiver_is_killed() {
 }
 
 #[test]
-fn send_file_to_named_member_succeeds_unless_arguments_are_bad() {
+fn send_file_reaches_a_named_member_if_its_arguments_are_valid() {
     let place = Place::open();
     let first = place.node("first", &[]);
     let address = first.addr();

@@ -11,7 +11,7 @@ fn suggestion(message: &str) -> &str {
 }
 
 #[test]
-fn neighbor_limit_error_suggests_working_flags() {
+fn error_for_invalid_neighbor_limits_suggests_working_flags() {
     for flags in ["--max-neighbors 4", "--min-neighbors 30", "--ideal-neighbors 0", "--max-neighbors 99"] {
         let ran = run(peerchannel(format!("node m --open --resolver none {flags}").split(' ')), "", ONLINE);
         ran.expect(2, &[flags]);

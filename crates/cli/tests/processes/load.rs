@@ -232,7 +232,7 @@ mod full {
 
     /// `PEERCHANNEL_MESSAGES=20000` runs twenty times the default load (docs/testing.md).
     #[test]
-    fn survivors_lose_nothing_when_3_of_10_are_killed() {
+    fn survivors_lose_nothing_when_3_of_10_nodes_are_killed() {
         let count = std::env::var("PEERCHANNEL_MESSAGES").map_or(MESSAGES, |text| text.parse().unwrap());
         let promised = PER_THOUSAND * u32::try_from(count.div_ceil(1000)).unwrap();
         let place = Place::open();

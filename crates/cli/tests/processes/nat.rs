@@ -123,7 +123,7 @@ fn proxy(host: &Host) -> mpsc::Receiver<String> {
 }
 
 #[test]
-fn proxy_only_node_joins_and_doctor_reports_no_udp() {
+fn node_without_udp_joins_through_an_http_proxy() {
     let Some(mut lab) = lab() else { return };
     let public = lab.public().unwrap();
     let (_service, uri) = service(&public, "--relay-listen 0.0.0.0:443");
@@ -148,8 +148,8 @@ fn proxy_only_node_joins_and_doctor_reports_no_udp() {
 }
 
 #[test]
-fn natted_nodes_meet_across_directory_instances() {
-    const TEST: &str = "natted_nodes_meet_across_directory_instances";
+fn nodes_behind_nats_meet_through_different_directory_instances() {
+    const TEST: &str = "nodes_behind_nats_meet_through_different_directory_instances";
     let Some(mut lab) = lab() else { return };
     let postgres = match Postgres::start() {
         Ok(postgres) => postgres,

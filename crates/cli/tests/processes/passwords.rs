@@ -79,7 +79,7 @@ fn mesh_rotates_password_without_downtime() {
 
 /// Writing the new password a second time ends the overlap immediately, to expel a member.
 #[test]
-fn rewriting_new_password_ends_overlap() {
+fn writing_the_new_password_again_expires_the_old_one() {
     let place = Place::new();
     place.secret("left behind", common::PASSWORD);
     let start = |name: &str, file: &str, at: &str| {

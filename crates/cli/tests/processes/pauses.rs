@@ -36,7 +36,7 @@ struct Pair {
 }
 
 #[test]
-fn links_survive_5s_sigstop_at_any_keepalive_phase() {
+fn links_survive_a_5s_sigstop_anywhere_in_the_keep_alive_interval() {
     let mut pairs = Vec::new();
     for pair in 0..PAIRS {
         let stops = pair % 2;

@@ -29,7 +29,7 @@ fn write(place: &Place, name: &str, content: &[u8]) {
 }
 
 #[test]
-fn password_file_ignores_encoding_but_not_trailing_space() {
+fn password_depends_on_trailing_space_but_not_on_file_encoding() {
     let place = Place::new();
     place.secret("password", PASSWORD);
     let ann = place.node("ann", &[]);

@@ -284,7 +284,7 @@ fn invalid_store_option_is_a_usage_error() {
 }
 
 #[test]
-fn existing_file_named_like_connection_string_is_used_as_store() {
+fn existing_file_is_the_store_even_if_named_like_a_connection_string() {
     let place = Place::open();
     for store in ["./port=4400.db", "port=4400.db"] {
         let mut command =

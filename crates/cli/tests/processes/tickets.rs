@@ -116,7 +116,7 @@ fn single_use_ticket_admits_one_node() {
 }
 
 #[test]
-fn ticket_admits_only_with_a_grant_for_a_password_mesh() {
+fn admission_by_ticket_needs_a_grant_and_a_mesh_with_a_password() {
     let place = Place::new();
     let mut command = peerchannel(["node", "m", "--json", "--listen", "127.0.0.1:0", "--open", "--resolver"]);
     command.arg("static:127.0.0.1:9");

@@ -90,7 +90,7 @@ fn dashboard_url_serves_topology() {
 }
 
 #[test]
-fn demo_reports_busy_port_and_node_limit() {
+fn demo_fails_if_its_port_is_busy_or_it_has_too_many_nodes() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     run(peerchannel(["demo", "--dashboard", "--port", &port]), "", SOON).expect(1, &[&port, "--port"]);

@@ -123,7 +123,7 @@ async fn crashed_member_becomes_unreachable_then_failed_then_removed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_returning_together_are_logged_as_healed_partition() {
+async fn healed_partition_is_logged_when_members_return_together() {
     let mut world = World::new().await;
     let _members = world.members(["ann", "bob", "cleo", "dan"]).await;
     [2, 3].into_iter().for_each(|node| world.network.silence(address(node)));
@@ -167,7 +167,7 @@ async fn stalled_subscriber_is_marked_slow_until_it_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_flood_is_bounded_and_does_not_hide_quiet_channel() {
+async fn busy_channels_do_not_push_a_quiet_one_out_of_the_message_sample() {
     let mut world = World::new().await;
     let [ann] = world.members(["ann"]).await;
     ann.channel("quiet").publish("needle").await.unwrap();
@@ -212,7 +212,7 @@ async fn snapshot_waits_for_late_joiner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reachable_but_unlinked_member_is_a_partition() {
+async fn reachable_member_without_links_is_shown_as_a_separate_partition() {
     // Without referrals, the observer and Bob link only to Ann.
     let mut config = Config::default();
     (config.mesh.full_mesh_members_max, config.mesh.referrals) = (1, false);

@@ -32,12 +32,12 @@ fn check_pair(pair: [Access; 2], is_relayed: bool) {
 }
 
 #[test]
-fn punched_path_survives_rebinding_and_service_loss() {
+fn hole_punched_path_survives_nat_rebinding_and_directory_loss() {
     check_pair([Access::Rebinding, Access::Mtu1280], false);
 }
 
 #[test]
-fn symmetric_nat_is_relayed() {
+fn member_behind_a_symmetric_nat_connects_through_a_relay() {
     check_pair([Access::Double, Access::Symmetric], true);
 }
 
@@ -47,21 +47,21 @@ fn tcp_only_host_reaches_ipv6_only_host() {
 }
 
 #[test]
-fn nated_mesh_survives_loss_of_public_member() {
+fn mesh_behind_nats_survives_the_loss_of_its_public_member() {
     if has_lab() {
         assert_eq!(meshes::outlive_the_public_member(8).unwrap().deliveries, 8 * 7 * 10);
     }
 }
 
 #[test]
-fn ticket_join_works_through_member_relay() {
+fn ticket_holder_joins_with_a_member_as_its_relay() {
     if has_lab() {
         meshes::relay_through_a_member().unwrap();
     }
 }
 
 #[test]
-fn two_homes_meet_through_a_private_dht() {
+fn two_members_behind_home_nats_meet_through_a_private_dht() {
     if has_lab() {
         meshes::meet_through_a_dht(Duration::ZERO).unwrap();
     }

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn flat_curve_has_axis_and_empty_curve_has_none() {
+    fn axis_exists_for_a_flat_curve_but_not_for_an_empty_one() {
         for scale in [Scale::Linear, Scale::Zoomed, Scale::Log] {
             assert_eq!(ValueAxis::new(scale, std::iter::empty()), None);
             let axis = ValueAxis::new(scale, [2.0, 2.0].into_iter()).unwrap();

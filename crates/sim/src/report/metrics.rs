@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn metric_names_are_unique_and_defaults_exist() {
+    fn every_metric_name_resolves_to_exactly_one_metric() {
         for (index, metric) in METRICS.iter().enumerate() {
             assert!(METRICS[..index].iter().all(|other| other.name != metric.name), "{}", metric.name);
         }
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn largest_component_of_members_ignores_joining_nodes() {
+    fn share_of_members_in_largest_component_ignores_joining_nodes() {
         // Of ten running nodes, one is still joining and one has lost its last neighbor.
         let sample =
             Sample { up: 10, online: 8, isolated: 1, components: 3, giant_share: 0.8, ..Sample::default() };
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_metric_takes_worst_event_or_none_if_unhealed() {
+    fn recovery_time_is_the_worst_over_events_if_all_have_healed() {
         let mark = |what: &str, at, one| Mark {
             at,
             what: what.into(),

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn misspelled_name_suggests_nearest() {
+    fn error_for_misspelled_scenario_suggests_the_nearest_name() {
         let names = ["crash-30".to_owned(), "split-2".to_owned()];
         let check = |name: &str, near: Option<&str>| assert_eq!(nearest(name, &names).as_deref(), near);
         check("crash30", Some("crash-30"));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn file_loads_by_path_and_extends_sibling() {
+    fn scenario_loaded_by_path_can_extend_a_file_in_its_folder() {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("base.toml"), "title = \"base\"\nnodes = 7").unwrap();
         let path = folder.path().join("mine.toml");

@@ -81,7 +81,7 @@ fn file_settings_are_applied_to_plan() {
 }
 
 #[test]
-fn errors_name_key_and_expected_value() {
+fn scenario_error_names_the_key_and_the_expected_value() {
     let check = |text: &str, parts: &[&str]| {
         let error = parse(&format!("title = \"t\"\n{text}")).unwrap_err().to_string();
         for part in ["scenario test", "seeds = 3"].iter().take(1).chain(parts) {
@@ -138,7 +138,7 @@ fn errors_name_key_and_expected_value() {
 }
 
 #[test]
-fn extends_inherits_and_overrides_base() {
+fn scenario_inherits_from_its_base_and_can_override_it() {
     let base = |name: &str| match name {
         "base" => Ok("title = \"base\"\nnodes = 500\n[network]\nloss = 0.1\n[[target]]\nmetric = \
                       \"redundancy\"\nat_most = 1.5"

@@ -29,7 +29,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn passing_run_outputs_table_json_svg_and_comparison() {
+fn successful_run_produces_a_table_json_svg_and_a_comparison() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("small.toml"), SMALL).unwrap();
     let words = ["small.toml", "--seeds", "2", "--json", "a.json", "--svg", "pictures/a.svg"];
@@ -55,7 +55,7 @@ fn passing_run_outputs_table_json_svg_and_comparison() {
 }
 
 #[test]
-fn missed_target_exits_1_with_replay_command() {
+fn missed_target_prints_a_replay_command_and_exits_with_1() {
     let folder = tempfile::tempdir().unwrap();
     let impossible = SMALL.replace("at_most = 1", "at_most = 0");
     std::fs::write(folder.path().join("impossible.toml"), impossible).unwrap();

@@ -33,7 +33,7 @@ fn measured(outcome: &Outcome, name: &str) -> f64 {
 }
 
 #[test]
-fn flood_takes_shortest_path_and_tree_stays_close() {
+fn latency_is_optimal_with_flooding_and_near_optimal_with_trees() {
     let flood = run(plan());
     let detour = measured(&flood, "detour_mean");
     assert!((0.999..1.01).contains(&detour), "{detour}");

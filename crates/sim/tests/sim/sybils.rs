@@ -20,7 +20,7 @@ fn set<T: FromStr>(name: &str, default: T) -> T {
 }
 
 #[test]
-fn withholding_members_in_a_small_mesh_cause_no_loss() {
+fn small_mesh_loses_nothing_when_members_withhold_messages() {
     for one_certificate in [false, true] {
         let soon = run(60, Sybils { share: 0.5, surround: true, one_certificate, ..Sybils::default() });
         assert!(soon >= 0.99, "{soon}");
@@ -28,7 +28,7 @@ fn withholding_members_in_a_small_mesh_cause_no_loss() {
 }
 
 #[test]
-fn small_fleet_with_one_certificate_settles() {
+fn small_mesh_settles_when_honest_members_share_a_certificate() {
     check_fleet(40, &[0.5]);
 }
 
@@ -49,7 +49,7 @@ mod full {
     }
 
     #[test]
-    fn sybils_sharing_a_certificate_cause_no_loss_at_20_to_1() {
+    fn no_message_is_lost_to_a_20_to_1_sybil_majority_with_one_certificate() {
         let soon = run(
             300,
             Sybils { share: 20.0 / 21.0, surround: true, one_certificate: true, ..Sybils::default() },
@@ -60,7 +60,7 @@ mod full {
     /// Members identify the withholding sybils from the first messages. After half a minute, hardly any
     /// member depends on a sybil for delivery.
     #[test]
-    fn sybils_sharing_a_certificate_at_most_double_p99_at_4_to_1() {
+    fn p99_at_most_doubles_under_a_4_to_1_sybil_majority_with_one_certificate() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
             [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::SHORT, Duration::ZERO));
@@ -70,7 +70,7 @@ mod full {
     /// In a ten-minute run, the latency bound holds even when the messages of the first half minute are
     /// included.
     #[test]
-    fn sybils_at_most_double_p99_over_ten_minutes() {
+    fn p99_latency_at_most_doubles_in_a_ten_minute_run_with_sybils() {
         let sybils = |share| Sybils { share, surround: true, one_certificate: true, ..Sybils::default() };
         let [usual, besieged] =
             [0.0, 0.8].map(|share| measure_p99(sybils(share), Workload::LONG, Duration::ZERO));
@@ -88,7 +88,7 @@ mod full {
 
     /// The sybil defenses must not destabilize honest nodes that legitimately share a certificate.
     #[test]
-    fn large_fleet_with_one_certificate_settles() {
+    fn large_mesh_settles_when_honest_members_share_a_certificate() {
         check_fleet(150, &[0.5, 0.9]);
     }
 }

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn key_burst_with_newline_is_a_paste() {
+    fn burst_of_keys_with_a_newline_counts_as_a_paste() {
         let keys = |text: &str| -> Vec<_> {
             text.chars()
                 .map(|c| Event::Key(if c == '\n' { KeyCode::Enter } else { KeyCode::Char(c) }.into()))

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn port_in_use_fails_with_hint() {
+    fn check_fails_with_a_hint_if_the_port_is_in_use() {
         let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
         let finding = sockets(taken.local_addr().ok());
         assert!(matches!(finding, Finding::Fail(text) if text.contains("--listen")));
@@ -236,7 +236,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn world_readable_secret_fails() {
+    fn check_fails_for_a_world_readable_secret_file() {
         use std::os::unix::fs::PermissionsExt as _;
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("secret");

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn non_listening_members_do_not_mask_an_error() {
+    fn error_reply_is_reported_even_if_another_member_does_not_listen() {
         let (mut attempts, now) = (Attempts::new(Goal::Any, TIMEOUT), Instant::now());
         let failed = RequestError::Failed("no".into());
         for (member, error) in [(ANN, failed.clone()), (BOB, RequestError::NotTaken)] {

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_cursor_does_not_block_saving_others() {
+    async fn cursors_are_saved_even_if_one_channel_has_none_yet() {
         let folder = tempfile::tempdir().unwrap();
         let [a, b] = ["a", "b"].map(|name| ChannelName::new(name).unwrap());
         let selections = [Selection::Channel(a), Selection::Channel(b.clone())];
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn adding_a_channel_keeps_saved_start_cursors() {
+    async fn adding_a_channel_keeps_the_start_cursors_of_other_channels() {
         let folder = tempfile::tempdir().unwrap();
         let run = async |channels| {
             let (mut checkpoint, selections) = open(&folder, channels).unwrap();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_channel_overlapping_saved_pattern_is_rejected() {
+    async fn new_channel_is_rejected_if_a_saved_pattern_covers_it() {
         let folder = tempfile::tempdir().unwrap();
         let selections = Selection::list(&["a/b".to_owned()], &["a/#".parse().unwrap()]).unwrap();
         let read = |selections| Checkpoint::read(folder.path().join("place"), "m", selections);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cancelled_save_does_not_race_with_next() {
+    async fn cancelled_save_does_not_race_with_the_next_save() {
         let folder = tempfile::tempdir().unwrap();
         let (mut checkpoint, selections) = open(&folder, &["a"]).unwrap();
         let at = |since_ms| vec![Some(Cursor { since_ms, ..selections[0].cursor_at_now().unwrap() })];

@@ -17,7 +17,7 @@ fn assert_admitted(bench: &Workbench, hub: &Proc, options: &str) {
 }
 
 #[test]
-fn pkcs12_needs_no_key_option() {
+fn pkcs12_file_works_without_the_key_option() {
     let Some(bench) = Workbench::with_pki("pkcs12") else { return };
     let hub = hub(&bench);
     for (export, options) in [
@@ -90,7 +90,7 @@ fn missing_or_wrong_passphrase_is_reported() {
 }
 
 #[test]
-fn unsupported_encryption_error_suggests_working_fix() {
+fn error_for_unsupported_encryption_suggests_a_working_fix() {
     let Some(bench) = Workbench::with_pki("outdated encryption") else { return };
     let (hub, common) = (hub(&bench), "--ca root.pem --key-password-file pass");
     // These options replace the passphrase prompts.
@@ -122,7 +122,7 @@ fn changed_passphrase_is_reloaded() {
 }
 
 #[test]
-fn unusable_certificate_error_suggests_working_fix() {
+fn error_for_unusable_certificate_suggests_a_working_fix() {
     let Some(bench) = Workbench::with_pki("unfit certificates") else { return };
     let hub = hub(&bench);
     bench.sh("cp root.pem CA_CERT; cp root.key CA_KEY");
@@ -148,7 +148,7 @@ fn unusable_certificate_error_suggests_working_fix() {
 }
 
 #[test]
-fn v1_crl_error_suggests_working_fix() {
+fn error_for_version_1_crl_suggests_a_working_fix() {
     let Some(bench) = Workbench::with_pki("version 1 CRL") else { return };
     bench.sh(r"printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\n' > CONFIG
         printf 'certificate=root.pem\nprivate_key=root.key\n' >> CONFIG

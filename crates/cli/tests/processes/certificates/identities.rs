@@ -12,7 +12,7 @@ fn node_id(base64: &str) -> String {
 }
 
 #[test]
-fn openssh_and_pkcs8_keys_are_identities() {
+fn openssh_and_pkcs8_keys_can_be_used_as_identities() {
     let Some(bench) = Workbench::new("foreign identities") else { return };
     let ssh = node_id(&bench.sh("ssh-keygen -q -t ed25519 -N '' -f ssh; cut -d ' ' -f 2 ssh.pub"));
     let pkcs8 = node_id(&bench.sh("openssl genpkey -algorithm ed25519 -out pem
@@ -32,7 +32,7 @@ fn openssh_and_pkcs8_keys_are_identities() {
 }
 
 #[test]
-fn unusable_identity_key_error_names_the_cause() {
+fn error_for_unusable_identity_key_names_the_cause() {
     let Some(bench) = Workbench::new("unusable identities") else { return };
     bench.sh("for kind in ed25519 ecdsa rsa; do ssh-keygen -q -t $kind -N '' -f $kind; done
         ssh-keygen -e -f ed25519.pub > rfc4716; head -n 4 ed25519 > cut
@@ -52,7 +52,7 @@ fn unusable_identity_key_error_names_the_cause() {
 }
 
 #[test]
-fn encrypted_identity_error_suggests_working_fix() {
+fn error_for_encrypted_identity_suggests_a_working_fix() {
     let Some(bench) = Workbench::new("encrypted identities") else { return };
     let ssh = bench.sh("ssh-keygen -q -a 1 -t ed25519 -N secret -f 'my ssh'; cut -d ' ' -f 2 'my ssh.pub'");
     let pkcs8 = bench.sh("openssl genpkey -algorithm ed25519 -aes256 -pass pass:secret -out 'my pem'

@@ -119,7 +119,7 @@ fn message_can_be_passed_as_argument() {
 }
 
 #[test]
-fn overlapping_selections_print_each_message_once_and_resume() {
+fn overlapping_patterns_print_each_message_once_across_runs() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let round = |ann: &mut Proc, number: u32| {
@@ -148,7 +148,7 @@ fn overlapping_selections_print_each_message_once_and_resume() {
 }
 
 #[test]
-fn second_run_gets_messages_published_since_offline_first_run() {
+fn subscriber_resumes_from_a_first_run_that_found_no_member() {
     let place = Place::open();
     let selections = "--channel z --match a/+ --raw --cursor place";
     let mut alone = at(&place, &place.reserve_address(), &["sub", "m", "--timeout", "200ms"]);
@@ -162,7 +162,7 @@ fn second_run_gets_messages_published_since_offline_first_run() {
 }
 
 #[test]
-fn live_messages_of_overlapping_selections_are_printed_once() {
+fn overlapping_patterns_print_each_live_message_once() {
     let place = Place::open();
     let mut ann = place.node("ann", &[]);
     let args =

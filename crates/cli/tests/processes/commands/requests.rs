@@ -69,7 +69,7 @@ fn payload_round_trips_without_shell_evaluation() {
 }
 
 #[test]
-fn request_targets_one_member_or_all() {
+fn request_can_be_sent_to_one_member_or_to_all() {
     let mesh = RequestMesh::new();
     run_to_timeout(|| mesh.command("request", &[]), "", &["no reply within TIMEOUT", "`reply` command"]);
     let _ann = mesh.reply("ann", "echo A", &[]);

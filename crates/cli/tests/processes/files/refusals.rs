@@ -12,7 +12,7 @@ fn many_files(place: &Place, count: usize) -> String {
 }
 
 #[test]
-fn folder_rejected_after_download_is_reported() {
+fn sender_reports_that_a_receiver_declined_an_oversized_folder() {
     let (place, first) = (Place::open(), open_seed());
     let root = many_files(&place, 1025);
     let args = ["receive-files", "m", "--name", "bob", "--max-size", "1MB", "--dir", &folder(&place, "bob")];

@@ -82,7 +82,7 @@ async fn archive_is_shown_as_failing_while_its_disk_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_page_is_bounded_and_flags_truncation() {
+async fn long_history_page_is_truncated_and_marked_as_such() {
     let mut world = World::new().await;
     assert_eq!(world.page(json!({ "channel": "s/a", "view": "last" })).await["timed_out"], true);
     assert_eq!(world.page(json!({ "channel": "", "view": "last" })).await, Value::Null);
