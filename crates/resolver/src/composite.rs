@@ -257,7 +257,8 @@ impl Failures {
         }
     }
 
-    /// Records an error of the composite itself. It is reported only if no inner resolver has an error.
+    /// Records that a resolver's task panicked or was cancelled. That says more about this process than about
+    /// the resolver, so it is reported only if there is no other error.
     fn add_last(&mut self, error: ResolverError) {
         self.first.get_or_insert((usize::MAX, error));
     }

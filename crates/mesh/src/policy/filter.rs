@@ -9,12 +9,12 @@ use peerchannel_wire::{ChannelName, NodeId, StreamId};
 use super::Policy;
 use super::bans::Bans;
 
-/// Whether a filtered message was published locally or received from a neighbor.
+/// Whether a filtered message was published by this node or by another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origination {
     /// Published by this node.
     Local,
-    /// Received from a neighbor.
+    /// Published by another node.
     Remote,
 }
 

@@ -91,7 +91,8 @@ struct Striped {
 struct Round {
     since: Time,
     bytes: u64,
-    /// Whether a batch had to wait for the in-flight limit during the round.
+    /// Whether a batch had to wait for the in-flight limit during the round or, while striping, the
+    /// application was blocked on publishing.
     limited: bool,
 }
 

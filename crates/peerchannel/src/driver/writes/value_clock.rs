@@ -86,8 +86,8 @@ impl ValueClock {
         Ok(())
     }
 
-    /// Starts fetching a channel's values in the background, unless a fetch has begun since the last
-    /// disruption.
+    /// Starts fetching a channel's values in the background, unless the node is offline or a fetch has begun
+    /// since the last disruption.
     pub(super) fn refresh(&self, host: &Arc<Host>, channel: &ChannelName) -> Result<(), Left> {
         if host.is_online() && self.fetch_of(host, channel).is_none() {
             self.start(host, channel)?;
